@@ -1,7 +1,9 @@
 /**
- * A backup is a snapshot with its segments (snapshot-stream.ts). One that etcdctl has saved from release 0.1 also has a trailer, without
- * which etcdctl refuses it: 1 to 512 zero bytes, up to a multiple of 512, and then the SHA-256 of everything before. A snapshot of
- * etcd is a backup, too (etcd-files/import.ts).
+ * Reads backup files. A backup is either a RaftKV snapshot with its segments (snapshot-stream.ts), or an etcd snapshot
+ * (etcd-files/import.ts).
+ *
+ * Backups that etcdctl saved from release 0.1 end with a trailer, which etcdctl requires. The trailer pads the file to
+ * a multiple of 512 with 1 to 512 zero bytes, and then adds the SHA-256 of all preceding bytes.
  */
 import { createHash } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
@@ -30,13 +32,13 @@ import {
 const BLOCK_BYTES = 512;
 const NOT_A_SNAPSHOT_MESSAGE = "this is not a snapshot of RaftKV or etcd, or it is damaged";
 
-/** A backup whose values are read from its file. */
+/** An open backup. Its values stay in the file and are read on demand. */
 export interface Backup extends SnapshotContent, AsyncDisposable {
   /** Set if the file has the format of etcd. */
   readonly hasEtcdFormat?: true;
 }
 
-/** Reads and checks a backup, with or without a trailer. Rejects as readSnapshotFile. */
+/** Opens and verifies a backup in RaftKV's or etcd's format. Rejects with the same errors as `readSnapshotFile`. */
 export async function readBackupFile(
   fs: FileSystem,
   path: string,
@@ -82,7 +84,10 @@ async function readEtcdSnapshot(
   });
 }
 
-/** Yields the checkpoint with which a backup begins. It is text, so a zero byte shows early that the file is no backup. */
+/**
+ * Yields the checkpoint at the start of a backup. A checkpoint is text, so a zero byte proves that the file is not a
+ * valid backup.
+ */
 async function* checkpointChunks(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
@@ -141,8 +146,8 @@ export async function readBackupAndBumpRevision(
 }
 
 /**
- * Unless `bump` is 0, adds it to the revision, and compacts all revisions before that. If the revision gets too high, disposes
- * of the backup and rejects with RaftKvError "invalidArgument".
+ * Raises the backup's revision by `bump`, and marks all earlier revisions as compacted. Does nothing if `bump` is 0. If
+ * the new revision would be too high, disposes of the backup and rejects with RaftKvError "invalidArgument".
  */
 export async function bumpRevision<B extends Pick<Backup, "state"> & AsyncDisposable>(
   backup: B,

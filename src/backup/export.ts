@@ -10,8 +10,8 @@ import { openLiveKeyReader, type LiveSnapshotKey } from "./present-keys.ts";
 import type { HistorySource } from "./undo/history-source.ts";
 
 /**
- * Yields the keys and values of a snapshot as JSON lines. A snapshot is not in the order of its keys, so it is
- * first written to a temporary file in `directory`. Rejects as readBackupFile.
+ * Yields the keys and values of a snapshot as JSON lines, in key order. The snapshot is not sorted by key, so it is
+ * first written to a temporary file in `directory`. Rejects with the same errors as `readBackupFile`.
  */
 export async function* exportLines(
   chunks: AsyncIterable<Uint8Array>,
@@ -55,8 +55,8 @@ function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: L
 }
 
 /**
- * The TTL exported for a key whose lease has since ended and is unknown. Without a TTL, an import would make the key
- * permanent.
+ * The TTL to export for a key of a past revision if its lease has ended, so that the real TTL is unknown. Without a
+ * TTL, an import would make the key permanent.
  */
 const ENDED_LEASE_TTL = 1;
 

@@ -1,13 +1,16 @@
 /**
- * Keeps the garbage of a command small while data flows through it. The runtime rarely runs a full collection on a small heap, so
- * pages and chunks that are no longer used would take 100 MB and more.
+ * Forces garbage collections while a command streams data. The runtime rarely runs a full collection on a small heap,
+ * so dead buffers would otherwise take 100 MB or more.
  *
- * Commands cannot use the servers' garbage collector settings for this. Those need a second start of the process, which closes inherited
- * descriptors, such as that of `raftkv import <(zcat data.jsonl.gz)`.
+ * Servers tune the garbage collector instead, but that requires restarting the process. A restart would close a
+ * command's inherited descriptors, such as the pipe in `raftkv import <(zcat data.jsonl.gz)`.
  */
 
 const MIN_BYTES_BETWEEN_GCS = 2 * 1024 * 1024;
-/** Garbage is collected once per this fraction of the resident memory, because each collection takes longer with a large heap. */
+/**
+ * The amount of garbage that triggers a collection, as a fraction of resident memory. A larger heap takes longer to
+ * collect, so it is collected less often.
+ */
 const GC_THRESHOLD_RSS_FRACTION = 1 / 32;
 
 let bytesUntilCollection = MIN_BYTES_BETWEEN_GCS;

@@ -24,9 +24,8 @@ const DROPPED_FIELD_WARNINGS = {
 };
 
 /**
- * Yields the records in order, several at a time, and at the end calls `warn` about data that could not be imported,
- * such as leases. Throws LineError for
- * a bad record after it has yielded all before it.
+ * Yields the file's records in order, in batches. At the end, calls `warn` about data that could not be imported, such
+ * as leases. If a record is invalid, yields all earlier records and then throws LineError.
  */
 export async function* readImportFile(
   file: AsyncIterable<Uint8Array>,
@@ -119,7 +118,10 @@ async function* transcodeToUtf8(file: AsyncIterable<Uint8Array>): AsyncGenerator
   yield decode();
 }
 
-/** Returns the first FORMAT_DETECTION_BYTES or more of a stream, and the whole stream with those as its first chunk. */
+/**
+ * Reads at least FORMAT_DETECTION_BYTES from the stream, if it is that long. Returns these bytes as `head`, and the
+ * whole stream, including `head`, as `chunks`.
+ */
 async function peekStreamStart(
   stream: AsyncIterable<Uint8Array>,
 ): Promise<{ readonly head: Buffer; readonly chunks: AsyncIterable<Uint8Array> }> {

@@ -12,7 +12,7 @@ interface Clients {
   readonly frontend: FrontendClient;
 }
 
-/** Lines that one call writes. */
+/** The lines of an import file that are written in one RPC. */
 interface LineBatch {
   /** Whether all lines are text without a lease. They can then use PutMany, which is faster than a transaction. */
   readonly canUsePutMany: boolean;
@@ -36,10 +36,13 @@ const MAX_IN_FLIGHT = 4;
 const OVERLOADED_PAUSE_MS = 100;
 
 /**
- * Writes the keys and values of `records` to the cluster. The last line for a key counts: batches that are in
- * flight together may take effect in any order, so they never have a key in common. `onImported` receives the number of
- * lines written so far. Rejects with RaftKvError, and with LineError when one line is the reason, after all calls have
- * ended.
+ * Writes `records` to the cluster, and reports the number of lines written so far to `onImported`.
+ *
+ * If a key occurs twice, its last line wins. Concurrent batches may be applied in any order, so a batch waits while an
+ * in-flight batch has one of its keys.
+ *
+ * On failure, waits for all in-flight calls. Then rejects with LineError if one line was the cause, or else with
+ * RaftKvError.
  */
 export async function importLines(
   records: AsyncIterable<readonly ImportLine[]>,

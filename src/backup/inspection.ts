@@ -32,7 +32,7 @@ import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
 import { openFilePart, verifyPart } from "../engine/storage/values/segment-reading.ts";
 import { readRequiredFile } from "../engine/storage/recovery/log-recovery.ts";
 
-/** Why a file cannot be used. In JSON it is only its message. */
+/** The reason why a file cannot be used. It is serialized to JSON as its message. */
 export class FileFault {
   readonly message: string;
   readonly code: "damaged" | "newer";
@@ -71,7 +71,10 @@ export type FileContent =
       /** `format` and `revision` are set only for a backup file. */
       readonly format?: "etcd" | "RaftKV";
       readonly revision?: number;
-      /** The users of a backup who could not log in to etcd; absent if there are none. */
+      /**
+       * The backup's users whose password hash is not bcrypt, so that etcd could not authenticate them. Absent if there
+       * are none.
+       */
       readonly usersWithoutBcrypt?: readonly string[];
     }
   /** A segment's keys or values file. Only the bytes that the checkpoint refers to are checked. */
@@ -79,7 +82,7 @@ export type FileContent =
   /** `lastIndex` is `firstIndex` - 1 if there is no entry. */
   | { readonly kind: "log"; readonly firstIndex: LogIndex; readonly lastIndex: LogIndex };
 
-/** An entry of a log file, for people. A no-op has neither a command nor a configuration. */
+/** A log entry, decoded for display. A no-op has neither a command nor a configuration. */
 export interface InspectedEntry {
   readonly index: LogIndex;
   readonly term: Term;
@@ -99,7 +102,7 @@ export interface LogInspection {
   readonly damage: FileFault | null;
 }
 
-/** What a start of the server would do. */
+/** A prediction of what would happen if the server were started with its current files. */
 export type StartOutcome =
   /** The server would start after these repairs, described in one line each. */
   | { readonly kind: "starts"; readonly repairs: readonly string[] }
@@ -116,7 +119,7 @@ export interface ServerInspection {
 
 export const REDACTED_TEXT = "(hidden)";
 
-/** How often the files of a running server are read again if one seems damaged: it may have been changing. */
+/** The maximum number of inspections of a running server. A file can look damaged merely because it changed during the read. */
 const MAX_ATTEMPTS = 3;
 
 /** Checks every file of one server. */
@@ -137,8 +140,8 @@ export async function inspectServer(
       : await readLastLogPosition(fs, stateDir, serverId).catch(nullIfExpected);
     const inspection = { serverId, files, start, lastEntry };
     if (attempt === MAX_ATTEMPTS || isUndamagedAndStartable(inspection)) return inspection;
-    // A changed state file also means a running server: the process table misses members in containers or with etcd's
-    // flags.
+    // Retry only if the server is running. `isRunning` misses members that run in containers or with etcd's flags, so a
+    // change of the state file counts as evidence too.
     if (!isRunning && before.equals(await readState())) return inspection;
   }
 }
@@ -313,7 +316,8 @@ export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promi
     try {
       const opened = await loadCheckpoint(fs, dirname(path), content, segmentNumbers, -1);
       try {
-        // Check every value: one that was damaged and then copied to a new segment passes that file's checksum.
+        // Verify each value's own checksum. The file's checksum misses a value that was already damaged when it was
+        // copied into the file.
         content.state.store.segments.readAll();
       } finally {
         await closeSegments(opened);

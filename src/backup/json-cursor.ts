@@ -43,7 +43,7 @@ export class JsonCursor {
     throw new LineError({ number: this.#line }, `${what}: expected ${expected}`);
   }
 
-  /** Consumes the next value, and returns it with the place where it begins. Rejects with LineError. */
+  /** Consumes and parses the next value. Returns the value and its location in the file. Rejects with LineError. */
   async value(path?: string): Promise<{ readonly value: unknown; readonly place: RecordLocation }> {
     await this.peek();
     const place = { number: this.#line, ...(path === undefined ? {} : { path }) };

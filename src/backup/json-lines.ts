@@ -18,15 +18,15 @@ import {
 
 const NEWLINE = 0x0a;
 
-/** Returns the line with its newline. */
+/** Formats a record as one line of JSON, including the newline. */
 export function formatLine({ key, value, ttl }: LineContent): string {
   const line = { key: bytesToJson(key), value: bytesToJson(value), ttl: ttl ?? undefined };
   return `${JSON.stringify(line)}\n`;
 }
 
 /**
- * Yields the lines of a stream in order, several at a time, and skips empty ones. Throws LineError for a bad line after
- * it has yielded all lines before it.
+ * Yields the parsed lines of a stream in order, in batches, and skips blank lines. If a line is invalid, yields all
+ * earlier lines and then throws LineError.
  */
 export async function* readJsonLines(
   chunks: AsyncIterable<Uint8Array>,

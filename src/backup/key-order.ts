@@ -1,4 +1,4 @@
-/** Merges and sorts items by their keys, with only a part of them in memory. */
+/** An external merge sort by key, for more items than fit in memory. */
 import type { ByteString } from "../base/byte-string.ts";
 import type { BatchFile } from "./batch-file.ts";
 

@@ -13,7 +13,10 @@ export interface StreamedKeyRecord {
   readonly key: ByteString;
 }
 
-/** Yields the records that end in each chunk. Throws RaftKvError "corruption" for a key or value above `maxFieldBytes`, after all records before it. */
+/**
+ * Parses a segment's keys file, and yields one batch of records per chunk. If a key or value is longer than
+ * `maxFieldBytes`, yields all earlier records and then throws RaftKvError "corruption".
+ */
 export async function* keyRecords(
   path: string,
   chunks: AsyncIterable<Uint8Array>,

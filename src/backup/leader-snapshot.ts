@@ -12,26 +12,32 @@ import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts
 /** The pause before a cluster without a leader is asked again. */
 const POLL_MS = 200;
 
-/** How long to wait for a leader before a leaderless snapshot. It exceeds an election with etcd's default timeouts. */
+/**
+ * How long to wait for a leader before taking the snapshot without one. This is longer than an election with etcd's
+ * default timeouts.
+ */
 const LEADER_WAIT_MS = 3000;
 
 /** A snapshot that a server took on request. */
 export interface LeaderSnapshot extends Disposable {
-  /** The id of the leader or, without a leader, of the server that took the snapshot. */
+  /** The leader's id. If the cluster has no leader, the id of the server that took the snapshot. */
   readonly serverId: number;
   /** Whether the snapshot holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
   readonly isLinearizable: boolean;
   readonly info: SnapshotInfo;
   /**
-   * Reads the snapshot file from its beginning, and verifies its checksum at the end. Rejects with RaftKvError, also
-   * "unavailable" when `signal` is aborted. The server stays able to serve it when another one becomes the leader.
+   * Downloads the snapshot from its beginning, and verifies its checksum at the end. A leader change does not interrupt
+   * the download. Rejects with RaftKvError, whose code is "unavailable" if `signal` was aborted.
    */
   chunks(signal: AbortSignal): AsyncGenerator<Uint8Array>;
 }
 
 /**
- * Requests a snapshot from the addressed member, or from the leader behind a frontend. `timeoutMs` limits the wait for
- * a leader, and each call. With `needsLeader` false, it also works without a leader. Rejects with RaftKvError.
+ * Requests a snapshot. If the client is connected to a member, that member takes it. If the client is connected to a
+ * frontend, the leader does.
+ *
+ * `timeoutMs` limits each call, and the wait for a leader. If `needsLeader` is false, a cluster without a leader is
+ * accepted too. Rejects with RaftKvError.
  */
 export async function takeLeaderSnapshot(
   frontend: FrontendClient,
@@ -46,7 +52,8 @@ export async function takeLeaderSnapshot(
     const leader = cluster.members.find(({ id }) => id === leaderId);
     const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
     const server = withoutLeader ? chooseServerWithoutLeader(cluster) : leader;
-    // Use the member that was addressed, because the leader's port may be closed to clients.
+    // If the client is connected to a member, download from that member, because the leader's port may be closed to
+    // clients.
     const anyServer = cluster.memberId !== undefined;
     const source = server !== undefined && anyServer ? { ...server, address: frontend.address } : server;
     const snapshot =
@@ -62,8 +69,8 @@ export async function takeLeaderSnapshot(
 }
 
 /**
- * Chooses the server for a snapshot without a leader: the addressed member or, behind a frontend, the one with the
- * highest applied index.
+ * Chooses the server that takes the snapshot when there is no leader. A client of a member uses that member. A client
+ * of a frontend uses the member with the highest applied index.
  */
 function chooseServerWithoutLeader({ members, memberId }: ClusterStatus): MemberStatus | undefined {
   if (memberId !== undefined) return members.find(({ id }) => id === memberId);

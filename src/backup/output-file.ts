@@ -6,9 +6,9 @@ import { DraftFile } from "../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 
 /**
- * Writes the chunks to a file. `path` keeps its old content, if any, until the new content is complete and durable. Before
- * that, the new content is in FILE.<random>.tmp, which is removed after a failure. `beforeReplacing` gets the size of
- * the complete content. Errors of `chunks` and of the file system propagate.
+ * Replaces the file at `path` atomically and durably. The chunks are first written to FILE.<random>.tmp, which is
+ * removed on failure. `beforeReplacing` is called with the final size just before the rename. Errors from `chunks` and
+ * the file system propagate.
  */
 export async function writeOutputFile(
   fs: FileSystem,
@@ -31,7 +31,10 @@ export async function writeOutputFile(
   }
 }
 
-/** Refuses directories, and devices such as /dev/null, which the final rename would replace. */
+/**
+ * Rejects if `path` exists and is not a regular file. Renaming the output into place would otherwise replace a device
+ * such as /dev/null.
+ */
 async function requireReplaceable(path: string): Promise<void> {
   const found = await stat(path).catch(() => null);
   if (found === null || found.isFile()) return;

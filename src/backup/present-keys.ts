@@ -1,6 +1,6 @@
 /**
- * Reads the current keys of a downloaded snapshot in key order, by sorting its records in a temporary file.
- * `readBackupFile` builds an index instead, which takes as much memory as it does in a member.
+ * Reads the current keys of a downloaded snapshot in key order, using little memory: the records are sorted in a
+ * temporary file. By contrast, `readBackupFile` builds the same in-memory index as a member.
  */
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../base/byte-string.ts";
@@ -37,7 +37,7 @@ export interface LiveKeyReader extends AsyncDisposable {
   pages(range: KeyRange): AsyncIterable<Iterable<LiveSnapshotKey>> | Iterable<Iterable<LiveSnapshotKey>>;
 }
 
-/** Where the value of a version is in the snapshot. */
+/** The location of one version of a key's value in the snapshot file. */
 interface ValueLocation {
   readonly key: ByteString;
   readonly lease: LeaseId;
@@ -92,7 +92,10 @@ export async function countLiveKeys(keys: LiveKeyReader): Promise<number> {
   return count;
 }
 
-/** Loads a snapshot with a full in-memory index. Snapshots of the first releases have no segments, and need this. */
+/**
+ * Loads a snapshot with a full in-memory index. This is the only way to read snapshots from early releases, which have
+ * no segments.
+ */
 async function openWithInMemoryIndex(fs: FileSystem, path: string): Promise<LiveKeyReader> {
   const backup = await readBackupFile(fs, path);
   const { store } = backup.state;

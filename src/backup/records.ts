@@ -17,8 +17,8 @@ export interface LineContent extends Write {
   /** The lease's TTL in seconds; null if the key has no lease. */
   readonly ttl: number | null;
   /**
-   * The attribute that the import discards. etcd's output lacks the TTL of a lease, and RaftKV has no equivalent of
-   * Consul's flags.
+   * An attribute of the record that cannot be imported. A lease is dropped because etcd's output lacks its TTL.
+   * Consul's flags are dropped because RaftKV has no equivalent.
    */
   readonly dropped?: "lease" | "flags";
 }

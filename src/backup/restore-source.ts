@@ -17,7 +17,7 @@ export interface ArchiveSource {
    * unreachable.
    */
   readonly open: (signal?: AbortSignal) => Promise<ObjectStore>;
-  /** The history that --from-cluster selects; null to choose automatically. */
+  /** The value of --from-cluster, which selects one of the archive's clusters; null to choose automatically. */
   readonly clusterId: string | null;
   /** The point to restore; null for the latest state. */
   readonly point: ArchivePoint | null;

@@ -3,7 +3,10 @@ import { RaftKvError } from "../base/errors.ts";
 import { checksumText } from "../engine/storage/text-record.ts";
 import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
 
-/** Yields a member's snapshot, and verifies its checksum before the end. Throws as `readAt`, and RaftKvError "corruption", which names `sender`. */
+/**
+ * Downloads a snapshot in chunks through `readAt`, whose errors propagate. If the snapshot is short or its checksum is
+ * wrong, throws a RaftKvError "corruption" that names `sender`.
+ */
 export async function* downloadSnapshot(
   sender: string,
   info: Pick<SnapshotInfo, "totalBytes" | "checksum">,

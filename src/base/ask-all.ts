@@ -6,7 +6,10 @@ export interface Outcome<Member, Answer> {
   readonly answer: Answer | RaftKvError;
 }
 
-/** Asks all members at once, and resolves to the outcomes in their order. `ask` needs a deadline. Rejects only for a bug. */
+/**
+ * Calls `ask` for all members concurrently, and resolves to the outcomes in the order of `members`. `ask` must enforce
+ * its own timeout. Rejects only if there is a bug.
+ */
 export function askAll<Member, Answer>(
   members: Iterable<Member>,
   ask: (member: Member) => Promise<Answer>,

@@ -1,4 +1,4 @@
-/** A bug in this program. Nothing catches it to continue: it ends the process. */
+/** Signals a bug in this program. It is never recovered from, and ends the process. */
 export class AssertionError extends Error {
   override readonly name = "AssertionError";
 }
@@ -13,7 +13,7 @@ export function unreachable(value: never): never {
   throw new AssertionError(`unreachable: ${JSON.stringify(value)}`);
 }
 
-/** Returns the value, whose absence would be a bug. */
+/** Asserts that `value` is neither null nor undefined, and returns it. */
 export function defined<T>(value: T, message: string): NonNullable<T> {
   assert(value !== undefined && value !== null, message);
   return value;

@@ -1,6 +1,6 @@
 import type { ByteRange } from "./byte-string.ts";
 
-/** Ranges of several buffers that count as one sequence of bytes. They must not change while the chain is in use. */
+/** Presents slices of several buffers as one sequence of bytes. The buffers must not change while the chain is in use. */
 export class ByteChain {
   readonly length: number;
   readonly #ranges: readonly ByteRange[];

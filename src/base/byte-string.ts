@@ -34,7 +34,7 @@ export function byteStringOf(value: ByteString | ByteRange): ByteString {
   return value.bytes.toString("latin1", value.start, value.start + value.length);
 }
 
-/** Node.js and Bun have this method, but their types do not. */
+/** Declares `latin1Write`, which Node.js and Bun implement but omit from their type definitions. */
 interface Latin1Buffer extends Buffer {
   latin1Write(text: string, at: number): number;
 }

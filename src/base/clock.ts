@@ -4,7 +4,7 @@ export interface Clock {
   nowMs(): number;
   /** Calls `action` once, after `delayMs` or later. */
   setTimer(delayMs: number, action: () => void): Timer;
-  /** Calls `action` in the next turn of the event loop, after everything that is ready now has been read. */
+  /** Calls `action` in the next iteration of the event loop, after pending I/O has been handled. */
   defer(action: () => void): void;
 }
 

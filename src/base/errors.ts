@@ -17,7 +17,7 @@ export type ErrorCode =
   | "noCluster"
   /** The caller has no right to the operation. */
   | "permissionDenied"
-  /** The operation does not fit the state of the system or of the files on disk. */
+  /** The operation is not allowed in the current state of the system or its files. */
   | "failedPrecondition"
   /** The content of a file is not what was written. */
   | "corruption"
@@ -29,10 +29,10 @@ export type ErrorCode =
   | "internal";
 
 /**
- * An error from outside the program. Bugs throw AssertionError instead, and expected outcomes, such as a denied vote, are
- * ordinary return values.
+ * A failure with an external cause, such as bad input, the disk or the network. Bugs throw AssertionError instead.
+ * Normal outcomes, such as a denied vote, are return values.
  *
- * `message` is one line for people, and says what to do if that is known.
+ * `message` is one line for the user, and says what to do if that is known.
  */
 export class RaftKvError extends Error {
   override readonly name = "RaftKvError";
@@ -53,13 +53,13 @@ export function isDiskFull(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code === "diskFull";
 }
 
-/** For `catch`: returns null for a RaftKvError, and throws anything else, which is a bug. */
+/** A `catch` handler that turns a RaftKvError into null. Any other error is a bug, and is rethrown. */
 export function nullIfExpected(error: unknown): null {
   if (error instanceof RaftKvError) return null;
   throw error;
 }
 
-/** For `catch`: returns a RaftKvError, and rethrows a bug. */
+/** A `catch` handler that returns a RaftKvError as a value. Any other error is a bug, and is rethrown. */
 export function expectedError(error: unknown): RaftKvError {
   if (error instanceof RaftKvError) return error;
   throw error;
@@ -69,7 +69,7 @@ export function stoppingError(): RaftKvError {
   return new RaftKvError("unavailable", "the server is stopping");
 }
 
-/** Returns one line about anything that was thrown. */
+/** Returns the first line of a thrown value's message. */
 export function describeError(error: unknown): string {
   return (error instanceof Error ? error.message : String(error)).split("\n", 1)[0] ?? "";
 }

@@ -7,7 +7,7 @@ export function reportLongWork(): void {
   for (const listener of listeners) listener();
 }
 
-/** Calls `listener` at each report, until the result is disposed of. */
+/** Calls `listener` on every `reportLongWork`, until the returned object is disposed. */
 export function onLongWork(listener: () => void): Disposable {
   listeners.add(listener);
   return { [Symbol.dispose]: () => void listeners.delete(listener) };

@@ -1,10 +1,11 @@
 /**
- * Random numbers that a seed determines, on every machine: xoshiro128** by Blackman and Vigna, seeded by splitmix32.
+ * A seeded random number generator that gives the same sequence on every machine. It is xoshiro128** by Blackman and
+ * Vigna, seeded by splitmix32.
  */
 export class Random {
   readonly #state: Uint32Array;
 
-  /** `seed` is an integer from 0. Generators with the same seed and another `stream` are independent. */
+  /** `seed` is a non-negative integer. Different values of `stream` give independent sequences for the same seed. */
   constructor(seed: number, stream = 0) {
     this.#state = new Uint32Array(4);
     let mixed =
@@ -43,14 +44,14 @@ export class Random {
   }
 
   /**
-   * Returns true with this probability, 0 to 1. 0 draws no number, so that a simulated fault that is switched off leaves
-   * the rest of the run as it is.
+   * Returns true with the given probability, from 0 to 1. A probability of 0 consumes no random number, so that a
+   * disabled fault does not affect the rest of a simulation.
    */
   chance(probability: number): boolean {
     return probability > 0 && this.#next() / 2 ** 32 < probability;
   }
 
-  /** Returns one element. */
+  /** Returns a random element of the list. */
   pick<T>(list: readonly [T, ...T[]]): T {
     return list[this.int(0, list.length - 1)] ?? list[0];
   }

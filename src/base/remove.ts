@@ -1,8 +1,9 @@
 /**
- * Removes an element from a short list. Returns false if it was not there.
+ * Removes an element from a short array. Returns false if it was not there.
  *
- * Per-call state is kept in lists to save memory. A Set or Map replaces its table after a few deletions, and each old table
- * refers to the next one: all of them, with their elements, stay until a full garbage collection.
+ * Short-lived state, such as that of a call, is kept in arrays because a Set or Map retains deleted elements. The
+ * runtime replaces a Set's hash table after a few deletions, and each old table points to its successor. That chain of
+ * tables, with their elements, is freed only by a full garbage collection.
  */
 export function remove<T>(list: T[], element: T): boolean {
   const at = list.indexOf(element);

@@ -45,7 +45,7 @@ export async function loadBase(
       return own === null ? file : { ...file, moveTo: own.finish() };
     },
   });
-  // Reading to the end of the stream also verifies the envelope's final checksum.
+  // Reading to the end of the stream also verifies the checksum at the end of the archive object.
   if ((await reader.next(({ length }) => length)).length > 0)
     throw corruptFileError(path, null, "it has bytes after its last segment");
   return content;

@@ -17,7 +17,7 @@ import {
   type ObjectName,
 } from "./layout.ts";
 
-/** An object of the listing. `size` is in bytes, as stored. */
+/** An object in the archive's listing. `size` is its stored size in bytes. */
 export interface ListedObject {
   readonly name: string;
   readonly size: number;
@@ -43,15 +43,19 @@ export interface RestorableSpan {
 export interface Gap {
   /** The last restorable state before the gap, or null. */
   readonly after: ArchivePosition | null;
-  /** The next state that can be restored; null: there is none. */
+  /** The first restorable state after the gap, or null. */
   readonly before: ArchivePosition | null;
-  /** The range of entries that no object has. null if `after` is null, because then a base is what is missing. */
+  /** The log entries that the archive lacks. null for a gap at the start of the archive, which lacks a base snapshot instead. */
   readonly missing: readonly [first: LogIndex, last: LogIndex] | null;
   /** The log objects in the gap. They cannot be replayed, because no unbroken log connects them to a base snapshot. */
   readonly stranded: readonly LogObject[];
 }
 
-/** The archived objects of one history of a cluster, and the ranges that they can restore. */
+/**
+ * The archived objects of one history, and the ranges that they can restore. A history is one timeline of a cluster's
+ * log. If the log diverges from the archive, as after a disk rollback, a new history begins with the next `branch`
+ * number.
+ */
 export interface HistoryCatalogue {
   readonly clusterId: string;
   readonly branch: number;
@@ -64,7 +68,7 @@ export interface HistoryCatalogue {
   readonly bytes: number;
 }
 
-/** Returns the histories of a listing, sorted by end time. Throws NewerFormatError. */
+/** Groups an archive's objects into one catalogue per cluster and branch, sorted by end time. Throws NewerFormatError. */
 export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonly HistoryCatalogue[] {
   const named = listing.flatMap((listed): (ObjectName & ListedObject)[] => {
     const parsed = parseObjectName(listed.name);
@@ -100,8 +104,8 @@ export function buildHistoryCatalogue(
     bases = bases.slice(span.bases.length);
   }
   const bytes = objects.reduce((sum, { size }) => sum + size, 0);
-  // Log objects before the first base snapshot count as a gap only if an earlier snapshot was lost, which a state hash
-  // from that time proves. Otherwise the first snapshot's upload has merely failed.
+  // Log objects may precede the oldest base snapshot merely because the first upload of a snapshot failed. That is not
+  // a gap. But if a state hash also precedes the oldest snapshot, an earlier snapshot existed and was lost.
   const hadBase = ({ index }: ArchivePosition): boolean =>
     objects.some((each) => each.kind === "hash" && each.index < index);
   const gaps = findGaps(spans, logs, Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes))).filter(
@@ -141,8 +145,8 @@ function restorableSpanFromBase(
 }
 
 /**
- * Returns the gaps before, between and after the restorable ranges. `lastIndex` is the last entry known to have been
- * archived: a state hash proves that too, because it is uploaded after its entry.
+ * Returns the gaps before, between and after the restorable spans. `lastIndex` is the last entry that is known to have
+ * been archived. It may come from a state hash, because a hash is uploaded only after its entry.
  */
 function findGaps(
   spans: readonly RestorableSpan[],

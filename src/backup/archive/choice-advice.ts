@@ -1,4 +1,4 @@
-/** Says which history to choose where a restore of the latest state needs --from-cluster (rule K7). */
+/** Tells the user what to pass to --from-cluster when an archive holds several cluster histories (K7 in RULES.md). */
 import { quotedCommand } from "../../health/command-text.ts";
 import type { HistoryCatalogue } from "./catalogue.ts";
 import { candidateHistories } from "./choice.ts";

@@ -35,9 +35,10 @@ export function lastKnownIndex({ objects, notes }: HistoryCatalogue): LogIndex {
 }
 
 /**
- * Chooses the history to restore: the one with `clusterId`, or else the only one that can contain `point`. For a null
- * point, that is the history which has replaced all others. Throws RaftKvError "failedPrecondition" unless exactly one
- * fits. `known` has all histories of the archive.
+ * Chooses which of an archive's cluster histories to restore. The history must match `clusterId`, if given, and be able
+ * to contain `point`. A null point selects the history that has replaced all others.
+ *
+ * Throws RaftKvError "failedPrecondition" unless exactly one of `clusters` fits. `known` lists the whole archive.
  */
 export function chooseCluster(
   location: string,
@@ -77,7 +78,10 @@ export function chooseCluster(
   throw new RaftKvError("failedPrecondition", `${location} ${why}: ${list}`);
 }
 
-/** Returns the histories that an id means: all of a cluster, or one with its number, as in "ID.1". null means all. */
+/**
+ * Filters the histories by id. "CLUSTER" matches every branch of that cluster, and "CLUSTER.1" only branch 1. null
+ * matches everything.
+ */
 export function historiesMatchingId(
   all: readonly HistoryCatalogue[],
   id: string | null,
@@ -99,9 +103,12 @@ export function findOriginMarker(
 }
 
 /**
- * Returns whether `child` supersedes `other`. That is so if `child` has all entries of `other`. A restored or forced cluster also
- * supersedes its parent and earlier histories that never had a key, unless they kept running. A standby supersedes its
- * own empty history from before it copied its source.
+ * Returns whether a restore of the latest state can ignore `other` in favour of `child`. There are three cases:
+ * - `child` has every entry of `other`.
+ * - `child` is a restored or forced cluster, and `other` is its parent or never had a key.
+ * - `child` is a standby, and `other` is its empty log from before it copied its source.
+ *
+ * The last two cases do not apply if `other` kept running after `child` began.
  */
 function supersedesHistory(
   child: HistoryCatalogue,
@@ -119,7 +126,7 @@ function supersedesHistory(
   return lastKnownIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
 }
 
-/** Returns whether a history is known to have run after a later one had begun. */
+/** Returns whether the cluster archived in `history` is known to have kept running after `later` began. */
 function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue): boolean {
   const endIndex = findOriginMarker(later, history)?.parentIndex || Infinity;
   return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
@@ -182,7 +189,8 @@ export function candidateHistories(
       );
   }
   const writing = historiesActiveAt(clusters, point.timeMs, nowMs);
-  // A concurrent history is a candidate too: it may have been idle at that time, or its objects may have expired.
+  // Also include every cluster that ran alongside an active one. Such a cluster may lack objects for the requested time
+  // only because it was idle, or because they have expired.
   const isBeside = (each: HistoryCatalogue, other: HistoryCatalogue): boolean =>
     hasRunConcurrently(each, other) ||
     (hasRunConcurrently(other, each) &&
@@ -222,8 +230,8 @@ function checkTimeIsUnambiguous(
 }
 
 /**
- * Returns when an origin marker was written: by the agent's clock, or by the storage's clock if the agent's time is
- * impossible.
+ * Returns when an origin marker was written, by the backup agent's clock. If that time is impossible, returns the
+ * storage's modification time instead.
  */
 function historyStartTimeMs({ timeMs, modifiedMs }: OriginMarkerName & ListedObject): number {
   return modifiedMs && isImpossibleTime(timeMs, modifiedMs) ? modifiedMs : timeMs;
@@ -304,7 +312,10 @@ export function lastSpanStartingBefore(
   return found ?? null;
 }
 
-/** Returns whether a restorable range that begins before the restore point extends to it. `all` includes damaged objects. */
+/**
+ * Returns whether a span extends as far as `point`. The span must begin before `point`. `all` is the catalogue
+ * including damaged objects.
+ */
 export function spanCoversRestorePoint(
   { last, logs }: RestorableSpan,
   point: ArchivePoint,

@@ -1,6 +1,6 @@
 /**
- * Compares a replay with the cluster's state hashes (rule K6). One hash is enough, because a divergence persists, and
- * hashing visits every key.
+ * Verifies a replayed state against the state hashes in the archive (K6 in RULES.md). Only one hash is compared,
+ * because hashing visits every key, and a state that has diverged stays different.
  */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import { readHash } from "./archive-objects.ts";
@@ -38,8 +38,9 @@ export async function verifyHashBeforePoint(
 }
 
 /**
- * Verifies a replay of log objects from release 0.3 by running a second replay up to the next hash. They have no
- * running checksum, so they may splice two histories. Rejects with RaftKvError "corruption" on a mismatch.
+ * Verifies a replay that used log objects from release 0.3. Those objects have no running checksum, so entries of two
+ * diverged logs could be mixed unnoticed. A second replay therefore runs on to the next stored state hash. Rejects with
+ * RaftKvError "corruption" if the hash differs.
  */
 export async function verifyLegacyLog(context: HashCheckContext, replay: ArchiveReplay): Promise<void> {
   const { readContext, span, damaged } = context;
@@ -60,8 +61,8 @@ export async function verifyLegacyLog(context: HashCheckContext, replay: Archive
 }
 
 /**
- * Checks that the objects before a gap match the lineage of the state after it, because running checksums stop at a
- * gap. Rejects with RaftKvError "corruption" otherwise.
+ * Checks that the objects before and after a gap in the archive come from the same log. Running checksums cannot be
+ * followed across a gap, so this compares lineage samples. Rejects with RaftKvError "corruption" on a mismatch.
  */
 export async function verifyLineageAcrossGaps(
   { readContext, history, damaged }: HashCheckContext,

@@ -1,4 +1,4 @@
-/** How messages describe what an archive covers. Times are in UTC, in a form that --at accepts. */
+/** Formats the restorable ranges of an archive for messages. Times are in UTC, in a form that --at accepts. */
 import type { HistoryCatalogue, Gap, RestorableSpan } from "./catalogue.ts";
 import { paddedIndex, type ArchivePosition, historyFolder, type HistoryName } from "./layout.ts";
 
@@ -22,7 +22,7 @@ export function restorableSpanText({ first, last }: RestorableSpan): string {
   return `${archivePositionText(first)} to ${archivePositionText(last)}`;
 }
 
-/** Returns how --from-cluster names a history. */
+/** Returns the value for --from-cluster: "CLUSTER" for the first branch, and "CLUSTER.BRANCH" for later ones. */
 export function historyId({ clusterId, branch = 1 }: HistoryName): string {
   return branch === 1 ? clusterId : `${clusterId}.${branch}`;
 }

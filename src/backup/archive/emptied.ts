@@ -1,11 +1,11 @@
-/** Detects a cluster that started empty in place of one with keys, as after the loss of all volumes (rule K7). */
+/** Detects that a cluster with keys was replaced by an empty one, for example after all volumes were lost (K7 in RULES.md). */
 import type { HistoryCatalogue } from "./catalogue.ts";
 import { findOriginMarker } from "./choice.ts";
 import { lastKeyCount } from "./coverage-text.ts";
 
 /**
- * Returns the last history with keys that was lost when the cluster `own` started empty. Returns null if there is none,
- * or if `own` has no base snapshot yet.
+ * Checks whether the cluster archived in `own` started empty in place of a cluster that had keys, and returns the
+ * catalogue of the last such cluster. Returns null if there is none, or if `own` has no base snapshot yet.
  */
 export function findHistoryLostToEmptyStart(
   all: readonly HistoryCatalogue[],
@@ -25,7 +25,7 @@ export function findHistoryLostToEmptyStart(
   return lost.find((other) => !lost.some((later) => isSuccessorHistory(later, other))) ?? null;
 }
 
-/** Returns whether `later` began after `earlier`, which no agent has seen running since. */
+/** Returns whether `later` began after `earlier`, and no backup agent has seen `earlier` running since then. */
 function isSuccessorHistory(later: HistoryCatalogue, earlier: HistoryCatalogue): boolean {
   return (
     (findOriginMarker(later, earlier)?.parentIndex ?? 0) > 0 &&

@@ -1,4 +1,7 @@
-/** Finds a folder that has the objects of two histories, as after an archive was copied over another one (rule K5). */
+/**
+ * Detects an archive folder that mixes two diverged logs, for example after one archive was copied over another (K5 in
+ * RULES.md).
+ */
 import { nullIfExpected } from "../../base/errors.ts";
 import { readLogObject, type ReadableStore } from "./archive-objects.ts";
 import type { HistoryCatalogue, ListedObject } from "./catalogue.ts";
@@ -9,9 +12,11 @@ export function mixedHistoriesText(one: ListedObject, other: ListedObject): stri
 }
 
 /**
- * Finds where two histories diverge within one folder, and marks all objects from there on as damaged, because it is
- * unknown which history is wanted. Resolves to true if the folder certainly has no such fork. Only log objects that
- * overlap an object with another lineage sample need to be read.
+ * Looks for a fork: an index at which the objects of one folder disagree about the log. All objects from the fork on
+ * are marked as damaged, because it is unknown which side the user wants. Resolves to true if there is certainly no
+ * fork.
+ *
+ * A log object is downloaded only if it overlaps an object that has a different lineage sample.
  */
 export async function markForksDamaged(
   store: ReadableStore,

@@ -24,7 +24,7 @@ const ARCHIVE_FORMAT = 2;
 
 export interface HistoryName {
   readonly clusterId: string;
-  /** The number of this history among those of its cluster. Defaults to 1. */
+  /** Numbers the diverged logs that are archived under one cluster id. Defaults to 1. */
   readonly branch?: number;
 }
 
@@ -92,9 +92,12 @@ export function markerFormat(hasLineage: boolean): MarkerFormat {
 }
 
 /**
- * The name of an empty marker object that records where a history branched off. This history shares the entries up to
- * `index` with the folder `parent`, which ended at `parentIndex` when this history began. If `parentIndex` is 0, the
- * marker records instead that this history was still running after `parent` had begun.
+ * The name of an empty object that relates the log in its own folder to the log in the folder `parent`.
+ *
+ * Normally it records a branch point: both logs share the entries up to `index`, and the parent's log ended at
+ * `parentIndex` when the branch began.
+ *
+ * If `parentIndex` is 0, it records that this folder's cluster was still running after the one in `parent` had started.
  */
 export interface OriginMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "origin";
@@ -128,7 +131,10 @@ const NAME_FIELD_PATTERNS: Readonly<Record<string, RegExp>> = {
   quiet2: /^\d{16}-\d+$/,
 };
 
-/** Returns the folder of a cluster. Its id can be any text, so each unusual character is written as "_" and four hex digits. */
+/**
+ * Returns the folder name for a cluster id. An id can be any text, so unusual characters are escaped as "_" and four
+ * hex digits.
+ */
 function clusterFolderName(clusterId: string): string {
   return clusterId.replaceAll(/[^A-Za-z0-9-]/g, (c) => `_${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }

@@ -18,7 +18,8 @@ export function listingIntervalMs(location: string): number {
 /** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */
 export function knownIdleUntilMs(history: HistoryCatalogue, nowMs: number): number {
   const lastIndex = lastKnownIndex(history);
-  // Ignore notes from the future and cap each at its storage time, so that one fast clock cannot extend the coverage.
+  // An agent with a fast clock must not extend the result. So ignore markers from the future, and cap each marker's
+  // time at the modification time that the storage reports.
   return history.notes
     .filter(({ kind, index, timeMs }) => kind === "quiet" && index === lastIndex && timeMs <= nowMs)
     .reduce((most, { timeMs, modifiedMs = Infinity }) => Math.max(most, Math.min(timeMs, modifiedMs)), 0);

@@ -26,17 +26,23 @@ export interface ArchiveReadContext {
   readonly store: ReadableStore;
   /** The directory for the restored values. It needs free space for a base and the log after it. */
   readonly directory: string;
-  /** Whether the base's values go to files that a new member takes over without a copy. A killed process leaves them in `directory`. */
+  /**
+   * Whether to write the base snapshot's values to named files, which a new member can move into place instead of
+   * copying. If the process is killed, these files remain in `directory`.
+   */
   readonly movesSegments?: boolean;
   /** Creates the temporary files for restored values. Defaults to ScratchFile.create. */
   readonly createScratch?: typeof ScratchFile.create;
-  /** Returns the time of day. The default is that of this machine. */
+  /** Returns the wall-clock time. Defaults to this machine's clock. */
   readonly wallMs?: () => number;
   /** Receives progress text. It may throw to abort the read. */
   readonly onProgress?: (text: string) => void;
 }
 
-/** A state restored from an archive. Compactions are applied, because they affect later entries, but they discard no history. */
+/**
+ * A state restored from an archive. A replayed compaction advances the compacted revision, because later entries depend
+ * on that, but the old revisions are kept.
+ */
 export class ArchiveReplay implements AsyncDisposable {
   readonly machine = new KvStateMachine();
   readonly base: BaseObject;
@@ -50,7 +56,10 @@ export class ArchiveReplay implements AsyncDisposable {
   readonly #files: AsyncDisposable;
   #term: Term;
   #configuration: Configuration;
-  /** The state's real compacted revision. `history()` lowers it in the store, and `advance` puts it back. */
+  /**
+   * The compacted revision according to the replayed log. `history()` temporarily lowers the store's compacted
+   * revision, and `advance` restores it from this field.
+   */
   #compactedRevision: Revision;
   /** The revision before the last entry. */
   #revisionBeforeLastEntry: Revision = Infinity;
@@ -75,7 +84,10 @@ export class ArchiveReplay implements AsyncDisposable {
     this.machine.restore(content.state);
   }
 
-  /** Loads a base. Resolves to null, and adds it to `damaged`, if it is damaged. Store and scratch file errors propagate. */
+  /**
+   * Loads a base snapshot. If the snapshot is damaged, adds it to `damaged` and resolves to null. Errors of the object
+   * store or the scratch files propagate.
+   */
   static async open(
     readContext: ArchiveReadContext,
     base: BaseObject,
@@ -142,8 +154,8 @@ export class ArchiveReplay implements AsyncDisposable {
         const mayCut = point.kind === "revision" && point.cutsEntry === true;
         const cut = mayCut ? truncateCommandAfterRevision(point.revision, command, machine.store) : null;
         this.#apply(entry, cut ?? command);
-        // Record a truncated entry as a no-op. That adds a lineage sample, so the lineage diverges from the archive
-        // here.
+        // If only part of the entry was applied, the restored state differs from the archived cluster's, and the
+        // lineage must show that. So record a no-op in place of the entry, which also adds a lineage sample.
         machine.addToLineage(
           cut !== null && this.#hasReachedRestorePoint(point)
             ? { ...entry, payload: { kind: "noop" } }
@@ -164,8 +176,8 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   /**
-   * Throws RaftKvError "failedPrecondition" for a revision that a standby's takeover skipped. The lost source may have
-   * used it.
+   * Throws RaftKvError "failedPrecondition" if a standby skipped `revision` when it took over. The source cluster may
+   * have written that revision without the standby receiving it, so its data is unknown.
    */
   throwIfRevisionSkipped(revision: Revision): void {
     const [before, after] = this.#takeoverRevisions;
@@ -204,7 +216,10 @@ export class ArchiveReplay implements AsyncDisposable {
     return point.kind === "revision" && this.machine.revision >= point.revision;
   }
 
-  /** Applies a standby's replication step, spilling to disk as it goes, because a step can be as large as the store. */
+  /**
+   * Applies a batch of changes that a standby copied from its source. The batch can be as large as the store, so values
+   * are moved to disk along the way.
+   */
   #applyStandbyStep(index: number, command: Command): void {
     const { machine } = this;
     const { isStandby } = machine.clusterInfo;

@@ -13,7 +13,7 @@ interface Extent {
   readonly fileOffset: number;
 }
 
-/** The open file. The simulator has one in memory. */
+/** The file operations that `ScratchFile` needs. The simulator implements them in memory. */
 export interface ScratchHandle extends Pick<ReadFile, "readInto" | "close"> {
   append(bytes: Uint8Array): void;
   sync(): Promise<void>;
@@ -21,9 +21,9 @@ export interface ScratchHandle extends Pick<ReadFile, "readInto" | "close"> {
 }
 
 /**
- * Holds the values of a state that is being restored: first the base, then what the log adds. Without `keepsName`, it
- * is unlinked at once, so that a killed process leaves no secrets behind. Methods fail with RaftKvError "diskFull" or
- * "io".
+ * A temporary file for the values of a state that is being restored. Unless created with `keepsName`, the file is
+ * unlinked right after it is opened, so that a killed process leaves no secrets behind. Methods fail with RaftKvError
+ * "diskFull" or "io".
  */
 export class ScratchFile implements ReadFile {
   size = 0;

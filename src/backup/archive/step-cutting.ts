@@ -1,4 +1,7 @@
-/** Truncates a standby's replication step. One step can add many revisions, and a restore may end at any of them (rule K1). */
+/**
+ * Lets a restore stop in the middle of a standby's log entry. One such entry can carry many revisions of the source
+ * cluster, and each of them must be restorable (K1 in RULES.md).
+ */
 import { defined } from "../../base/assert.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";

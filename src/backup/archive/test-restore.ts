@@ -6,7 +6,10 @@ import { parseObjectName } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import type { ArchiveReadContext } from "./replay.ts";
 
-/** Resolves to why the archive cannot be restored; to null if it can. Rejects with RaftKvError if that could not be found out. */
+/**
+ * Restores the base `baseName` and the log after it. Resolves to null on success, or to a message that says what is
+ * wrong with the archive. Rejects with RaftKvError if the test itself could not run.
+ */
 export async function testRestoreArchive(
   readContext: ArchiveReadContext,
   baseName: string,

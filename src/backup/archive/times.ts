@@ -71,8 +71,8 @@ export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, no
 }
 
 /**
- * Returns the time between the first and the last entry after the newest base snapshot, as an absolute value because
- * clocks can jump back. Those entries cannot expire until a newer snapshot is stored.
+ * Returns the time that the log after the newest base snapshot spans. That part of the log cannot expire until a newer
+ * snapshot is stored. The result is an absolute value, because clocks can jump back.
  */
 export function timeSinceBase({ bases, logs }: RestorableSpan): number {
   const { index = 0 } = bases.at(-1) ?? {};
@@ -83,7 +83,7 @@ export function timeSinceBase({ bases, logs }: RestorableSpan): number {
   return Math.abs((times.at(-1) ?? 0) - (times[0] ?? 0));
 }
 
-/** Returns whether `timeMs` may be within a history's lifetime, judging by the timestamps in its object names. */
+/** Returns whether the archived cluster may have been running at `timeMs`, judging by the timestamps in object names. */
 export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, nowMs: number): boolean {
   const [search, times] = [new TimeSearch(timeMs), objectTimestamps(objects)];
   for (const [at, each] of times.entries()) search.add(at + 1, each);
@@ -92,8 +92,10 @@ export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, no
 }
 
 /**
- * Resolves to the range of log indexes that may correspond to `timeMs`, and the time of the last entry read; null if no
- * clock has jumped. `first` is 0 for a time before the archive. Store errors propagate.
+ * Searches the log entries for the range of indexes that may correspond to `timeMs`. Resolves to null if no clock has
+ * jumped, because object names then suffice.
+ *
+ * `first` is 0 if the time precedes the archive. `endMs` is the time of the last entry read. Store errors propagate.
  */
 export async function findIndexRangeAtTime(
   store: ReadableStore,
@@ -137,7 +139,10 @@ export async function findIndexRangeAtTime(
   };
 }
 
-/** Reads the log object that covers `timeMs` to detect a backward clock jump, which names of release 0.3 do not show. */
+/**
+ * Reads the log object that covers `timeMs`, and returns whether its timestamps jump back. Release 0.3 did not record
+ * such jumps in object names.
+ */
 async function hasClockJumpWithinObject(
   store: ReadableStore,
   { spans }: HistoryCatalogue,

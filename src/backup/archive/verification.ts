@@ -21,16 +21,20 @@ export interface Verification {
   /** The number of restored states whose hash matched the hash that the cluster had computed. */
   readonly matches: number;
   readonly lastMatch: ArchivePosition | null;
-  /** The last state that can be restored; null: there is none. */
+  /** The last restorable state, or null if nothing can be restored. */
   readonly last: (ArchivePosition & { readonly keys: number; readonly hash: string }) | null;
 }
 
-/** Verifies one history, holding one state at a time. Damage is reported in the result, and other errors reject. */
+/**
+ * Verifies the objects in `listed`, keeping one restored state at a time. Damage is reported in the result. Other
+ * errors reject.
+ */
 export async function verifyCluster(
   reading: ArchiveReadContext,
   listed: HistoryCatalogue,
 ): Promise<Verification> {
-  // Retry if a "damaged" object has vanished: an agent may have merged it, and the replacement must be verified.
+  // An object can look damaged merely because a backup agent has merged it into a larger one and deleted it. In that
+  // case, verify again with a new listing.
   for (let cluster = listed, attempt = 1; ; attempt++) {
     const verifier = new Verifier(reading, cluster);
     const verification = await verifier.run();

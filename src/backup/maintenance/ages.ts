@@ -1,17 +1,16 @@
 /**
- * Decides which objects are past the retention period. The clocks of the agent, the storage and the cluster must all
- * agree, so one correct clock prevents an early removal. On a single machine they are the same clock, so a jump of all
- * three is ignored too.
+ * Decides which archive objects are past the retention period. An object must be old by three clocks: the backup
+ * agent's, the storage's and the cluster's. One correct clock therefore prevents an early deletion.
  *
- * Example: with --keep 7d, an object is one day old when the clock jumps 30 days ahead. The monotonic clock shows no
- * such time passing, so the object stays.
+ * On a single machine all three can jump together, so ages are also checked against the monotonic clock. For example,
+ * with --keep 7d, an object that is one day old stays even if the wall clock jumps 30 days ahead.
  */
 import { STAMP_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 
 /**
- * If this many intervals between consecutive objects exceed the retention period, the cause is taken to be rare writes,
- * not clock jumps.
+ * An interval between two consecutive objects that exceeds the retention period is suspected to be a clock jump. With
+ * this many such intervals, the cluster is assumed to write rarely instead.
  */
 const MIN_INTERVALS_PROVING_RARE_WRITES = 4;
 
@@ -66,7 +65,8 @@ export class ObjectAges {
       this.#wallClockOffsetMs = offsetMs;
     const wallMs = steadyMs + this.#wallClockOffsetMs;
     const all = clusters.flatMap(({ objects }) => objects);
-    // A new history on a full disk has no objects yet, so the other histories supply the latest time.
+    // If the disk is full, the agent may not have stored any object in its own folder yet. Then take the latest
+    // timestamp from the other folders.
     const witnesses = own.objects.length > 0 ? own.objects : all;
 
     /**
@@ -104,9 +104,9 @@ export class ObjectAges {
 }
 
 /**
- * Returns the objects that are at least `keepMs` old, by adding up the intervals between the timestamps of later
- * objects. An interval may really be a clock jump, so those above `keepMs` are left out, as is the longest remaining
- * one.
+ * Returns the objects that are at least `keepMs` old. An object's age is the sum of the intervals between the objects
+ * that follow it. A long interval could be a clock jump, so the sum omits every interval of `keepMs` or more, and also
+ * the longest of the others.
  */
 function objectsPastRetention(
   objects: readonly ArchiveObject[],

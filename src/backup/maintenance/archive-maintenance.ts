@@ -1,6 +1,7 @@
 /**
- * Keeps an archive small: removes what has expired (expiry.ts), and merges small log objects (merging.ts). A round works from one
- * listing, and every step leaves an archive that restores the whole period. So an agent may die at any step, and needs no lock.
+ * Keeps an archive small by deleting expired objects (expiry.ts) and merging small log objects (merging.ts). Each round
+ * works from one listing. The whole retention period stays restorable after every upload or delete, so an agent can
+ * crash at any point and needs no lock.
  */
 import type { Logger } from "../../base/observability/logger.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
@@ -26,12 +27,15 @@ const DELETES_AT_ONCE = 8;
 const MAX_CONSECUTIVE_DELETE_FAILURES = 64;
 
 export interface ArchiveMaintenanceOptions {
-  /** The archive's store, which must wrap objects in the envelope format. */
+  /** The archive's store. It must add the envelope (../objects/envelope.ts) to the objects that it writes. */
   readonly store: ObjectStore;
   /** The period that stays restorable. */
   readonly keepMs: number;
   readonly log: Logger;
-  /** Returns whether an object of the agent's folder may be from another history. Such an object never replaces another. */
+  /**
+   * Returns whether an object in the agent's folder may come from a log that has diverged from the cluster's.
+   * Maintenance never treats such an object as a replacement for other objects.
+   */
   readonly isForeign?: (object: ArchiveObject) => boolean;
   /** The default is the clocks of this machine. */
   readonly clock?: AgentClocks;
@@ -60,8 +64,8 @@ export class ArchiveMaintenance {
   }
 
   /**
-   * Runs one maintenance round, and resolves to the history's last restorable index, or 0. Without `merges` it uploads
-   * nothing. After a store error, it finishes the unaffected work and then rejects.
+   * Runs one maintenance round, and resolves to the cluster's last restorable log index, or 0. If `merges` is false,
+   * the round only deletes. After a store error, it finishes the unaffected work and then rejects.
    */
   async run(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
     const { store, keepMs, log } = this.#options;
@@ -79,8 +83,8 @@ export class ArchiveMaintenance {
     const { checks } = this.#mergeContext;
     [checks.failure, this.#consecutiveDeleteFailures] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isPastRetention));
-    // Delete nothing from a folder that mixes two histories, or has a gap that could hide such a mix. Its newest base
-    // snapshot has the data of only one of them.
+    // Delete nothing from a folder that mixes two diverged logs: the base snapshot that would remain holds the data of
+    // only one. Also skip folders with a gap, because a gap can hide a divergence.
     const unforked: HistoryCatalogue[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);
@@ -106,8 +110,8 @@ export class ArchiveMaintenance {
   /** Deletes expired objects in a crash-safe order. Resolves to whether all were deleted. */
   async #deleteExpired(expired: Iterable<ArchiveObject>): Promise<boolean> {
     const { hash = [], base = [], log = [] } = Object.groupBy(expired, ({ kind }) => kind);
-    // Delete hashes first, because one without its base looks like a gap. Continue even if a retention lock protects
-    // some.
+    // Delete state hashes first, because a hash whose base snapshot is gone would be reported as a gap. Continue even
+    // if the bucket's retention lock protects some hashes.
     const areHashesGone = await this.#delete(hash);
     this.#consecutiveDeleteFailures = 0;
     // Delete bases before logs, or a leftover base would look like the end of an earlier cluster.

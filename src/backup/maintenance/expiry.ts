@@ -1,8 +1,10 @@
 /**
- * Decides which objects are older than the period that is kept. Every state of the period needs only the newest base from before the
- * period, the anchor, and what follows it. Nothing expires without an intact anchor, so the last state of an idle
- * cluster stays. Example: with --keep 7d and bases that are 12, 8 and 4 days old, the 8-day base is the anchor. The
- * 12-day base and the log up to the anchor expire.
+ * Decides which archive objects have expired. The "anchor" is the newest base snapshot from before the retention
+ * period. Every state in the period can be restored from the anchor and later objects, so earlier objects expire.
+ * Nothing expires without an intact anchor, so the last state of an idle cluster always stays.
+ *
+ * Example: with --keep 7d and bases that are 12, 8 and 4 days old, the 8-day base is the anchor. The 12-day base and
+ * the log up to the anchor expire.
  */
 import type { ArchiveObject, BaseObject, HistoryCatalogue, ListedObject } from "../archive/catalogue.ts";
 import type { ObjectChecks } from "./object-checks.ts";
@@ -11,8 +13,8 @@ import type { ObjectChecks } from "./object-checks.ts";
 type RetentionPredicate = (object: ArchiveObject) => boolean;
 
 /**
- * Resolves to the expired objects of these histories. Each history keeps its last state, because a cluster without
- * recent writes may only be idle.
+ * Resolves to the expired objects in `own` and `others`. The last state of each cluster never expires, because a
+ * cluster without recent writes may merely be idle.
  */
 export async function expiredObjects(
   own: HistoryCatalogue,
@@ -21,7 +23,8 @@ export async function expiredObjects(
   checks: ObjectChecks,
 ): Promise<readonly ArchiveObject[]> {
   const expired = [await expiredObjectsInHistory(own, isOld, checks)];
-  // Unreadable objects are kept, because another cluster may use another encryption key.
+  // Another cluster may use a different encryption key. Its base snapshots then cannot be verified, so its objects are
+  // kept.
   for (const other of others) expired.push(await expiredObjectsInHistory(other, isOld, checks));
   return expired.flat();
 }

@@ -1,8 +1,10 @@
 /**
- * Merges small log objects in two independent steps: `mergeLogs` writes a larger copy, and `redundantLogObjects` later finds the objects that
- * intact copies have replaced. An object is removed only in favour of objects that outrank it (more entries, then the
- * higher name). So whatever several agents have listed,
- * the highest intact object with an entry is never removed.
+ * Merges small log objects in two independent phases. `mergeLogs` writes a larger copy. Later, `redundantLogObjects`
+ * finds the originals that can be deleted.
+ *
+ * Several agents may do this concurrently, and must not delete each other's copies. Objects are therefore ranked by
+ * entry count and then by name, and an object is deleted only if higher-ranked objects replace it. The highest-ranked
+ * intact copy of each entry always survives.
  */
 import { defined } from "../../base/assert.ts";
 import { binarySearchFirst } from "../../base/bisect.ts";
@@ -26,8 +28,8 @@ export interface MergeContext {
   readonly store: ObjectStore;
   readonly checks: ObjectChecks;
   /**
-   * The names of log objects that have reached the uncompressed size limit. They are not merged again, even if they are
-   * stored small.
+   * The names of log objects that have reached the uncompressed size limit. They are not merged again, however small
+   * they are after compression.
    */
   readonly fullObjectNames: Set<string>;
 }
@@ -63,8 +65,8 @@ class MergedLog {
   }
 
   /**
-   * Returns whether `log` may be appended to this merged object. Both must be from the same history, and either both or
-   * neither must have a running checksum.
+   * Returns whether `log` may be appended to this merged object. Its running checksum must continue that of the
+   * previous object. Objects with and without running checksums are never merged together.
    */
   isContinuedBy(log: LogObject, entries: readonly Entry[]): boolean {
     const last = this.#sources.at(-1);
@@ -131,8 +133,8 @@ function dropLargeLeadingObjects(run: readonly LogObject[]): readonly LogObject[
 }
 
 /**
- * Yields groups of redundant log objects, which can be deleted. All their entries are also in intact objects that pass
- * `isSettled`.
+ * Yields groups of log objects that can be deleted, because other objects hold all their entries. A replacement counts
+ * only if it is intact and `isSettled` accepts it.
  */
 export async function* redundantLogObjects(
   checks: ObjectChecks,

@@ -10,7 +10,7 @@ import { MissingKey } from "../objects/encryption.ts";
 export class ObjectChecks {
   /** The names of the objects that were damaged or unreadable. */
   readonly faultyObjectNames = new Set<string>();
-  /** Why an object could not be read. It is tried again in the next round. */
+  /** The first store error of this maintenance round, or null. The failed operation is retried in the next round. */
   failure: RaftKvError | null = null;
   readonly #store: ObjectStore;
   readonly #log: Logger;

@@ -30,7 +30,7 @@ const READ_BYTES = 1024 * 1024;
 const DRAFT_ABANDONED_AFTER_MS = 3_600_000;
 const SWEEP_EVERY_MS = 600_000;
 
-/** Matches a history folder named by a generated cluster id, and the paths inside it. */
+/** Matches a cluster's folder in the archive, and the paths inside it, if the cluster has a generated id. */
 const HISTORY_PATH_PATTERN = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
 
 const ERROR_CODE_BY_ERRNO: Readonly<Record<string, ErrorCode>> = {
@@ -66,7 +66,10 @@ export class DirectoryStore implements ObjectStore {
     this.#mounts = new MountGuard(this.#root, mountTable);
   }
 
-  /** Records which volume holds the directory, as every other call does. Later calls fail while that volume is unmounted. */
+  /**
+   * Records which volume holds the directory, so that later calls fail while that volume is unmounted. Reads and writes
+   * record the volume too.
+   */
   recordMountedVolume(): Promise<void> {
     return this.#withStoreErrors("open", "", () => this.#mounts.check());
   }

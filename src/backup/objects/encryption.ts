@@ -10,7 +10,10 @@ import { decodeTextFile } from "../../base/text-encoding.ts";
 import { ChunkReader } from "./chunk-reader.ts";
 
 const AGE_SIGNATURE = "age-encryption.org/v1\n";
-/** The header stanza that lists key fingerprints, so that an altered header is not taken for a wrong key. Other programs ignore it. */
+/**
+ * The name of an extra stanza in the age header, which lists the fingerprints of the keys. It distinguishes a damaged
+ * header from a wrong key. Other programs ignore it.
+ */
 const FINGERPRINTS_STANZA = "raftkv-keys";
 const MAX_HEADER_BYTES = 64 * 1024;
 const MAX_KEY_FILE_BYTES = 64 * 1024;
@@ -28,10 +31,13 @@ export class MissingKey extends RaftKvError {
   }
 }
 
-/** The keys of a key file. Objects are encrypted for all of them, and opened with any. The fields are private, so that no log has them. */
+/**
+ * The age keys from one key file. An object is encrypted to all of the keys, and any one can decrypt it. The keys are
+ * in private fields so that they cannot end up in a log.
+ */
 export class ArchiveKey {
   readonly file: string;
-  /** Each secret key with its public key. */
+  /** Maps each secret key to its public key. */
   #identities: ReadonlyMap<string, string>;
   #recipients: readonly string[];
 
@@ -41,7 +47,7 @@ export class ArchiveKey {
     this.#recipients = recipients;
   }
 
-  /** Reads a file of age-keygen. Rejects with RaftKvError, which never quotes the file. */
+  /** Reads a key file as age-keygen writes it. Rejects with RaftKvError, whose message never includes the file's content. */
   static async read(file: string): Promise<ArchiveKey> {
     if (/AGE-SECRET-KEY-/i.test(file) && /[a-z\d]{58}/i.test(file)) {
       throw new RaftKvError("invalidArgument", "give the name of a file with the key, not the key itself");
@@ -59,7 +65,8 @@ export class ArchiveKey {
     const { Encrypter, identityToRecipient } = await import("age-encryption");
     const [identities, recipients] = [new Map<string, string>(), new Set<string>()];
     for (const [at, line] of text.split(/\r\n?|\n/).entries()) {
-      // age-keygen prints "Public key: …" to the terminal, from where people copy it with the key.
+      // Ignore "Public key: …" lines. age-keygen prints such a line to the terminal, and users paste it along with the
+      // secret key.
       const key = line.replaceAll(/#.*|^\s*public key:.*|[\s"'\u200B]|\p{Cc}/giu, "");
       if (key === "") continue;
       try {
@@ -104,7 +111,7 @@ export class ArchiveKey {
     return { start: emptyFile.subarray(0, -TAG_BYTES), fileKey };
   }
 
-  /** Returns whether a header names exactly these keys. */
+  /** Returns whether the fingerprints in an age header are exactly those of this key file. */
   matchesHeaderKeys(header: string): boolean {
     const named = new RegExp(`\n-> ${FINGERPRINTS_STANZA} (.*)`).exec(header)?.[1]?.split(" ") ?? [];
     return named.toSorted().join() === this.#recipients.map(fingerprintOf).toSorted().join();

@@ -37,9 +37,11 @@ const SMALL_BLOCK_BYTES = 64 * 1024;
 const MAX_REMEMBERED_UPLOAD_SIZES = 10_000;
 
 /**
- * Puts objects into their envelopes, and takes them out. `get` yields only checked bytes, but an object is known to be whole only
- * when the iteration has ended. It throws "corruption" for an object that is truncated, altered or renamed, and
- * "failedPrecondition" for a missing or wrong key and for a later format. Objects without encryption open with any key.
+ * An object store that compresses, checksums and optionally encrypts the objects of another store.
+ *
+ * `get` yields only verified bytes, but the object is known to be complete only when the iteration ends. It throws
+ * "corruption" if the object is truncated, altered or renamed. It throws "failedPrecondition" if the key is missing or
+ * wrong, or the format is too new. An unencrypted object can be read whether or not a key is given.
  */
 export class EnvelopeStore implements ObjectStore {
   readonly location: string;
@@ -167,8 +169,8 @@ async function* unpackEnvelope(
     const frame = await take(lengths.readUInt32LE(0));
     checksum = checksumOf(checksum, lengths, frame);
     if (!blockHead.equals(skippableFrame(lengths, checksum))) throw damage("is altered: a checksum differs");
-    // The first checksum also covers the header, so the version is checked only now. Later formats must keep that
-    // checksum's layout.
+    // Check the version only now that the first checksum has proved the header intact. Future formats must therefore
+    // keep the layout of that checksum.
     if (isFirst) checkHead(head, name, path);
     if (frame.length === 0) break;
     const block = await decompressBlock(frame, lengths.readUInt32LE(4), smallBytes).catch(() => null);

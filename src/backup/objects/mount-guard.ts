@@ -1,10 +1,16 @@
 import { readFile, realpath, stat } from "node:fs/promises";
 import { dirname } from "node:path";
 
-/** Resolves to mount points, including all at and above the existing `path`. A mount point appears once for each mount on it. */
+/**
+ * Lists mount points, including at least those that contain `path`, which must exist. A mount point is listed once for
+ * each volume that is mounted on it.
+ */
 export type MountTable = (path: string) => Promise<readonly string[]>;
 
-/** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
+/**
+ * Detects that a directory's volume was unmounted. Without this check, the path would lead to the underlying disk, and
+ * the directory would simply look empty.
+ */
 export class MountGuard {
   /** A generation counter, incremented whenever the path may have come to refer to another directory. */
   volumeGeneration = 0;

@@ -6,7 +6,7 @@ export interface ObjectInfo {
   readonly name: string;
   /** The stored size in bytes, after compression and encryption. */
   readonly size: number;
-  /** When it was written, in milliseconds since 1970 on the clock of the storage. */
+  /** When the object was written, in milliseconds since 1970 by the storage's clock. */
   readonly modifiedMs: number;
 }
 
@@ -22,13 +22,17 @@ export interface ObjectStore {
   /** The directory or URL, for messages. */
   readonly location: string;
   /**
-   * Resolves when the object is durable. It appears whole or not at all, and replaces one of the same name. Passes on the error of a
-   * stream, and then stores nothing. A bucket needs `expectedBytes` for an object above 78 GiB.
+   * Stores an object atomically, replacing any object of the same name, and resolves when it is durable. If the
+   * `content` stream throws, nothing is stored and the error propagates. S3 needs `expectedBytes` for objects above 78
+   * GiB.
    */
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void>;
   /** Yields the content. The iteration throws MissingObject if there is no such object. */
   get(name: string): AsyncIterable<Uint8Array>;
-  /** Returns the objects whose names begin with `prefix`, at any depth, sorted by name. It may miss those that change meanwhile. */
+  /**
+   * Returns the objects whose names begin with `prefix`, at any depth, sorted by name. Objects that change during the
+   * listing may be missed.
+   */
   list(prefix: string): Promise<readonly ObjectInfo[]>;
   /** Does nothing if there is no such object. */
   delete(name: string): Promise<void>;
@@ -39,13 +43,16 @@ export interface ObjectStore {
   hasOtherKeys?(name: string): Promise<boolean>;
   /** Accepts the currently mounted volume, so that calls stop failing with ReplacedArchive. */
   acceptVolume?(): void;
-  /** Returns another handle to the same archive, with its own `acceptVolume` state. */
+  /** Returns another handle to the same archive. Calling `acceptVolume` on one handle does not affect the others. */
   newHandle?(): ObjectStore;
-  /** Returns the size that a listing must show for a recent upload of this process. */
+  /** Returns the stored size of an object that this process uploaded recently, so that a listing can be checked against it. */
   uploadedSize?(name: string): number | undefined;
 }
 
-/** An object was not found. This is damage only if a new listing still has it, because agents merge and remove objects. */
+/**
+ * An object was not found. Backup agents merge and delete objects, so this means damage only if a fresh listing still
+ * shows the object.
+ */
 export class MissingObject extends RaftKvError {
   constructor(store: ObjectStore, name: string) {
     super("corruption", `${store.location}/${name} is missing`);
@@ -53,8 +60,8 @@ export class MissingObject extends RaftKvError {
 }
 
 /**
- * Another volume was mounted over the archive, so a writer's earlier listings are invalid. Until `acceptVolume`, only a
- * listing of the whole archive works.
+ * Another volume was mounted over the archive, so earlier listings are out of date. Until `acceptVolume` is called,
+ * every call except `list("")` fails with this error.
  */
 export class ReplacedArchive extends RaftKvError {
   constructor(store: ObjectStore) {

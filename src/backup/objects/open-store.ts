@@ -6,7 +6,10 @@ import { ArchiveKey } from "./encryption.ts";
 import { EnvelopeStore } from "./envelope.ts";
 import type { S3Settings } from "./s3/s3-client.ts";
 
-/** The settings for opening an archive. They name the files with secrets, but contain none. A null field selects the default. */
+/**
+ * The settings for opening an archive. They hold the paths of files with secrets, never the secrets themselves. A null
+ * field selects the default.
+ */
 export interface ArchiveAccess {
   readonly keyFile: string | null;
   readonly s3: S3Settings;

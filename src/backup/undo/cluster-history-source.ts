@@ -21,11 +21,14 @@ import {
  */
 const TARGET_PAGE_BYTES = 2 * 1024 * 1024;
 /**
- * The size limit of a Range response. A request can only limit the number of keys, so a larger response is refused and
- * the request repeated with fewer keys.
+ * The largest Range response that this client accepts. Range can limit only the number of keys, not bytes, so the
+ * client rejects a larger response and retries with fewer keys.
  */
 export const MAX_PAGE_BYTES: number = 2 * TARGET_PAGE_BYTES;
-/** The estimated memory of a key-value pair beyond its bytes. This also exceeds its overhead in a message. */
+/**
+ * The estimated memory that a key-value pair takes in addition to its key and value. The estimate also covers the
+ * pair's protobuf overhead.
+ */
 const KEY_VALUE_OVERHEAD_BYTES = 256;
 /** The factor by which the key limit may grow from one page to the next. It is also the key limit of the first page. */
 const PAGE_GROWTH_FACTOR = 8;
@@ -49,15 +52,16 @@ export class ClusterHistorySource implements HistorySource {
       return await this.#history.moment(query);
     } catch (error) {
       if (!isUnimplemented(error) || !("revision" in query)) throw error;
-      // Older servers lack the Moment call, but can read at a revision. The read itself reports a compaction.
+      // Older servers lack the Moment RPC, which maps between revisions and times. Only check that the revision is not
+      // in the future. If it is compacted, the later read reports that.
       const revision = Math.min(query.revision, await this.#latestRevision());
       return { outcome: revision === query.revision ? "found" : "future", revision, timeMs: 0 };
     }
   }
 
   /**
-   * Reads the latest revision without needing key permissions. An empty Txn is serializable, so a linearizable call
-   * comes first.
+   * Reads the latest revision with an empty Txn, which needs no key permissions. An empty Txn may return a stale
+   * revision, so a linearizable MemberList first makes the member catch up.
    */
   async #latestRevision(): Promise<number> {
     await this.#etcd.call("Cluster/MemberList", { linearizable: true });
@@ -67,7 +71,7 @@ export class ClusterHistorySource implements HistorySource {
   async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
     const { range, keysOnly = false, serializable = false } = query;
     let [start, left, pageKeys] = [range.start, query.limit ?? Infinity, PAGE_GROWTH_FACTOR];
-    // Every page reads the revision of the first one.
+    // Read all pages at the same revision as the first page.
     let revision = query.revision ?? 0;
     while (left > 0) {
       const limit = Math.min(pageKeys, left);

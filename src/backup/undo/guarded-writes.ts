@@ -1,4 +1,4 @@
-/** The calls with which an undo reads and changes the present keys. All reject with RaftKvError. */
+/** The RPCs that `raftkv undo` uses to read current keys and to write them conditionally. All reject with RaftKvError. */
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
@@ -55,8 +55,8 @@ export async function writeIfUnmodified(
 }
 
 /**
- * Reads the current state of each step's key, and resolves to the results of `judge`. The values are not kept, because
- * they may be very large.
+ * Reads the current state of each key in `steps`, and maps it through `judge`. Only the results are kept, because the
+ * values may be very large.
  */
 export async function mapCurrentKeys<T>(
   etcd: Pick<EtcdClient, "call">,

@@ -40,7 +40,7 @@ export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
 export interface HistorySource {
   readonly kind: "cluster" | "archive";
   lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime>;
-  /** Yields keys in their order, all of one revision. */
+  /** Yields the keys at one revision, in sorted pages. */
   keys(query: KeysQuery): AsyncIterable<readonly StoredKey[]>;
   /** Yields changes, the oldest first. */
   changes(query: Omit<ChangesQuery, "cursor" | "newestFirst" | "limit">): AsyncIterable<ChangeBatch>;
@@ -65,8 +65,8 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
 }
 
 /**
- * Resolves to the revision at which a listing of the changes since `since` starts; for null, to the oldest revision.
- * The outcome is "compacted" if some of those changes may be gone.
+ * Resolves to the starting revision for listing the changes after `since`. If `since` is null, that is the oldest
+ * revision. The outcome is "compacted" if some of the changes may no longer exist.
  */
 export async function revisionBeforePoint(
   past: HistorySource,
@@ -120,8 +120,8 @@ export function ambiguousTimeError(
 }
 
 /**
- * Resolves a user's time or revision to a readable revision. Otherwise rejects with a RaftKvError that names the
- * nearest readable revision.
+ * Converts a time or revision from the user into a revision that can be read. If the point is compacted or in the
+ * future, rejects with a RaftKvError that names the nearest readable revision.
  */
 export async function resolvePastPoint(
   past: HistorySource,

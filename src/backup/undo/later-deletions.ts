@@ -6,14 +6,18 @@ import { newestRevision, type HistorySource } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /**
- * The keys that other clients have deleted since a revision. A Txn compare cannot tell a key that has stayed missing from one that
- * was put and deleted again, so an undo reads that from the history before it brings keys back.
+ * Tracks the keys that other clients have deleted since a revision, which an undo must not recreate. To a Txn compare,
+ * a key that was put and deleted again looks the same as a key that stayed absent. So the deletions are read from the
+ * change history.
  */
 export class LaterDeletions {
   readonly #keys = new Set<ByteString>();
   /** The revisions that the undo itself wrote. Their deletions are skipped to save memory. */
   readonly #undoRevisions: ReadonlySet<Revision>;
-  /** A range that covers all keys to recreate; null if there are none, or the cluster's release has no history calls. */
+  /**
+   * A range that covers all keys that the undo will recreate. null if there are none, or if the cluster is too old to
+   * list past changes.
+   */
   #range: KeyRange | null = null;
   #lastReadRevision: Revision;
 

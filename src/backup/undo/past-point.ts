@@ -6,7 +6,7 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 
 export type RevisionOrTime =
   | { readonly kind: "revision"; readonly revision: Revision }
-  /** `zone` is the one in which the text was read: a name such as "Europe/Berlin", or an offset. */
+  /** `zone` is the time zone in which the user's input was interpreted: a name such as "Europe/Berlin", or an offset. */
   | { readonly kind: "time"; readonly timeMs: number; readonly zone: string };
 
 export const REVISION_OR_TIME_SYNTAX =
@@ -31,7 +31,7 @@ const CALENDAR_TIME = new RegExp(
   "i",
 );
 
-/** A value of TZ in the form of POSIX, without daylight saving time. Its offset counts westwards. */
+/** Matches a POSIX-style TZ value without daylight saving time, such as "EST5". A positive offset means west of UTC. */
 const POSIX_ZONE = /^(?:[a-z]{3,}|<[\w+-]{3,}>)([+-]?)(\d\d?)(?::(\d\d)(?::00)?)?$/i;
 
 /**
@@ -60,9 +60,11 @@ export function parseTzVariable(tz: string | undefined): string | null {
 }
 
 /**
- * Parses a revision or a time, relative to `nowMs`; returns null for an unknown form. The time zone defaults to `zone`,
- * and the day to today. Throws RaftKvError for a local time that daylight saving repeats or skips, and for a time
- * without a zone if `zone` is null.
+ * Parses a revision or a time, or returns null if the syntax is unknown. The time zone defaults to `zone`, and the day
+ * to that of `nowMs`.
+ *
+ * Throws RaftKvError if a daylight saving change repeats or skips the time. Also throws if the time needs a default
+ * zone and `zone` is null.
  */
 export function parseRevisionOrTime(
   typed: string,

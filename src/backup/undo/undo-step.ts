@@ -23,7 +23,10 @@ export function isStepAlreadyApplied({ value, lease }: UndoStep, present: Stored
   return value === (present?.value ?? null) && lease === (present?.lease ?? NO_LEASE);
 }
 
-/** Yields the puts and deletes that revert a revision. `onPartial` is called if the user may not read all of the range. */
+/**
+ * Yields the puts and deletes that revert a revision. Calls `onPartial` if the user lacks read permission for part of
+ * the range.
+ */
 export async function* stepsToRevert(
   past: HistorySource,
   range: KeyRange,
@@ -46,7 +49,7 @@ export async function* stepsToRevert(
           : "are older than the archive's beginning";
       throw new RaftKvError("failedPrecondition", `the values before revision ${revision} ${problem}`);
     }
-    // A put of the same value has changed nothing.
+    // Skip puts that changed neither the value nor the lease.
     const real = changes.filter(
       ({ previous, isDeletion, value, lease }) =>
         isDeletion || previous?.value !== value || previous.lease !== lease,

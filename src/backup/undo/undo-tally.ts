@@ -3,12 +3,11 @@ import type { UndoStep } from "./undo-step.ts";
 
 /**
  * What an undo does with a key.
- *
- *   put, delete    it writes the key
- *   unchanged      the key is as wanted already
- *   changedAgain   another write has come since, and is kept
- *   leaseEnded     the old value had a lease that no longer exists
- *   tooLarge       the old value does not fit into a request together with its guard
+ * - put, delete: the undo writes the key.
+ * - unchanged: the key already has the wanted value.
+ * - changedAgain: skipped, because a later write has changed the key.
+ * - leaseEnded: skipped, because the old value's lease no longer exists.
+ * - tooLarge: skipped, because a Txn with the old value exceeds the request size limit.
  */
 export type KeyOutcome = "put" | "delete" | "unchanged" | "changedAgain" | "leaseEnded" | "tooLarge";
 
@@ -39,7 +38,7 @@ export class UndoTally {
   };
   /** The first MAX_SAMPLES writes, for display. */
   readonly samples: UndoStep[] = [];
-  /** What all written keys begin with. null: there are none. */
+  /** The longest common prefix of the written keys; null if no key is written. */
   commonPrefix: ByteString | null = null;
 
   get writes(): number {

@@ -23,7 +23,7 @@ import { isStepAlreadyApplied, stepsToRevert, diffKeysIntoUndoSteps, type UndoSt
 import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
 
 export interface UndoGoal {
-  /** "revision": take back what that revision changed. "to": make the range what it was at that revision. */
+  /** "revision" reverts the changes of that one revision. "to" resets the key range to its state at that revision. */
   readonly kind: "revision" | "to";
   readonly revision: Revision;
   readonly range: KeyRange;
@@ -35,12 +35,15 @@ export interface UndoContext {
   /** The source of the old values: the cluster, or its archive. */
   readonly source: HistorySource;
   /**
-   * The file that stores the plan. It bounds memory, fixes the writes that the user confirmed, and keeps the old values
-   * safe from a compaction during the undo.
+   * The temporary file for the planned writes. Storing the plan ensures that the undo writes only what the user
+   * confirmed, and that a compaction cannot remove the old values midway. A file also keeps memory use low.
    */
   readonly file: BatchFile<UndoStep>;
   readonly signal: AbortSignal;
-  /** Resolves to whether a call that has failed `failures` times in a row is sent again, after a pause. */
+  /**
+   * Decides whether to retry a call that has failed `failures` times in a row. Waits for the backoff before it resolves
+   * to true.
+   */
   readonly mayRetry: (failures: number) => Promise<boolean>;
   /** Called with the number of keys that a phase has handled. */
   readonly onProgress: (phase: "reading" | "checking" | "writing", keys: number) => void;
@@ -58,7 +61,7 @@ export class UndoOperation {
   readonly revisions = new Set<Revision>();
   /** Whether a transaction's response was lost. `revisions` may then be incomplete. */
   hasUnknownOutcome = false;
-  /** Whether the user may read only a part of the range. */
+  /** Whether the user lacks read permission for part of the key range. */
   hasUnreadableKeys = false;
   /** The cluster's revision before the first write. */
   revisionBefore: Revision = 0;
@@ -173,15 +176,16 @@ export class UndoOperation {
         }
         if (error.code === "unknownOutcome") isDoubtful = this.hasUnknownOutcome = true;
         await this.#backOffOrRethrow(error, (failures += 1));
-        // The write may have taken effect, and a client may have deleted its keys again.
+        // The failed Txn may have been applied, and another client may have deleted its keys since. Read the new
+        // deletions, so that the retry does not recreate those keys.
         await this.#withRetries(() => this.#deletions.catchUp(cluster));
       }
     }
   }
 
   /**
-   * Resolves to what the undo should do with each key. Without `mustRead`, the keys are assumed unchanged since
-   * planning, unless one was deleted since.
+   * Resolves to what the undo should do with each key. The keys are read again if `mustRead` is set, or if one of them
+   * is known to have been deleted. Otherwise they are assumed to be unchanged since planning.
    */
   async #decideKeyOutcomes(
     steps: readonly UndoStep[],

@@ -24,7 +24,10 @@ export const sizeLimitReader: ValueReader<number> = {
   read: (text) => parseNumberWithUnit(text, true),
 };
 
-/** Parses an amount such as "1.5GB", or returns null. With `isRounded`, a fractional result with a unit is rounded. */
+/**
+ * Parses an amount such as "1.5GB" into an integer, or returns null. A fractional result is invalid, unless `isRounded`
+ * is set and the text has a unit.
+ */
 function parseNumberWithUnit(text: string, isRounded: boolean): number | null {
   const [, digits, letter, binary] = /^(\d+(?:_\d{3})*(?:\.\d+)?) ?(?:([kmgt])(i)?)?b?$/i.exec(text) ?? [];
   if (digits === undefined) return null;

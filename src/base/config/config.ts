@@ -17,7 +17,7 @@ export interface Config {
   readonly basePort: number;
   /** The directory for persistent state, either absolute or relative to the working directory. */
   readonly stateDirectory: string;
-  /** The ids that a frontend looks for when it finds no record of a cluster on disk. */
+  /** The ids of the servers that a frontend looks for if it finds no record of a cluster on disk. */
   readonly active: readonly number[];
   readonly raft: RaftTimes;
   readonly limits: Limits;
@@ -26,7 +26,7 @@ export interface Config {
   /** Auto-compaction as in etcd. If set, it overrides `history`. */
   readonly retention: AutoCompactionRetention | null;
   readonly space: {
-    /** The size of keys and history at which the alarm NOSPACE is raised; null: none. */
+    /** The size of the store, including old revisions, at which the NOSPACE alarm is raised; null for no quota. */
     readonly quotaBytes: number | null;
     /** The memory limit of the key index. If null, it is derived from the machine's memory. */
     readonly maxIndexBytes: number | null;
@@ -37,7 +37,7 @@ export interface Config {
     readonly requestTimeoutMs: number;
   };
   readonly tls: TlsConfig;
-  /** How often the members compare their states; 0: never. */
+  /** How often the members compare their states to detect corruption. 0 disables the check. */
   readonly corruptCheckMs: number;
   readonly tokenLifetimeMs: number;
   readonly logLevel: LogLevel;
@@ -77,7 +77,7 @@ export const DEFAULT_HISTORY: HistorySettings = {
 export interface SnapshotSettings {
   /** A snapshot is due after this many log entries. */
   readonly entries: number;
-  /** A snapshot is also due after this many bytes of log, or half the last snapshot's size if that is more. */
+  /** The log size that triggers a snapshot. If half the size of the last snapshot is larger, that is the threshold instead. */
   readonly bytes: number;
   /** Entries that stay in the log behind a snapshot, so that a slow follower needs no snapshot. */
   readonly keepEntries: number;
@@ -93,18 +93,21 @@ const DEFAULT_PATH = "config.ini";
 const PENDING_WRITE_OVERHEAD_BYTES = 1024;
 
 /**
- * Reads the file at `path`. null: config.ini in the working directory, or the defaults when there is no such file.
+ * Loads the configuration from `path`. If `path` is null, reads config.ini in the working directory, and uses the
+ * defaults if that file is missing.
  *
- * @throws RaftKvError "io" when the file cannot be read, and as parseConfig.
+ * @throws RaftKvError "io" if the file cannot be read, or "invalidArgument" if it is invalid.
  */
 export async function loadConfig(path: string | null): Promise<Config> {
   return parseConfig(await readText(path), path ?? DEFAULT_PATH);
 }
 
 /**
- * Returns the frontend's port for a command. Only [FrontEnd] is read, because config.ini may belong to another program.
+ * Returns the frontend port to which CLI commands connect. Only the [FrontEnd] section is parsed, because a file named
+ * config.ini may belong to another program.
  *
- * @throws RaftKvError "invalidArgument" if that section is malformed: the default port could be that of another cluster.
+ * @throws RaftKvError "invalidArgument" if the section is malformed. Falling back to the default port could reach the
+ * wrong cluster.
  */
 export async function loadFrontendPort(): Promise<number> {
   const sections = (await readText(null).catch(() => "")).split(/^(?=[ \t]*\[)/m);
@@ -163,7 +166,7 @@ export function serverAddress(config: Config, id: number): string {
 /** Maps wildcard listen addresses to loopback for dialing, because no certificate is valid for 0.0.0.0. */
 const LOOPBACK_BY_WILDCARD_HOST: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
 
-/** Returns the port of server `id`, which is above 65,535 for ids that are too high for `basePort`. */
+/** Returns the port of server `id`. The result is not validated, and exceeds 65,535 if the id is too high. */
 export function serverPort(config: Config, id: number): number {
   return config.basePort + id;
 }

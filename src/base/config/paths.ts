@@ -1,4 +1,4 @@
-/** Paths in config.ini. No shell reads that file, so the home directory is filled in here. */
+/** Parses the paths in config.ini, and expands a leading ~ or $HOME as a shell would. */
 import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import type { ValueReader } from "./value-reader.ts";
@@ -26,7 +26,8 @@ export const stateDirectory: ValueReader<string> = {
 
 function readPath(text: string): string | null {
   if (/["'\p{Cc}]/u.test(text)) return null;
-  // Do not expand a path that exists literally: releases up to 0.1 created a directory named "~", which holds the data.
+  // Do not expand a path that exists as written. Releases up to 0.1 did not expand paths, so their data may be in a
+  // directory that is literally named "~".
   if (!/^[~$]/.test(text) || existsSync(text)) return text;
   return HOME_PREFIX_PATTERN.test(text) ? text.replace(HOME_PREFIX_PATTERN, () => homedir()) : null;
 }

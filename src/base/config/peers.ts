@@ -32,7 +32,10 @@ const WILDCARD_HOSTS: ReadonlySet<string> = new Set(["0.0.0.0", "::"]);
 
 const LOOPBACK_HOSTS = ["127.0.0.1", "::1"];
 
-/** Returns the servers in the order of their ids; null when the text is not PEERS_SYNTAX_HINT. */
+/**
+ * Parses a list such as "0=host:port,1=host:port", and sorts it by id. Returns null if an item is invalid, or an id or
+ * address repeats.
+ */
 export function parsePeers(text: string): readonly PeerAddress[] | null {
   const peers = text.split(",").map(parsePeer);
   const known = peers.filter((peer) => peer !== null);
@@ -57,14 +60,14 @@ export function formatPeers(peers: readonly PeerAddress[]): string {
   return peers.map(({ id, address }) => `${id}=${address}`).join(",");
 }
 
-/** Returns the addresses in "host:port,host:port"; null when one is not ADDRESS_SYNTAX_HINT or appears twice. */
+/** Parses "host:port,host:port". Returns null if an address is invalid or appears twice. */
 export function parseAddresses(text: string): readonly string[] | null {
   const parts = text.split(",").map(parseAddress);
   const addresses = new Set(parts.filter((address) => address !== null));
   return addresses.size === parts.length ? [...addresses] : null;
 }
 
-/** Returns the address in its canonical form; null when nothing can be reached at `text`. */
+/** Returns "host:port" in canonical form. Returns null if the text is malformed, or has a wildcard host such as 0.0.0.0. */
 export function parseAddress(text: string): string | null {
   const parsed = parseHostAndPort(text);
   return parsed === null || WILDCARD_HOSTS.has(parsed.host) ? null : formatAddress(parsed);
@@ -89,7 +92,10 @@ export interface ServerUrl extends HostAndPort {
   readonly socketPath?: string;
 }
 
-/** Returns null when the text is no ServerUrl. Port 0 is allowed: to listen there means to take any free port. */
+/**
+ * Parses an HTTP or Unix socket URL, or returns null if it is invalid. Port 0 is allowed, and means that a listener
+ * picks any free port.
+ */
 export function parseUrl(text: string): ServerUrl | null {
   // A socket path has at most 107 bytes. Its characters are restricted because it is sent in headers and
   // comma-separated lists.
@@ -106,7 +112,7 @@ export function formatUrl(url: ServerUrl): string {
   return `${url.isTls ? "https" : "http"}://${formatAddress(url)}`;
 }
 
-/** Returns the address as gRPC writes it: "127.0.0.1:9001", "[::1]:9001". A socket has its path as the host, and the port 0. */
+/** Formats an address in gRPC's notation, such as "127.0.0.1:9001" or "[::1]:9001". A Unix socket is formatted as "PATH:0". */
 export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath">): string {
   if (address.socketPath !== undefined) return `${socketPathAsHost(address.socketPath)}:0`;
   const host = isIPv6(address.host) ? `[${address.host}]` : address.host;
@@ -133,8 +139,8 @@ export function isLocalAddress(address: string): boolean {
 }
 
 /**
- * Returns where a process listens whose configured address is `baseAddress`: there, and on the loopback addresses that
- * local clients use. The first host must exist; others that the machine lacks are skipped.
+ * Returns the hosts to listen on: `baseAddress`, plus the loopback addresses for local clients. Binding the first host
+ * must succeed. The others are skipped if the machine lacks them.
  */
 export function listenHosts(baseAddress: string): readonly string[] {
   switch (baseAddress) {

@@ -1,4 +1,4 @@
-/** How long history is kept, as etcd's flags --auto-compaction-mode and --auto-compaction-retention say it. */
+/** Parses etcd's flags --auto-compaction-mode and --auto-compaction-retention, which set how long old revisions are kept. */
 import { goDurationMs, type ValueReader } from "./value-reader.ts";
 
 export const COMPACTION_MODES = ["periodic", "revision"] as const;

@@ -1,4 +1,7 @@
-/** Settings of Bun's runtime. It reads them from the environment, and only when a process starts. A variable that the user has set wins. */
+/**
+ * Environment variables that tune Bun's runtime. Bun reads them only at process start. Values that the user has set
+ * take precedence.
+ */
 
 export type RuntimeSettings = Readonly<Record<string, string>>;
 
@@ -16,17 +19,20 @@ export const MEMBER_RUNTIME_SETTINGS: RuntimeSettings = {
   // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
   // index.
   BUN_JSC_gcMaxHeapSize: "6291456",
-  // The next four settings trigger a full garbage collection when the heap has grown by a fifth. With the defaults,
-  // most of a busy member's memory is garbage. The allowed growth is (factor - 1) / ratio - factor. The first setting
-  // is the factor, the next two set it on machines with more than 16 GB, and the last is the ratio.
+  // Trigger a full garbage collection when the heap has grown by 20%. With the defaults, most of a busy member's memory
+  // is garbage.
+  //
+  // The runtime allows a growth of (factor - 1) / ratio - factor. The factor is smallHeapGrowthFactor, and the ratio is
+  // minEdenToOldGenerationRatio. On machines with more than 16 GB, the two heapGrowth settings determine the factor
+  // instead.
   BUN_JSC_smallHeapGrowthFactor: "11",
   BUN_JSC_heapGrowthMaxIncrease: "10",
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
-  // The runtime runs no full garbage collection while the heap is below (1 - minEdenToOldGenerationRatio) times this
-  // size, or 16 MB. That leaves space for a member's initial heap of 4 MB and up to 4 MiB of Raft log.
+  // Avoid full garbage collections below a heap size of 16 MB, which fits a member's initial 4 MB and up to 4 MiB of
+  // Raft log. The runtime computes that threshold as largeHeapSize * (1 - minEdenToOldGenerationRatio).
   BUN_JSC_largeHeapSize: "150000000",
-  // Bun also collects every second, which would take a quarter of an idle member's CPU time.
+  // By default, a timer triggers a garbage collection every second, which takes a quarter of an idle member's CPU time.
   BUN_GC_TIMER_INTERVAL: "30000",
   // How often the allocator returns the free parts of its pages to the system. At the default of 100 ms, an idle member spends most of its CPU time on it.
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "1000",

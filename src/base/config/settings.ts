@@ -1,6 +1,6 @@
 /**
- * Every key of config.ini, with its default and the values it accepts. The config.ini that comes with the program
- * explains what each key does; a test keeps its defaults and these in agreement.
+ * Every key of config.ini, with its default and its parser. The sample config.ini explains what each key does. A test
+ * checks that both files have the same defaults.
  */
 import { LOG_LEVELS } from "../observability/log-line.ts";
 import { badSetting, findSetting, isSameName, type IniSetting } from "./ini-file.ts";

@@ -19,7 +19,10 @@ export interface TlsConfig {
   readonly servers: CertificateFiles | null;
   /** Whether a frontend requires client certificates. A member with TLS always requires them. */
   readonly clientAuth: boolean;
-  /** Whether plaintext connections are also accepted, and opened to processes that do not have TLS yet. */
+  /**
+   * Whether TLS is optional. If so, this process accepts plaintext connections. It also dials in plaintext if the other
+   * process has no TLS yet.
+   */
   readonly isOptional: boolean;
   /** Whether ports without TLS may be open to other machines. */
   readonly isInsecure: boolean;
@@ -27,7 +30,10 @@ export interface TlsConfig {
   readonly allowsWeak: boolean;
 }
 
-/** Throws RaftKvError "invalidArgument" if a path is missing. */
+/**
+ * Builds the TLS configuration from the [TLS] section. Throws RaftKvError "invalidArgument" if only some of cert, key
+ * and CA are set.
+ */
 export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
   const clients = requireAllFilesOrNone({ cert: TLS.cert, key: TLS.key, ca: TLS.ca }, "", path);
   const servers = requireAllFilesOrNone(
@@ -45,7 +51,7 @@ export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
   };
 }
 
-/** Returns the configuration with the certificates in `directory`, which the option --tls names. */
+/** Returns a copy of `tls` that uses the certificates in `directory`, the value of --tls. */
 export function withCertificatesIn(directory: string, tls: TlsConfig): TlsConfig {
   const files = certificateFilesIn(directory);
   return { ...tls, clients: files, servers: files };

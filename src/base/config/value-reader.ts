@@ -2,9 +2,9 @@
 import { isIP } from "node:net";
 
 export interface ValueReader<T> {
-  /** Describes the value, in words that fit after "expected" and "must be". */
+  /** Describes the valid values for an error message, where it follows "expected" or "must be". */
   readonly expected: string;
-  /** Returns null when the text is not what is expected. */
+  /** Parses `text`, or returns null if it is invalid. */
   read(text: string): T | null;
 }
 
@@ -57,7 +57,7 @@ export const booleanReader: ValueReader<boolean> = {
   },
 };
 
-/** Returns a reader that ignores letter case, from one that expects lower case. */
+/** Wraps a reader that expects lower case, so that it accepts any case. */
 export function caseInsensitive<T>(reader: ValueReader<T>): ValueReader<T> {
   return {
     expected: reader.expected,
@@ -77,7 +77,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 };
 const DURATION_PART = /(\d+\.?\d*|\.\d+)([nuµμm]?s|m|h)/g;
 
-/** A duration as Go writes it, in milliseconds. */
+/** Parses a duration in Go's syntax, such as "1h30m", into milliseconds. */
 export const goDurationMs: ValueReader<number> = {
   expected: "a duration such as 500ms, 5s or 10m0s",
   read(text) {

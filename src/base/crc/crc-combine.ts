@@ -3,7 +3,7 @@ const POLYNOMIAL = 0xedb88320 | 0;
 /** Element n is x^(8 * 2^n) modulo the CRC polynomial, with bit 31 as x^0. The table is extended on demand. */
 const crcShiftFactors: number[] = [1 << 23];
 
-/** Returns the CRC-32 of two byte sequences in a row, from the CRC-32 of each and the length of the second. */
+/** Returns the CRC-32 of two concatenated byte sequences, given the CRC-32 of each and the length of the second. */
 export function combineCrc32(first: number, second: number, secondBytes: number): number {
   // Appending n bytes multiplies the first remainder by x^(8n).
   let shifted = first | 0;

@@ -2,7 +2,10 @@ import type { LoggedEvent, Logger } from "./logger.ts";
 
 const MIN_LOG_INTERVAL_MS = 1000;
 
-/** Returns a function that logs `message` at most once a second: any program on the network can cause such lines. */
+/**
+ * Returns a function that logs a warning about a connection, at most once a second. Without the limit, any program on
+ * the network could flood the log.
+ */
 export function connectionLog(
   log: Logger,
   message: string,

@@ -5,8 +5,8 @@ export type EventLevel = "info" | "warn" | "error";
 interface EventKindTraits {
   readonly level: EventLevel;
   /**
-   * The text shown to non-root callers, since the full text may contain names, keys, paths or addresses. Null if it
-   * never does.
+   * The text that non-root callers see in place of the event's full text, which may contain names, keys, paths or
+   * addresses. null if the full text is safe for everyone.
    */
   readonly redacted: string | null;
 }

@@ -1,8 +1,9 @@
 import { isatty } from "node:tty";
 
 /**
- * Use this instead of `isTTY`. Reading process.stdout or process.stderr makes a pipe non-blocking, also for other programs that write
- * to it. They then fail with EAGAIN when it is full.
+ * Returns whether the stream is a terminal. Use this instead of `process.stdout.isTTY`: merely accessing
+ * `process.stdout` or `process.stderr` makes a pipe non-blocking. Other programs that share the pipe then get EAGAIN
+ * when it is full.
  */
 export function isTerminal(stream: "stdout" | "stderr"): boolean {
   return isatty(stream === "stdout" ? 1 : 2);

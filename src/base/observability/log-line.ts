@@ -14,7 +14,7 @@ export const LOG_LEVELS = ["debug", "info", "warn", "error"] as const;
 
 export type LogLevel = (typeof LOG_LEVELS)[number];
 
-/** Details of a log line by name. They must not contain values, passwords or tokens of clients. */
+/** The structured fields of a log line. They must never contain stored values, passwords or tokens. */
 export type LogFields = Readonly<Record<string, unknown>>;
 
 export interface LogEvent {
@@ -27,7 +27,7 @@ export interface LogEvent {
   readonly fields: LogFields;
 }
 
-/** Returns the line for programs, with its newline. */
+/** Formats a log event as one line of JSON, including the newline. */
 export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): string {
   const head = { time: new Date(timeMs).toISOString(), level, logger, message };
   if (Object.keys(fields).length === 0) return `${printable(JSON.stringify(head))}\n`;
@@ -82,7 +82,7 @@ function jsonReplacer(_name: string, value: unknown): unknown {
   return typeof value === "bigint" ? String(value) : value;
 }
 
-/** Quotes text only if it is more than one word. */
+/** Formats a log field's value for a terminal. A string is quoted unless it is a single word. */
 function formatConsoleValue(value: unknown): string {
   if (value instanceof Error) {
     const code = "code" in value && value.code !== undefined ? ` (${String(value.code)})` : "";

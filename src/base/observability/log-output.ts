@@ -1,8 +1,8 @@
 /**
- * Writes log lines to a descriptor without waiting for its reader: a reader that hangs must not stop a server.
+ * Writes log lines to a file descriptor without blocking, so that a hung log reader cannot stall the server.
  *
- * A line is written at once if the descriptor takes it. Otherwise it waits in memory, and beyond a limit it is dropped. The descriptor
- * stays blocking, because other processes share that setting. So poll(2) is asked before each write.
+ * Lines that cannot be written at once are queued in memory, and dropped if the queue is full. The descriptor cannot be
+ * made non-blocking, because other processes share that flag. Instead, poll(2) is called before each write.
  */
 import { dlopen } from "bun:ffi";
 import { fstatSync, writeSync } from "node:fs";
@@ -12,7 +12,7 @@ const MAX_WAITING_BYTES = 4 * 1024 * 1024;
 const RETRY_MS = 10;
 /** How long the flush at exit waits for a stalled reader. */
 const EXIT_FLUSH_TIMEOUT_MS = 1000;
-/** PIPE_BUF: a pipe that is ready takes this much without waiting. */
+/** PIPE_BUF. Once poll(2) reports a pipe as writable, a write of this size does not block. */
 const CHUNK_BYTES = process.platform === "darwin" ? 512 : 4096;
 const POLLOUT = 4;
 
@@ -98,14 +98,18 @@ export class LogOutput {
   }
 }
 
-/** Returns a function that polls whether a write would not block. If libc cannot be loaded, it always returns true. */
+/**
+ * Returns a function that checks whether the descriptor can be written without blocking. If libc cannot be loaded, that
+ * function always returns true.
+ */
 function createWritabilityCheck(descriptor: number): () => boolean {
   try {
     if (fstatSync(descriptor).isFile()) return () => true;
     // musl's dynamic loader also resolves "libc.so.6".
     const library = process.platform === "darwin" ? "libSystem.B.dylib" : "libc.so.6";
     const { poll } = dlopen(library, { poll: { args: ["ptr", "u64", "i32"], returns: "i32" } }).symbols;
-    // struct pollfd, little-endian. An error of the descriptor counts as ready: the write reports it.
+    // A little-endian `struct pollfd`. A descriptor in an error state also counts as writable, so that the next write
+    // reports the error.
     const request = new Int32Array([descriptor, POLLOUT]);
     return () => poll(request, 1, 0) > 0;
   } catch {

@@ -5,8 +5,10 @@ import { LogOutput } from "./log-output.ts";
 import type { RotatedLog } from "./rotated-log.ts";
 
 /**
- * The event kind under which the member's event journal records a log line. Undefined means "warning" or "error". Null
- * skips the journal, for routine client errors and for lines that another event covers.
+ * Selects how a log line is recorded in the member's event journal.
+ * - An `EventKind` records the line as that kind.
+ * - undefined records it as a generic "warning" or "error".
+ * - null does not record it. Use this for routine client errors, and if another event already covers the line.
  */
 export type LoggedEvent = EventKind | null | undefined;
 
@@ -38,13 +40,13 @@ const TO_STDERR: LogOutputs = { descriptors: [STDERR], format: null };
 
 let outputs: LogOutputs = TO_STDERR;
 
-/** Starts logging, from `level` on. */
+/** Enables logging at `level` and above. */
 export function configureLogging(level: LogLevel, to: LogOutputs = TO_STDERR): void {
   minLevel = LOG_LEVELS.indexOf(level);
   outputs = to;
 }
 
-/** Returns whether debug lines are written, for callers whose fields take work to build. */
+/** Returns whether debug logging is on, so that callers can skip building expensive fields. */
 export function isDebugLogged(): boolean {
   return minLevel === 0;
 }

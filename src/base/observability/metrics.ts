@@ -49,7 +49,10 @@ export class Histogram {
     return this.#counts.reduce((sum, count) => sum + count);
   }
 
-  /** Returns what was observed since `earlier` was copied. The percentile is interpolated in its bucket, as Prometheus does. */
+  /**
+   * Summarizes the observations made since `earlier`, an older copy of this histogram. The 99th percentile is
+   * interpolated within its bucket, as in Prometheus.
+   */
   since(earlier: Histogram): Readonly<Record<"count" | "sumUs" | "p99Us", number>> {
     const [count, sum] = [this.count - earlier.count, this.#sum - earlier.#sum];
     if (count === 0) return { count, sumUs: 0, p99Us: 0 };
@@ -76,7 +79,7 @@ export class Histogram {
     return () => this.observe(performance.now() - startMs);
   }
 
-  /** Returns the time series of a histogram with this name. */
+  /** Returns this histogram as the Prometheus series NAME_bucket, NAME_sum and NAME_count. */
   series(name: string, labels: Labels): readonly Series[] {
     let count = 0;
     const buckets = Array.from(this.#counts, (added, at) => {
@@ -126,9 +129,9 @@ function metric(
   return { name, help, type, samples: isSingle ? [[{}, values]] : values };
 }
 
-/** Resolves to the answer to a scrape. */
+/** Builds the HTTP response to a Prometheus scrape. */
 export async function metricsResponse(metrics: readonly Metric[]): Promise<Response> {
-  // The library loads node:http and more, which would slow down the start of every command.
+  // Import the library lazily. It loads node:http and more, which would slow down the start of every command.
   const { Registry } = await import("@prometheus-io/client");
   const families = metrics.map(({ name, help, type, samples }) => {
     const values = samples.flatMap(([labels, value]): readonly Series[] => {
@@ -142,7 +145,7 @@ export async function metricsResponse(metrics: readonly Metric[]): Promise<Respo
 
 let lastResidentBytes = 0;
 
-/** Returns the memory of the process, or the last result while it cannot be measured. */
+/** Returns the resident memory of the process. If the measurement fails, returns the previous result. */
 export function residentBytes(): number {
   try {
     lastResidentBytes = process.memoryUsage.rss();
@@ -154,7 +157,10 @@ export function residentBytes(): number {
 
 let lastAnonymousBytes: number | null = null;
 
-/** Returns the memory of the process without mapped files, such as its executable. Only Linux tells them apart. */
+/**
+ * Returns the resident memory of the process, excluding mapped files such as the executable. Outside Linux, mapped
+ * files are included.
+ */
 export function anonymousMemoryBytes(): number {
   try {
     const kibibytes = /^RssAnon:\s*(\d+)/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1];

@@ -3,10 +3,10 @@
  * same value.
  */
 
-/** Control characters, line separators, and the characters that set the direction of a line. */
+/** Matches control characters, line separators, and Unicode's bidirectional formatting characters. */
 const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
 
-/** Returns the text as one line. Escaping the result again does not change it. */
+/** Escapes control characters, including newlines, so that the text prints as one line. It is idempotent. */
 export function printable(text: string): string {
   return text.replaceAll(UNPRINTABLE, escaped);
 }

@@ -24,7 +24,7 @@ export interface Rotation {
   readonly maxAgeMs: number;
   /** The number of rotated files to keep, or Infinity for all. */
   readonly maxBackups: number;
-  /** Whether names have the local time, not UTC. */
+  /** Whether the names of rotated files use local time instead of UTC. */
   readonly isLocalTime: boolean;
   readonly compresses: boolean;
 }
@@ -114,7 +114,7 @@ export class RotatedLog {
     }
   }
 
-  /** Returns when a file was rotated; NaN if it is not one of this log. */
+  /** Parses the rotation time from a file name. Returns NaN if the file is not one of this log's rotated files. */
   #rotationTimeOf(file: string): number {
     const { name, ext } = parse(this.#path);
     const stamp = file.slice(name.length + 1, file.length - ext.length);

@@ -9,7 +9,10 @@ export type ScheduleTimer = (run: () => void, delayMs: number) => void;
 
 const unrefTimer: ScheduleTimer = (run, delayMs) => void setTimeout(run, delayMs).unref();
 
-/** Logs slow events of one kind. After ten lines in 10 s, one more line counts the rest of that period and describes the slowest of them. */
+/**
+ * Logs slow events of one kind, up to ten per 10-second period. If there were more, a summary at the end of the period
+ * gives their count and the slowest one.
+ */
 export class SlowLog {
   readonly #log: Pick<Logger, "warn">;
   readonly #message: string;

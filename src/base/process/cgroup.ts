@@ -1,4 +1,4 @@
-/** Finds the memory limit of the cgroups of this process, of version 1 or 2. Other systems than Linux have none. */
+/** Finds this process's memory limit under cgroups v1 or v2. Only Linux has cgroups. */
 import { readFileSync } from "node:fs";
 
 /**
@@ -6,12 +6,12 @@ import { readFileSync } from "node:fs";
  * fake /proc and /sys.
  */
 export function cgroupMemoryBytes(root: string = ""): number {
-  // Above memory.high, the kernel slows the process down until it is of no use.
+  // memory.high counts as a limit too, because above it the kernel throttles the process until it is unusable.
   const files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
   const limits = memoryCgroupDirectories(root).flatMap((directory) =>
     files.map((file) => Number(readFileOrEmpty(`${directory}/${file}`))),
   );
-  // A missing file and "max" are no limits.
+  // Ignore missing files and the value "max", which both mean that there is no limit.
   return Math.min(...limits.filter((limit) => limit > 0));
 }
 
@@ -23,7 +23,8 @@ function memoryCgroupDirectories(root: string): readonly string[] {
     if (controllers !== "" && !controllers.split(",").includes("memory")) return [];
     const mount = `${root}/sys/fs/cgroup${controllers === "" ? "" : "/memory"}`;
     const names = path.split("/").filter((name) => name !== "");
-    // Include every ancestor up to the mount point, where a container may find its own cgroup regardless of the path.
+    // Include every ancestor, up to the mount point itself. A container may have its own cgroup mounted there, whatever
+    // path /proc reports.
     return Array.from({ length: names.length + 1 }, (_, depth) =>
       [mount, ...names.slice(0, depth)].join("/"),
     );

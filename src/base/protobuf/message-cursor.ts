@@ -14,7 +14,10 @@ const WIRE_FIXED32 = 5;
 /** The largest double below 2^63. 2^63 itself would be encoded as a negative int64. */
 const MAX_INTEGER = 2 ** 63 - 1024;
 
-/** Converts between an integer of 64 bits and its halves, the low one first. Arithmetic with bigints would allocate at each step. */
+/**
+ * Two views of the same memory, for converting between an int64 and its 32-bit halves (low half first). Doing that with
+ * bigint arithmetic would allocate at every operation.
+ */
 export const INT64_SCRATCH = new BigInt64Array(1);
 export const INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
 
@@ -62,7 +65,7 @@ export class MessageCursor {
     return false;
   }
 
-  /** Reads a signed integer of up to 64 bits: groups of 7 bits, the lowest first. It is exact below 2^53. */
+  /** Reads an int64 varint as a number. The result is exact below 2^53. */
   integer(): number {
     const { at } = this;
     const first = at < this.end ? (this.bytes[at] as number) : 0x80;
@@ -88,7 +91,8 @@ export class MessageCursor {
   /** Reads a varint. Faster than `integer` for fields that usually exceed 28 bits. */
   wideInteger(): number {
     let value = 0;
-    // Track the complement too: a negative number read as unsigned is too large for a double to hold exactly.
+    // A negative int64 is encoded as an unsigned value near 2^64, which a double cannot hold exactly. So also sum up
+    // the inverted bits, and compute a negative result from that sum.
     let complement = 0;
     for (let scale = 1; scale < 2 ** 63; scale *= 0x80) {
       const byte = this.#readByte();
@@ -102,7 +106,6 @@ export class MessageCursor {
     return sign === 0 ? Math.min(value, MAX_INTEGER) : -complement - 1;
   }
 
-  /** Reads a string. */
   text(): string {
     const start = this.#skipBytes();
     const text = decodeTextAt(this.bytes, start, this.at);

@@ -66,14 +66,14 @@ export class MessageWriter {
     this.#start = end;
   }
 
-  /** Returns a copy of what was written, after `freeBytes` that the caller must fill. */
+  /** Returns a copy of the message, preceded by `freeBytes` uninitialized bytes that the caller must fill. */
   toBuffer(freeBytes: number): Buffer {
     const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#start);
     this.#bytes.copy(copy, freeBytes, this.#start);
     return copy;
   }
 
-  /** Writes an integer in groups of 7 bits, the lowest first. A negative one has 64 bits in two's complement. */
+  /** Writes a varint. A negative value is encoded as a 64-bit two's complement. */
   integer(value: number): void {
     if (value >= 0 && value < 0x80 && this.#start > 0) this.#bytes[--this.#start] = value;
     else if (value >= 0 && value < 2 ** 31) this.#writeVarint32(value | 0);
@@ -122,14 +122,17 @@ export class MessageWriter {
     this.#bytes.write(value, at);
   }
 
-  /** Writes a field that is a message, also an empty one. `writeFields` writes the last field first. */
+  /** Writes a nested message as a field, even if it is empty. `writeFields` must write the nested fields in reverse order. */
   messageField(number: number, writeFields: () => void): void {
     const before = this.byteLength;
     writeFields();
     this.prependFieldHeader(number, before);
   }
 
-  /** Prepends the tag and length to the bytes written since `byteLength` was `before`. */
+  /**
+   * Prepends the tag and length of a field whose content was just written. `before` is the writer's `byteLength` from
+   * before that content.
+   */
   prependFieldHeader(number: number, before: number): void {
     this.integer(this.byteLength - before);
     this.integer(bytesTag(number));

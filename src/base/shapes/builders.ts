@@ -1,4 +1,4 @@
-/** The parts of zod that are in use, so that the executable leaves out the rest. Only lazy-shape.ts loads this file. */
+/** Lists the zod functions that RaftKV uses, so that the bundler can drop the rest. Only lazy-shape.ts loads this file. */
 import { z } from "zod";
 
 export const builders = {

@@ -1,6 +1,6 @@
 /**
- * Sets up the AWS SDK. Left to itself, it asks the instance metadata service for missing credentials, a missing region and its
- * "defaults mode". So all three are given here.
+ * Sets up the AWS SDK. The credentials, the region and the "defaults mode" are always passed explicitly, because the
+ * SDK would otherwise query the instance metadata service for them.
  */
 import { readFile } from "node:fs/promises";
 import { Agent as PlainAgent } from "node:http";
@@ -28,13 +28,13 @@ export interface S3Settings {
 type Profile = Readonly<Partial<Record<"endpoint_url" | "ca_bundle" | "region" | "services", string>>>;
 type Credentials = NonNullable<S3ClientConfig["credentials"]>;
 
-/** A profile without any of these has only settings, such as the region. */
+/** Matches the fields of an AWS profile that supply credentials, as opposed to settings such as the region. */
 const CREDENTIAL_FIELDS = /^(?:aws_access_key_id|role_arn|credential_\w+|sso_\w+|login_session)$/;
 
 /**
- * Creates an S3 client from the settings, the AWS environment variables and the profile. A request fails after
- * `silenceMs` without a byte, and is not retried. `bucketRegion` is the region that
- * S3 has named, if any. Rejects with RaftKvError.
+ * Creates an S3 client from the settings, the AWS environment variables and the profile. The client does not retry, and
+ * its idle timeout is `silenceMs`. `bucketRegion` overrides the configured region after a redirect from S3. Rejects
+ * with RaftKvError.
  */
 export async function createS3Client(
   settings: S3Settings,
@@ -82,7 +82,7 @@ export async function createS3Client(
     ...(endpoint !== undefined && { endpoint }),
     forcePathStyle: endpoint !== undefined || profile?.services !== undefined,
     credentials: chooseCredentials(settings, profile ?? {}, shared),
-    // Many other servers refuse the newer checksums of AWS, and "Expect: 100-continue".
+    // Many S3-compatible servers reject AWS's newer checksums and the header "Expect: 100-continue".
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     expectContinueHeader: false,
@@ -92,8 +92,8 @@ export async function createS3Client(
 }
 
 /**
- * Returns the first configured source of AWS credentials. If it fails, no other is tried, because that could change the
- * identity.
+ * Returns the first source of AWS credentials that is configured. There is no fallback if that source fails, because
+ * the next source could log in as a different AWS identity.
  */
 function chooseCredentials(
   settings: S3Settings,
@@ -132,7 +132,7 @@ function chooseCredentials(
   );
 }
 
-/** Returns a provider whose errors name the source, so that they are not taken for errors of the bucket. */
+/** Wraps a credentials provider so that its errors name `source`, and are not mistaken for errors from the bucket. */
 function withSourceInErrors<T>(source: string, provider: () => Promise<T>): () => Promise<T> {
   return () =>
     provider().catch((error: unknown) => {

@@ -29,8 +29,8 @@ interface UploadBody {
 }
 
 /**
- * Sends requests to S3. It retries and redirects them itself: the SDK does not retry a download that breaks off, and after a redirect it
- * sends the consumed stream of an upload again.
+ * Sends requests to S3, and handles retries and redirects in place of the SDK. The SDK does not retry an interrupted
+ * download, and after a redirect it resends an upload stream that is already consumed.
  */
 export class S3Requests {
   readonly #settings: S3Settings;
@@ -132,7 +132,7 @@ function* uploadSlices(chunks: readonly Uint8Array[], onWrite: () => void): Gene
   }
 }
 
-/** Returns the name that S3 gave the failure of `send`, such as "NoSuchKey". */
+/** Returns the S3 error code, such as "NoSuchKey", behind an error from `S3Requests.send`; null if there is none. */
 export function s3ErrorName(error: unknown): string | null {
   return error instanceof RaftKvError && error.cause instanceof S3ServiceException ? error.cause.name : null;
 }

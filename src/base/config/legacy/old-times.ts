@@ -1,7 +1,10 @@
 import { findSetting, type IniSetting } from "../ini-file.ts";
 import type { SettingValues } from "../settings.ts";
 
-/** Returns fallback readings of the [Raft] timeouts, so that a config.ini written for release 0.0 stays valid. */
+/**
+ * Returns alternative [Raft] timeouts to try if the configured ones are invalid. They keep a config.ini from release
+ * 0.0 working.
+ */
 export function legacyTimingFallbacks(
   values: SettingValues,
   given: readonly IniSetting[],
@@ -13,10 +16,13 @@ export function legacyTimingFallbacks(
   return [old, withFinerTick(old)];
 }
 
-/** The defaults of release 0.0. They apply to a file whose times do not fit today's defaults. */
+/** The defaults of release 0.0. They are used if the timeouts in config.ini conflict with the current defaults. */
 const LEGACY_TIMING_DEFAULTS = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
 
-/** Shortens the tick, so that an election timeout only one tick above the heartbeat, which release 0.0 accepted, stays valid. */
+/**
+ * Shortens the tick. The election timeout must exceed the heartbeat interval by more than one tick, but release 0.0
+ * also accepted exactly one. A shorter tick makes such a configuration valid.
+ */
 function withFinerTick(values: SettingValues): SettingValues {
   const { tick_ms: tick, ...times } = values.Raft;
   const multiples = [times.heartbeat_ms, times.election_timeout_min_ms, times.election_timeout_max_ms];
