@@ -23,7 +23,10 @@ export type PublishedAttributes = Pick<MemberAttributes, "name" | "clientUrls">;
 
 export const UNSTARTED_MEMBER_ATTRIBUTES: PublishedAttributes = { name: "", clientUrls: [] };
 
-/** Decides whether a member uses TLS: by `urls` if it is listed there, otherwise by this member's `isTls`. */
+/**
+ * The settings that determine whether a peer uses TLS. A peer listed in `urls` uses its URL's scheme. `isTls` applies
+ * to all other peers.
+ */
 interface PeerTlsSettings {
   readonly urls: PeerUrls | null;
   readonly isTls: boolean;
@@ -78,7 +81,7 @@ export class Members {
     return this.#addresses.dialAddress(member);
   }
 
-  /** Returns the id of a server in etcd's API. */
+  /** Converts a RaftKV server id to the 64-bit member id that etcd's API uses. */
   memberIdOf(id: MemberId): bigint {
     return memberIdOf(this.cluster, id);
   }
@@ -116,19 +119,25 @@ export class Members {
       .configuration.filter(({ id, voter }) => !voter && members.get(id)?.name === "");
   }
 
-  /** Returns an id above those of all members, and of all former members with attributes. */
+  /**
+   * Returns an id that is higher than that of any current member, and of any former member whose attributes are still
+   * recorded.
+   */
   unusedId(): MemberId {
     return Math.max(...this.#usedIds()) + 1;
   }
 
-  /** Runs one change of the members at a time: two new members would otherwise get the same id. */
+  /** Runs membership changes one at a time. Otherwise, two concurrently added members could get the same id. */
   runExclusive<T>(change: () => Promise<T>): Promise<T> {
     const result = this.#lastChange.then(change);
     this.#lastChange = result.catch(() => {});
     return result;
   }
 
-  /** Returns the description that this server still has to publish through the leader, or null if it is up to date. */
+  /**
+   * Returns the name and client URLs that this member must send to the leader's `publish`. Returns null once they are
+   * recorded and the member is not waiting for promotion.
+   */
   attributesToPublish(self: Member): PublishedAttributes | null {
     const own = this.#localAttributes(self);
     return this.#matchesRecordedAttributes(self, own) && !this.#awaitsPromotion(self) ? null : own;
@@ -164,7 +173,8 @@ export class Members {
       isLearner = true,
       ...published
     } = this.#machine.clusterInfo.members.get(member.id) ?? {};
-    // The recorded URLs may be stale: address and URLs change in separate entries, and a leader can fail between them.
+    // The recorded URLs may not match the member's address. The address and the URLs are changed by two separate log
+    // entries, and the leader may have failed after the first.
     const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertised(member);
     return {
       ...(this.#configuredAttributes.name === undefined

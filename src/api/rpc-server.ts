@@ -29,14 +29,17 @@ import {
 
 /** What a handler knows about its call besides the request. */
 export interface CallContext extends CallOrigin {
-  /** Milliseconds until the client gives up; null: it has no deadline. */
+  /** The milliseconds until the call's deadline, or null if it has no deadline. */
   readonly remainingMs: number | null;
   readonly record: CallRecord;
 }
 
-/** One function per RPC. A RaftKvError becomes a gRPC status, and a GrpcError stays one; any other error is a bug, and ends the process. */
+/**
+ * The handlers of a service, one per RPC. If a handler throws a RaftKvError or a GrpcError, the client gets a gRPC
+ * error status. Any other error is a bug, and ends the process.
+ */
 export type Handlers<S extends ServiceName> = {
-  // limits/rate-reports.ts serves ReportRates.
+  // ReportRates is excluded, because its handler is registered by limits/rate-reports.ts.
   readonly [M in keyof ServiceRpcs[S] as Exclude<M, "ReportRates">]: ServiceRpcs[S][M] extends RpcTypes<
     infer Request,
     infer Response
@@ -67,7 +70,10 @@ const MESSAGE_SLACK_BYTES = 512 * 1024;
 /** How long calls in flight may take to end when the server closes. */
 const CLOSE_GRACE_MS = 500;
 
-/** How long `drain` waits for unary calls. A frontend kills a server that has not ended 3 s after SIGTERM. */
+/**
+ * How long `drain` waits for unary calls. It must stay below 3 s, because a frontend kills a server 3 s after sending
+ * it SIGTERM.
+ */
 const DRAIN_TIMEOUT_MS = 1500;
 
 /** The shorter grace period after `drain`, when only final responses and errors remain to be sent. */
@@ -186,7 +192,7 @@ export class RpcServer {
     return [...METHODS.keys()].filter((path) => !this.#methods.has(path));
   }
 
-  /** Serves a connection that the port did not accept, such as an in-memory one. */
+  /** Serves a connection that did not come from the listening socket, such as an in-memory connection. */
   serve(connection: ByteStream): void {
     this.#server.serve(connection);
   }
@@ -207,7 +213,7 @@ export class RpcServer {
     return this.#server.drain(CLOSE_GRACE_MS, DRAIN_TIMEOUT_MS);
   }
 
-  /** Refuses new calls, lets calls in flight end for a moment, then cuts them off. */
+  /** Refuses new calls, and aborts any in-flight calls that do not finish within a short grace period. */
   close(): Promise<void> {
     return this.#server.close(this.#graceMs);
   }
@@ -215,8 +221,8 @@ export class RpcServer {
 
 function callerClassForPath(path: string): CallerClass {
   const row = METHODS.get(path);
-  // Only Raft calls may use the connection slots reserved for members. Other peer calls may need no credentials, so
-  // anybody could fill those slots.
+  // Only Raft RPCs may use the connection slots that are reserved for members. Some other peer RPCs need no
+  // credentials, so any client could use them to fill those slots.
   if (row?.rights === "raft") return "member";
   return row?.peer !== undefined || HEALTH_CHECK_PATHS.has(path) ? "probe" : "client";
 }

@@ -14,11 +14,14 @@ export type PrivilegeLevel = "anybody" | "user" | "root" | "server";
 export const REQUIRED_PRIVILEGES = {
   /** Status calls and login. */
   open: { authenticated: "anybody", otherwise: "anybody" },
-  /** Reads or writes keys. The roles of the user decide about each key. */
+  /** Calls that read or write keys. Each key is also checked against the user's roles. */
   keys: { authenticated: "user", otherwise: "anybody" },
-  /** Calls that affect all keys but reveal none. Kubernetes must be able to compact with any client certificate. */
+  /**
+   * Calls that affect all keys but reveal none, such as Compact. Any client may make them while authentication is
+   * disabled, because Kubernetes compacts with an ordinary client certificate.
+   */
   history: { authenticated: "root", otherwise: "anybody" },
-  /** Changes the cluster or its users, or reads everything at once. */
+  /** Calls that change the cluster or its users, or that read the whole store. */
   cluster: { authenticated: "root", otherwise: "root" },
   /** Raft RPCs between peers, which can overwrite any state. */
   raft: { authenticated: "server", otherwise: "server" },
@@ -26,7 +29,7 @@ export const REQUIRED_PRIVILEGES = {
   Record<PrivilegeClass, { readonly authenticated: PrivilegeLevel; readonly otherwise: PrivilegeLevel }>
 >;
 
-/** The kind of each method, by path. */
+/** Maps each gRPC method path to the method's privilege class. */
 export const CALL_KIND_BY_PATH: ReadonlyMap<string, PrivilegeClass> = new Map(
   Array.from(METHODS, ([path, { rights }]) => [path, rights]),
 );

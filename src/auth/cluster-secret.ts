@@ -45,7 +45,7 @@ export function clusterSecretPath(stateDirectory: string): string {
   return `${stateDirectory}/secret`;
 }
 
-/** Creates the file, unless it exists. Throws RaftKvError "io". */
+/** Creates the secret file unless it already exists. Throws RaftKvError "io" on failure. */
 export function createClusterSecret(file: string, text = `${randomBytes(32).toString("hex")}\n`): void {
   if (existsSync(file)) return;
   const temporary = `${file}.${process.pid}.tmp`;
@@ -54,7 +54,8 @@ export function createClusterSecret(file: string, text = `${randomBytes(32).toSt
     rmSync(temporary, { force: true });
     writeNewFile(temporary, text);
     try {
-      // Several servers may start at the same time. Only one of them creates the file, and the others never see a part of it.
+      // Publish the file with a hard link, which is atomic. If several servers start at once, one wins, and none reads
+      // a partly written file.
       linkSync(temporary, file);
     } catch {
       // Some volumes do not support hard links, so write the file directly. Another server may then find it empty, and
@@ -69,7 +70,7 @@ export function createClusterSecret(file: string, text = `${randomBytes(32).toSt
   }
 }
 
-/** Throws EEXIST if the file exists. Leaves no file after another error. */
+/** Creates, writes and syncs a file. Throws EEXIST if it already exists. If the write fails, the partial file is removed. */
 function writeNewFile(path: string, text: string): void {
   const descriptor = openSync(path, "wx", 0o600);
   try {
@@ -85,8 +86,8 @@ function writeNewFile(path: string, text: string): void {
 
 /** Creates `file` as a copy of `source`, unless it exists. Throws if that fails. */
 export function copyClusterSecret(source: string, file: string): void {
-  // The path `source` comes from another process, so the file is validated. An impostor could name a file whose content
-  // it knows, or a pipe that blocks.
+  // Validate the file, because the path `source` comes from another process. An attacker could name a file with known
+  // content, or a pipe that blocks the read.
   const descriptor = openSync(source, constants.O_RDONLY | constants.O_NONBLOCK);
   using cleanUp = new DisposableStack();
   cleanUp.defer(() => closeSync(descriptor));
@@ -102,7 +103,10 @@ export function copyClusterSecret(source: string, file: string): void {
   createClusterSecret(file, text);
 }
 
-/** Notes that this process has begun to listen on the port. */
+/**
+ * Records when this process began to listen on `port`. Proofs of the cluster secret that were made earlier are rejected
+ * as replays.
+ */
 export function recordListenStart(port: number): void {
   listenStartByPort.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
@@ -120,8 +124,8 @@ export class ClusterSecret {
   readonly #path: string | null;
   #secret: string | null;
   /**
-   * The last proof (an HMAC that shows knowledge of the secret). It is cached, because a frontend needs one per write,
-   * and it changes only once per millisecond.
+   * Caches the last result of `proofFor`. A frontend needs this HMAC for every write, but it changes only once per
+   * millisecond.
    */
   #lastProof: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null =
     null;

@@ -18,7 +18,7 @@ export interface UserAuthView {
   readonly isEnabled: boolean;
   /** Returns whether a user has the role root. */
   isRoot(user: ByteString): boolean;
-  /** Returns the user of a token. Throws GrpcError for one that is not valid. */
+  /** Returns the name of the user to whom a token was issued. Throws GrpcError if the token is invalid. */
   userForToken(token: string): ByteString;
 }
 
@@ -30,15 +30,15 @@ export const NO_USERS: UserAuthView = {
 };
 
 export interface GuardOptions {
-  /** Whether this process serves only clients with TLS. */
+  /** Whether this process accepts only TLS connections from clients. */
   readonly isEncrypted: boolean;
   /** Whether all peers share the cluster secret. Ignored with TLS, where certificates authenticate peers. */
   readonly arePeersProven?: boolean;
   readonly authenticator: Authenticator;
   readonly authority: () => UserAuthView;
   /**
-   * Method paths that `check` skips. `authorize` checks them later: on the server that they are forwarded to, or here
-   * once the latest permissions are applied.
+   * The methods that `check` skips, because `authorize` is called for them later. A forwarded call is authorized by the
+   * server that receives it. A local call is authorized once this member has applied the latest permissions.
    */
   readonly checkedLater?: ReadonlySet<string>;
   /** Called with the client's address and the reason when a call is refused. */
@@ -88,7 +88,7 @@ export class AuthGuard {
     }
   }
 
-  /** Returns whether the caller could call `path`. Reports no refusal. */
+  /** Returns whether the caller may call `path`. Unlike `authorize`, this does not call `onRefused`. */
   allows(call: CallOrigin, path: string): boolean {
     try {
       this.#identify(call, path);
@@ -106,7 +106,7 @@ export class AuthGuard {
     return identityOf(call);
   }
 
-  /** Reports that a call is refused, or ends because a right was revoked. Returns the error. */
+  /** Calls `onRefused` for a call that was denied, or that was ended because a permission was revoked. Returns `error`. */
   reportRefusal(call: CallOrigin, error: GrpcError): GrpcError {
     const identity = identityOf(call);
     const who = identity.kind === "user" ? ` by the user ${decodeUtf8OrNull(identity.name)}` : "";
@@ -140,8 +140,8 @@ export class AuthGuard {
 }
 
 /**
- * Returns a guard for a client port, where no certificate identifies a peer: a client CA often issues certificates with
- * server usage too.
+ * Returns a guard for a client port, which never grants peer privileges on the basis of a certificate. Client
+ * certificates often allow server usage too, and would otherwise be mistaken for peer certificates.
  */
 export function withoutPeerPrivileges(guard: AuthGuard): Pick<AuthGuard, "check"> {
   return {
@@ -177,7 +177,8 @@ function accessDeniedError(path: string, needed: PrivilegeLevel, { kind }: Calle
   if (!service.startsWith("raft.")) {
     return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
   }
-  // If the caller only has to log in, the error names the cluster, because the refusal is not specific to this method.
+  // If the caller only has to log in, say "the cluster needs a user" instead of naming the method, because other
+  // methods need a login too.
   const subject = needed === "user" ? "the cluster" : method;
   return new GrpcError(STATUS.permissionDenied, `${subject} ${DENIAL_HINTS[needed]}`);
 }

@@ -82,20 +82,20 @@ interface ConnectionCredentials {
   readonly port: number;
 }
 
-/** Returns who makes the call. Until `identify` was called, the caller is anonymous. */
+/** Returns the caller's cached identity. The caller is anonymous until `Authenticator.identify` has run for this call. */
 export function identityOf(call: CallOrigin): CallerIdentity {
   return identityCacheOf(call)[IDENTITY_CACHE_KEY] ?? ANONYMOUS;
 }
 
 /**
- * Returns the object on which a call's identity is cached. That is the call's `record` if it has one, because copies of
- * the call share it.
+ * Returns the object on which the caller's identity is cached. `call.record` is preferred, because all copies of a call
+ * share the same record.
  */
 function identityCacheOf(call: CallOrigin): IdentityCache {
   return call.record ?? call;
 }
 
-/** Returns the token that Authenticate has given to the client. Some clients send it as `authorization`. */
+/** Returns the call's auth token from the `token` or `authorization` header, or null if there is none. */
 export function tokenOf(call: Pick<CallOrigin, "header">): string | null {
   return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
 }
@@ -203,8 +203,8 @@ export class Authenticator {
     if (named.kind === "user")
       return (address) => [...this.#actAsMetadata(address, `${ACT_AS_USER_PREFIX}${named.name}`), ...tokens];
     if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT], ...tokens];
-    // With TLS, mark the call as unauthenticated, or the receiver could mistake this process's certificate for the
-    // client's.
+    // With TLS, explicitly mark the forwarded call as anonymous. The receiver could otherwise mistake this process's
+    // certificate for the client's.
     return this.dialer.tls !== null ? () => [...this.#anonymousMetadata, ...tokens] : () => tokens;
   }
 
@@ -217,7 +217,10 @@ export class Authenticator {
     return proof === null ? NO_METADATA : [[PROOF_HEADER, proof]];
   }
 
-  /** Returns the identity from `raftkv-as` or the certificate, ignoring any token. Returns null if the header needs a server certificate or the cluster secret, and the caller has neither. */
+  /**
+   * Returns the identity that the `raftkv-as` header or the client certificate names, ignoring any token. Returns null
+   * if the caller uses that header to claim an identity, but cannot prove that it is a cluster process.
+   */
   #claimedIdentity(call: CallOrigin): CallerIdentity | null {
     const who = call.header(ACT_AS_HEADER);
     if (who === "anonymous" || who === UNTRUSTED_CLIENT) return ANONYMOUS;
@@ -225,8 +228,8 @@ export class Authenticator {
     if (who === null)
       return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
     if (!client.isServer && !this.#hasValidSecretProof(call, client)) {
-      // A CLI command with a server certificate claims "server" even on a client port. Treat it as the certificate's
-      // user.
+      // A CLI command that uses a server certificate always sends `raftkv-as: server`. A client port does not accept
+      // that claim, so treat the caller as the user that the certificate names.
       const isOwnCall = who === "server" && client.hasServerCertificate === true;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }
@@ -254,7 +257,7 @@ export class Authenticator {
     client.isServer = false;
   }
 
-  /** Makes a connection count as one from a process of the cluster. */
+  /** Treats the connection as coming from a cluster process, whatever its certificate. */
   treatAsServer(connection: ByteStream): void {
     this.#connectionCredentials(connection).isServer = true;
   }
@@ -278,9 +281,10 @@ export class Authenticator {
 export const NO_AUTHENTICATOR: Authenticator = new Authenticator({ dialer: PLAIN_DIALER, secretPath: null });
 
 /**
- * Returns whether a certificate identifies a peer. By default it needs the extended key usage serverAuth. If this
- * server's peer certificate `own` has no such extension, certificates without one count too. If `own` is for clients
- * only, all count.
+ * Returns whether a certificate identifies a peer. The rule depends on `own`, this server's peer certificate:
+ * - By default, a peer's certificate must have the extended key usage serverAuth.
+ * - If `own` has no extended key usage, certificates that have none are accepted too.
+ * - If `own` is valid only for clients, every certificate is accepted.
  */
 export function isPeerCertificate(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;
@@ -298,7 +302,7 @@ function readCertificate(
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {
     isServer: isPeerCertificate(certificate, own),
-    // The name is passed on in a header, which cannot have these characters.
+    // Ignore a name that contains NUL, CR or LF, because it could not be forwarded in a header.
     user: typeof name === "string" && /^[^\0\r\n]+$/.test(name) ? Buffer.from(name).toString("latin1") : null,
   };
 }

@@ -47,7 +47,10 @@ export async function loadJwtKeys(settings: JwtSettings): Promise<JwtKeys> {
   }
 }
 
-/** Reads the signing and verification keys. The latter comes from a public key, a certificate or the private key. */
+/**
+ * Reads the signing key and the verification key. The verification key is derived from the private key unless a public
+ * key or certificate is configured.
+ */
 function readKeys({ method, privateKeyPath, publicKeyPath }: JwtSettings): {
   readonly signing: string | Buffer | null;
   readonly checking: string | Buffer;

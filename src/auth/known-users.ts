@@ -21,14 +21,17 @@ export class KnownUsers {
     this.#save = save;
   }
 
-  /** The users against which calls are checked. */
+  /** The users and roles that are used to authorize calls. */
   get auth(): AuthState {
     const { localAuth } = this;
     if (this.#peerUsers !== null && this.#peerUsers.revision > localAuth.revision) return this.#peerUsers;
     return this.#fallbackAuth === null || localAuth.isEnabled ? localAuth : this.#fallbackAuth;
   }
 
-  /** The newer of this server's applied and saved users, ignoring any borrowed from another member. */
+  /**
+   * The users and roles in the state machine or those saved on disk, whichever are newer. Ignores the overrides of
+   * `setTemporaryUsers`.
+   */
   get localAuth(): AuthState {
     const { auth } = this.#machine;
     return auth.revision < this.#savedAuth.revision ? this.#savedAuth : auth;
@@ -39,8 +42,9 @@ export class KnownUsers {
   }
 
   /**
-   * Sets two temporary overrides, which are not saved. `users` come from another member, and apply while they are newer
-   * than this server's. Otherwise `fallback` applies while this server has authentication disabled.
+   * Temporarily overrides this server's users and roles, without saving the overrides.
+   * - `users` is another member's auth state. It is used while it is newer than the local state.
+   * - `fallback` is used while `users` is not, but only if authentication is disabled in the local state.
    */
   setTemporaryUsers(users: AuthState | null, fallback: AuthState | null): void {
     this.#peerUsers = users;

@@ -27,19 +27,23 @@ const DUMMY_HASH = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
 /** The delay after a wrong password before the next attempt for the same user and address. */
 const FAILED_LOGIN_DELAY_MS = 1000;
-/** Limits on queued password hashes, per address and in total. They only bound memory: client deadlines bound the wait. */
+/**
+ * Limits on queued password hashes, per client address and in total. They are high because they only have to bound
+ * memory use. Client deadlines limit the waiting time.
+ */
 const MAX_QUEUED_HASHES_PER_ADDRESS = 10_000;
 const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
 const MAX_QUEUED_ATTEMPTS = 5;
 /**
- * Once this many addresses have queued logins for one user, the password cache is bypassed. Guesses are throttled per
- * address, but one machine can have millions of addresses.
+ * Once this many addresses have queued logins for one user, every password is checked with the slow hash instead of the
+ * cache. Guesses are throttled only per address, so an attacker with many addresses could otherwise test them quickly
+ * against the cache.
  */
 const CACHE_BYPASS_ADDRESS_COUNT = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
 
-/** A bounded queue for each name. The tasks of a queue run one after the other. */
+/** A set of named, bounded task queues. The tasks in one queue run one at a time. */
 class KeyedTaskQueues {
   readonly #capacity: number;
   readonly #queues = new Map<string, { length: number; last: Promise<unknown> }>();
@@ -143,8 +147,8 @@ export class Passwords {
     login: LoginCall = { isOver: false },
   ): Promise<boolean> {
     const attempts = this.#loginQueuesByUser.get(user);
-    // Check the limit before the cache. Otherwise only wrong passwords would be throttled, which would allow unlimited
-    // guessing.
+    // Check the attempt limit before the password cache. Otherwise a client over the limit could keep guessing, because
+    // a correct guess would still succeed through the cache.
     attempts?.checkCapacity(address);
     const mayBeFast = hash !== null && (attempts?.size ?? 0) < CACHE_BYPASS_ADDRESS_COUNT;
     const fast = createHmac("sha256", this.#cacheHmacKey).update(password, "latin1").digest("hex");
@@ -213,7 +217,7 @@ async function passwordMatchesHash(
   // Truncate a long password for bcrypt, as older releases of etcd did when they hashed it. Bun would otherwise verify
   // a digest of the whole password.
   const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_BYTES;
-  // Bun rejects a malformed hash, which a database of etcd can contain.
+  // Treat a malformed hash, on which Bun throws, as a mismatch. Data imported from etcd can contain such hashes.
   const isSame = await hasher.verify(given.subarray(0, length), checked).catch(() => false);
   return isSame && hash !== null && password !== "";
 }

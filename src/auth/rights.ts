@@ -1,12 +1,12 @@
 /**
  * Checks callers' permissions for keys, users and roles.
  *
- * Every grant or revocation that completed before a call began must apply to that call. So each call is checked late:
- *
- *   a read    after this member has applied all previously acknowledged writes, and before the response is sent.
- *   a write   just before it goes to the leader, which refuses it if permissions have changed since
+ * Every grant or revocation that completed before a call began must apply to that call. The checks therefore run late:
+ * - A read is checked after this member has applied all previously acknowledged writes, and before the response is
+ *   sent.
+ * - A write is checked just before it goes to the leader, which refuses it if permissions have changed since
  *   (routing/write-routing.ts).
- *   a watch   when it begins, and again after every change of users and roles.
+ * - A watch is checked when it begins, and again after every change of users and roles.
  */
 import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -93,7 +93,7 @@ export class Authorizer {
     this.#isCatchingUp = node.status().abstains;
   }
 
-  /** Throws GrpcError if the caller lacks a right. */
+  /** Authenticates and authorizes the caller. Throws GrpcError if the caller lacks a required permission. */
   check(call: CallSource, needs: RequiredPermissions): AuthorizedCaller {
     const identity = isClientCall(call) ? this.#guard.authorize(call) : SERVER_IDENTITY;
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
@@ -103,8 +103,8 @@ export class Authorizer {
   }
 
   /**
-   * Checks an authorized caller again, and returns the error or null. A password change ends calls made with the old
-   * password.
+   * Returns an error if the caller does not currently have the required permissions, and otherwise null. The caller is
+   * also denied if the user's password has changed since the call began.
    */
   permissionErrorFor(holder: AuthorizedCaller, needs: RequiredPermissions): GrpcError | null {
     const verdict = this.#evaluatePermissions(holder, needs);
@@ -126,7 +126,7 @@ export class Authorizer {
     return this.#users.auth.isEnabled;
   }
 
-  /** Returns whether `check` would pass. Reports no refusal. */
+  /** Returns whether `check` would pass, without logging a denial. */
   allows(call: CallSource, needs: RequiredPermissions): boolean {
     if (!isClientCall(call)) return true;
     if (!this.#guard.allows(call, call.header(":path") ?? "")) return false;
@@ -136,12 +136,15 @@ export class Authorizer {
     return this.#evaluatePermissions(holder, needs) === "permitted";
   }
 
-  /** Returns the name under which the writes of a caller are recorded; "" if it is no user. */
+  /** Returns the user name that is recorded with the caller's writes, or "" if the caller is not a user. */
   userOf(call: CallSource): ByteString {
     return isClientCall(call) ? this.#recordedUserName(this.#guard.identityOf(call)) : ANONYMOUS_USER_NAME;
   }
 
-  /** Returns whether the caller is still `user` after `allows`. Authentication may have been enabled since `userOf` ran. */
+  /**
+   * Returns whether the caller still has the name `user`, which `userOf` returned earlier. The name can change if
+   * authentication was enabled in between. Call `allows` first, which refreshes the caller's identity.
+   */
   isSameUser(call: CallSource, user: ByteString): boolean {
     return !this.isEnabled || !isClientCall(call) || this.#recordedUserName(identityOf(call)) === user;
   }
@@ -170,7 +173,7 @@ export class Authorizer {
     return () => declarationOf(content).requiredPermissions(content, this.#machine.store);
   }
 
-  /** Returns false if a request with these keys will be denied, as far as this member knows. */
+  /** Returns whether the caller may access these keys, according to this member's possibly stale permissions. */
   mayAccessKeys(call: CallOrigin, keys: KeyAccess): boolean {
     const { within } = keys;
     if (within === undefined) return this.allows(call, this.permissionsForKeys(keys));
@@ -213,7 +216,10 @@ export class Authorizer {
     return () => this.#listeners.delete(listener);
   }
 
-  /** Called when entries were applied, before watches get their changes. */
+  /**
+   * Notifies the listeners if permissions have changed. Runs after log entries are applied, and before their events are
+   * sent to watches.
+   */
   onEntriesApplied(): void {
     this.#updateCatchingUp();
     if (this.#lastNotifiedAuth === this.#users.auth && this.#wereReadsRootOnly === this.#areReadsRootOnly)

@@ -4,15 +4,15 @@
  */
 import { decodeTextFile } from "../base/text-encoding.ts";
 
-/** Returns the lines that are not empty. The first is the password. */
+/** Returns the non-empty lines of a password file. The first line is the password. */
 export function passwordLines(bytes: Buffer): readonly string[] {
   return decodeTextFile(bytes).match(/[^\r\n]+/g) ?? [];
 }
 
 /**
- * Returns the passwords to try for a password file. The first is the normal one. The others are what release 0.5 may
- * have set from the same file: it ignored the file's encoding, and used the whole file as root's initial password. For
- * an ordinary file they are all equal.
+ * Returns the passwords to try when logging in with a password file, starting with the file's first line. The other
+ * candidates match passwords that release 0.5 set from the same file. That release ignored the file's encoding, and
+ * used the whole file as root's initial password. An ordinary one-line file yields only one candidate.
  */
 export function candidatePasswords(bytes: Buffer): readonly string[] {
   const [password] = passwordLines(bytes);
@@ -23,8 +23,9 @@ export function candidatePasswords(bytes: Buffer): readonly string[] {
 }
 
 /**
- * Returns the whole file, without a UTF-8 byte order mark and surrounding white space. UTF-16 is not decoded: during a rolling upgrade,
- * members of two releases must derive the same key from one file, or they refuse each other.
+ * Returns the content of a secret file, without a UTF-8 byte order mark or surrounding white space. UTF-16 is
+ * deliberately not decoded, as in earlier releases. Otherwise old and new members would derive different keys, and
+ * refuse each other during a rolling upgrade.
  */
 export function parseClusterSecret(bytes: Buffer): string {
   return bytes.toString().trim();

@@ -1,12 +1,12 @@
 /**
- * A standby's users are stale if they may be older than its keys (rule Y7). The standby records this in its notes (its
- * stored progress) before it copies such keys.
+ * Detects whether a standby's copy of the users and roles is stale, meaning that it may be older than the copied keys
+ * (rule Y7 in RULES.md). The standby marks its users as stale in its notes before it copies newer keys.
  */
 import type { Standby } from "../engine/kv/standby/standby-step.ts";
 import { raftCodecOf } from "../net/wire/definition.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
-/** Caches the result for each standby state, so that reads need not decode the standby's notes. */
+/** Caches whether the users are stale in each standby state, so that the standby's notes are not decoded on every read. */
 const stalenessCache = new WeakMap<Standby, boolean>();
 
 /** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */

@@ -27,7 +27,7 @@ interface TokenState {
   readonly store?: StoreReader | undefined;
 }
 
-/** The revision of the store and the time at a login. */
+/** The store revision and the wall-clock time at which a user logged in. */
 type LoginRevisionAndTime = readonly [revision: number, timeMs: number];
 
 interface TokenClaims {
@@ -37,7 +37,10 @@ interface TokenClaims {
   expiresMs: number;
   /** When the token was issued or renewed. Null in tokens from release 0.3. */
   issuedMs: number | null;
-  /** Set if the issue time lay in the future, so that the token does not become valid when that time arrives. */
+  /**
+   * Set once the token has been rejected for an issue time in the future. It keeps the token invalid even after that
+   * time arrives.
+   */
   isRejectedForClockSkew?: boolean;
   /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
   readonly login: LoginRevisionAndTime | null;
@@ -92,7 +95,7 @@ export class Tokens {
     return `${claim}.${signatureOf(claim, key)}`;
   }
 
-  /** Returns the user that the token was issued to. Throws GrpcError if it is not valid, or not any more. */
+  /** Returns the user to whom the token was issued. Throws GrpcError if the token is invalid or has expired. */
   userForToken(token: string): ByteString {
     const { tokenKey, users } = this.#machine.auth;
     const hasNoKey = tokenKey === NO_TOKEN_KEY && this.#options.jwt === undefined;
@@ -133,7 +136,10 @@ export class Tokens {
     return claim;
   }
 
-  /** Evicts cached tokens. Renewed and refused tokens stay until they expire, because only the cache records those states. */
+  /**
+   * Evicts cached tokens. A token that was renewed, or rejected for clock skew, stays until it expires, because only
+   * the cache records the renewal or rejection.
+   */
   #evictTokens(): void {
     const nowMs = this.#nowMs();
     for (const [token, { expiresMs, isRejectedForClockSkew }] of this.#verifiedTokens)
@@ -144,8 +150,8 @@ export class Tokens {
 }
 
 /**
- * Returns whether the timestamps of revisions since the login show that the clock was set back. Unlike the cached
- * `isRejectedForClockSkew`, this evidence survives a restart.
+ * Returns whether the clock was set back after the token was issued, which would extend the token's lifetime. The
+ * evidence is the stored timestamps of later revisions, so it survives a restart.
  */
 function wasClockSetBack(claim: TokenClaims, { store }: TokenState): boolean {
   if (claim.login === null || store === undefined) return false;
@@ -157,7 +163,8 @@ function wasClockSetBack(claim: TokenClaims, { store }: TokenState): boolean {
     const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
     return next !== null && next.timeMs < timeMs - MAX_CLOCK_SKEW_MS;
   } catch (error) {
-    // If the revision's timestamp is unreadable, reject the token. The client can log in again, which does not read it.
+    // If the revision's timestamp is damaged, reject the token. The client can log in again, and its new token does not
+    // depend on that timestamp.
     if (error instanceof DamagedValue) return true;
     throw error;
   }
@@ -211,7 +218,10 @@ function verifyJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null
   return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp, issuedMs, login };
 }
 
-/** Returns the JWT's `cluster` claim. A restore changes the token key, so old JWTs are rejected even if the signing keys stay. */
+/**
+ * Derives the JWT's `cluster` claim from the replicated token key. A restore changes that key, so earlier JWTs become
+ * invalid even if the operator's JWT keys stay the same.
+ */
 function clusterClaimOf(key: string): string {
   return hash("sha256", `cluster ${key}`, "base64url").slice(0, 16);
 }

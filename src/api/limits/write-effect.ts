@@ -12,7 +12,10 @@ import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
-/** At most this many deleted keys are credited to one write, because scanning more would stall the leader. */
+/**
+ * When a write's quota usage is predicted, at most this many deleted keys are subtracted. Scanning more would stall the
+ * leader.
+ */
 const MAX_COUNTED_DELETED_KEYS = 10_000;
 /** The most steps spent predicting which branch a transaction takes. Beyond that, both branches count against the quota. */
 const MAX_BRANCH_PREDICTION_STEPS = 4;
@@ -37,7 +40,10 @@ export function effectOfAllBranches(command: Command): WriteEffect {
   return effect;
 }
 
-/** Returns the effect of the branches that would run now. */
+/**
+ * Returns the effect that a command would have now. For a transaction, the comparisons are evaluated to predict which
+ * branches run.
+ */
 export function effectOfPredictedBranch(
   store: StoreReader,
   command: Command,
@@ -54,7 +60,7 @@ export function effectOfPredictedBranch(
   } catch (error) {
     if (!(error instanceof DamagedValue)) throw error;
   }
-  // The branch is unknown, so give no credit for deletions or shrunken values.
+  // The branch could not be predicted, so assume the worst case: no key is deleted and no value shrinks.
   const puts = Array.from(
     possible.putBytesByKey,
     ([key, bytes]) => [key, Math.max(bytes, storedKeyValueBytes(store, key))] as const,
@@ -132,7 +138,7 @@ export function netGrowth(
   return sum;
 }
 
-/** Returns the size of a key and its value. 0 means that the key is missing, because no key is empty. */
+/** Returns the total size of a key and its value, or 0 if the key does not exist. A stored key is never empty. */
 function storedKeyValueBytes(store: StoreReader, key: ByteString): number {
   const id = store.versionIdAt(key, store.revision);
   return id === null ? 0 : key.length + store.numericField(id, "valueLength");

@@ -86,7 +86,8 @@ export class Accounting {
 
   stop(): void {
     this.#timer?.cancel();
-    // Give calls that end after the stop a dummy table, so that they start no new timer.
+    // A call that finds no current tables starts a timer. Set dummy tables, so that calls that end after the stop start
+    // none.
     this.#currentSecondTables = new LoadTables();
   }
 
@@ -126,7 +127,7 @@ export class Accounting {
     const past = this.#perSecondBuckets.filter(
       (each) => each.epochSecond >= number - MAX_TOP_SECONDS && each.epochSecond <= number,
     );
-    // Reuse the last tables if the timer fired early and their second has not ended.
+    // If the timer fired early, the newest bucket still belongs to the current second, so keep using it.
     const last = past.at(-1);
     const second = last?.epochSecond === number && !last.isCollected ? past.pop() : undefined;
     for (const each of past)

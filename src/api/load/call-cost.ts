@@ -28,7 +28,8 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSu
   const { kind, call, status, hasFailed } = finished;
   const row = METHODS.get(finished.path);
   const load = new LoadCounters();
-  // Skip the bytes at the end of a bidirectional stream: they were counted message by message.
+  // The bytes of a bidirectional stream are counted message by message, so do not count them again when the stream
+  // ends.
   if (kind !== "call" || row?.stream !== "bidi") {
     load.bytesIn = finished.bytesIn;
     load.bytesOut = finished.bytesOut;
@@ -97,7 +98,8 @@ export function accessedKeyPrefix({ key, rangeEnd }: KeyOperationSummary): ByteS
   if (rangeEnd === "") return key;
   if (rangeEnd === "\0") return "";
   const length = commonKeyPrefixLength(key, rangeEnd);
-  // Recognise a prefix scan by its end: "/a0" ends the prefix "/a/", even when a later page starts at another key.
+  // Recognise a prefix scan by its range end, because later pages start at other keys. A scan of "/a/" always ends at
+  // "/a0".
   const endsPrefix =
     rangeEnd.length === length + 1 && rangeEnd.charCodeAt(length) === key.charCodeAt(length) + 1;
   return key.slice(0, endsPrefix ? length + 1 : length);

@@ -1,4 +1,7 @@
-/** Logs the slow calls of clients, and at level debug all calls. A line has keys, but never values, passwords or tokens. */
+/**
+ * Logs slow client calls, or all client calls at the debug level. Log lines contain keys, but never values, passwords
+ * or tokens.
+ */
 import { bytesToJson } from "../../base/json-bytes.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
@@ -40,7 +43,7 @@ export function createCallLogger(
     const fields = (): LogFields => ({ ...describe(), ...roundedLatencyFields(times) });
     const isSlow = mayBeSlow && (tookMs - limitMs >= callMs || (hasKeys && storeMs >= applyMs));
     if (isSlow) slowLog.add(tookMs, fields);
-    // Slow calls get a debug line too, because the slow log only summarises a flood of them.
+    // Slow calls get a debug line too, because the slow log omits individual calls when there are many.
     if (isDebug) log.debug("call", fields());
   };
 

@@ -29,7 +29,7 @@ export class ClientTable {
   /** Whether rows were dropped. */
   isEstimate = false;
   #rows = new Map<string, ClientRow>();
-  /** The row of the last call. The next one is often from the same client, and comparing is quicker than building a name. */
+  /** Caches the most recently used row. Consecutive calls often come from one client, and then need no map lookup. */
   #lastRow: ClientRow | null = null;
 
   add(client: CallingClient, example: SampleCall, load: LoadFigures, times = 1): void {

@@ -7,7 +7,10 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { summarizeRequestOperations, type KeyOperationSummary, summarizeKeyOperation } from "./key-uses.ts";
 
-/** The origin of a call. Behind a frontend or the JSON gateway, it is the original client. */
+/**
+ * The client that made a call. If a frontend or the JSON gateway forwarded the call, these fields describe the original
+ * client.
+ */
 export interface CallingClient {
   /** The IP address. */
   readonly address: string;
@@ -23,8 +26,9 @@ export interface CallingClient {
  */
 export interface FinishedCall {
   /**
-   * "call" reports the end of a call, "request" one message served on a stream, and "events" changes sent by a watch.
-   * When a stream ends, its "call" report has the totals, including what was already reported as "request" or "events".
+   * - "call": a call has ended. A stream's byte counts are totals, which include the messages reported earlier.
+   * - "request": one request on an open stream was served.
+   * - "events": a watch sent a batch of events.
    */
   readonly kind: "call" | "request" | "events";
   /** The gRPC method path, "/package.Service/Method". */
@@ -39,7 +43,7 @@ export interface FinishedCall {
   readonly bytesIn: number;
   readonly bytesOut: number;
   client(): CallingClient;
-  /** The operations with their keys, never values. Empty for a call without keys. */
+  /** Returns a summary of each key operation in the call, without values. The list is empty if the call accesses no keys. */
   keyOperations(): readonly KeyOperationSummary[];
 }
 

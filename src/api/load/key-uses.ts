@@ -1,4 +1,7 @@
-/** Lists the keys of a request for the log and the accounting, shortened and without values. */
+/**
+ * Summarises the operations of a request for the call log and for load accounting. Long keys are truncated, and values
+ * are omitted.
+ */
 import type { ByteString } from "../../base/byte-string.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
 import { type KeyRange, onlyKeyOf, singleKey } from "../../engine/kv/key-range.ts";
@@ -13,7 +16,7 @@ export interface KeyOperationSummary {
   readonly kind: "read" | "write" | "compare" | "watch";
   /** The key, truncated to MAX_KEY_BYTES. */
   readonly key: ByteString;
-  /** As in etcd: "" for a single key, "\0" for no end. */
+  /** The end of the key range, encoded as in etcd: "" for a single key, and "\0" for an unbounded range. */
   readonly rangeEnd: ByteString;
   /** The size of the operation in the request, with its value. */
   readonly bytes: number;

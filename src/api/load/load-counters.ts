@@ -53,8 +53,8 @@ export function roundLoad(load: LoadFigures, isEstimate: boolean): LoadFigures {
 }
 
 /**
- * Returns the `limit` costliest rows, highest first. Up to a quarter go to rows with lagging watches, which would
- * otherwise rank too low to be shown.
+ * Returns the `limit` costliest rows, highest first. Up to a quarter of the result is reserved for rows with lagging
+ * watches, whose cost could otherwise be too low to be shown.
  */
 export function costliestRows<R extends { readonly load: LoadFigures }>(
   rows: readonly R[],

@@ -1,4 +1,7 @@
-/** The service Load of raft.proto. A member or a frontend asks all members for their tables, in the caller's name, and adds them up. */
+/**
+ * Implements the Load service of raft.proto. The process that receives a call collects the load statistics of all
+ * members, using the caller's identity, and merges them.
+ */
 import { RaftKvError } from "../../base/errors.ts";
 import { MINUTE_MS } from "../../base/time.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";

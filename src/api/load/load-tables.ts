@@ -71,7 +71,7 @@ export class LoadTables {
   /** Returns the top `limit` rows of each table for display, with keys grouped into meaningful prefixes. */
   topRowsForDisplay(limit: number): WireLoadTables {
     const tables = this.#toWireTables(groupPrefixesForDisplay(this.prefixes.rows()), limit);
-    // The catch-all row comes last, because it does not identify a source of load.
+    // Put the row for "all other keys" last, because it does not identify a source of load.
     return {
       ...tables,
       prefixes: tables.prefixes.toSorted((a, b) => catchAllLastSortKey(a) - catchAllLastSortKey(b)),

@@ -1,10 +1,10 @@
 /**
- * Reports when the last chunk of a long response has been sent. Its values are read during sending, after the handler
- * has ended the call.
+ * Reports when the last chunk of a large response has been sent. The end of the handler is too early to time such a
+ * call, because the response's values are read from the store while it is sent.
  */
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 
-/** The calls whose long answer is being sent, each with its listener. */
+/** Maps each call that is still sending a large response to its `whenSent` listener, or to null if it has none yet. */
 const sendCompletionListeners = new WeakMap<ServerCall, (() => void) | null>();
 
 /** Wraps `message` so that its completion is tracked. The call must send the returned message. */

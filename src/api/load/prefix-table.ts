@@ -48,8 +48,8 @@ export class PrefixTable {
     const least = Math.max(Number.MIN_VALUE, totalLoadOf(rows).cost / count);
     const kept = new Map<ByteString, PrefixRow>();
     /**
-     * Merges the rows from `start` to `end` by common prefix, and keeps those costly enough. Returns the leftover load
-     * for the parent prefix.
+     * Merges the rows from `start` to `end` by common prefix. A row whose cost reaches `least` is added to `kept`.
+     * Returns the sum of the other rows, which the caller merges into a shorter prefix.
      */
     const fold = (start: number, end: number): PrefixRow | null => {
       let row = rows[start] ?? null;

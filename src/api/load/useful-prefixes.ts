@@ -1,7 +1,7 @@
 /**
- * Groups per-key load into meaningful prefixes, such as /registry/pods/. Top-level prefixes get a row, as do
- * second-level ones whose names are words and not ids. A deeper prefix gets an additional row only if it has a large
- * share of the load.
+ * Groups per-key load into meaningful prefixes, such as /registry/pods/. A top-level prefix gets a row in the report. A
+ * second-level prefix gets a row if its name looks like a word rather than an id. A deeper prefix gets a row only if it
+ * has a large share of the load.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import { totalLoadOf } from "./load-counters.ts";
@@ -21,7 +21,7 @@ interface PrefixGroup extends PrefixRow {
 /** With more sibling prefixes than this, only those with at least 1% of the total load get a row. */
 const MAX_UNFILTERED_SIBLINGS = 40;
 const MIN_SIBLING_SHARE = 0.01;
-/** The minimum shares that a nested row must have of its parent's load and of the total load. */
+/** A nested prefix is shown only if it has at least this share of its parent's load, and MIN_SHARE_OF_TOTAL of all load. */
 const MIN_SHARE_OF_PARENT = 0.25;
 const MIN_SHARE_OF_TOTAL = 0.05;
 /** A longer prefix is shown in place of a shorter one if it covers at least this share of the shorter one's load. */
@@ -75,7 +75,7 @@ function createPrefixGroup(prefix: ByteString, rows: readonly PrefixRow[]): Pref
   return { prefix, rows, load: totalLoadOf(rows) };
 }
 
-/** Returns the directories and keys one level down. Each has a longer prefix than `group`. */
+/** Splits a group into subgroups, one for each directory or key at the next level below its prefix. */
 function childPrefixGroups({ prefix, rows }: PrefixGroup): readonly PrefixGroup[] {
   const longer = rows.filter((row) => row.prefix.length > prefix.length);
   const directories = Map.groupBy(longer.filter(hasSlash), ({ prefix: key }) => {

@@ -46,7 +46,7 @@ const SERVER_FAILURE_REPLY_CODES: ReadonlySet<string> = new Set([
 /** Reads and writes are counted separately, so that many successful reads do not hide that every write fails. */
 const CALL_KINDS = ["read", "write", "other"] as const;
 
-/** Members and frontends poll each other with this call. */
+/** Members and frontends poll each other with the Status method, so it is counted as peer traffic. */
 const STATUS_METHOD_PATH = RPC.KeyValueStore.Status.path;
 
 /** Call counts since the process started. The message SeriesPoint in raft.proto documents each field. */
@@ -58,7 +58,7 @@ interface MethodCounters {
   readonly labels: Readonly<Record<string, string>>;
   readonly untimed: boolean;
   startedCount: number;
-  /** Calls of raft.proto with the status OK, and an error in their reply. */
+  /** The number of calls that ended with gRPC status OK but carried an error in the reply, as methods of raft.proto can. */
   errorReplyCount: number;
   /** Calls that have ended with one of SERVER_FAILURE_STATUSES or SERVER_FAILURE_REPLY_CODES. */
   serverFailureCount: number;
@@ -67,7 +67,7 @@ interface MethodCounters {
   readonly successLatency: Histogram;
   readonly failureLatency: Histogram;
   readonly messages: MessageCounts;
-  /** The name of the method if servers call it; null if clients do. */
+  /** The method's name if it is a peer method, or null if it is a client method. */
   readonly peerMethod: string | null;
 }
 
@@ -82,8 +82,8 @@ function isWrite({ frontend, name }: Declaration): boolean {
 }
 
 /**
- * Classifies a method for the call counters. Returns null for those left out: peer calls, status polls, and streams and
- * blocking calls, which every restart interrupts.
+ * Classifies a method for `raftkv_calls_total`. Returns null for peer calls and status polls, which are not counted.
+ * Streams and blocking calls also return null, because every restart makes them fail.
  */
 function classifyMethod(path: string): (typeof CALL_KINDS)[number] | null {
   const method = METHODS.get(path);
@@ -96,8 +96,8 @@ function classifyMethod(path: string): (typeof CALL_KINDS)[number] | null {
 /** Counts the gRPC calls that a process serves. As in etcd, calls from peers contribute only to the byte counters. */
 export class CallMetrics {
   /**
-   * The number of failed calls that frontends have reported. It is in `totals` but not in /metrics, because frontends
-   * export their own.
+   * The number of failed calls that frontends have reported to this member. `totals` includes them. /metrics does not,
+   * because each frontend already exports its failures.
    */
   frontendErrors = 0;
   /** The listener for finished client calls. */
@@ -113,7 +113,7 @@ export class CallMetrics {
     this.#peerTrafficOf = peerTrafficOf;
   }
 
-  /** Called when a call begins. Returns what to call when it has ended, with its status. */
+  /** Records the start of a call. Returns a function that records the call's end and its gRPC status. */
   begin(path: string, call: ServerCall): (status: number) => void {
     const calls = this.#getOrCreateCounters(path);
     calls.startedCount += 1;
@@ -162,7 +162,8 @@ export class CallMetrics {
   }
 
   read(): readonly Metric[] {
-    // As in etcd, export zero counters for every etcd method, so that a failure of its very first call is visible.
+    // As in etcd, export zero counters for etcd methods that were never called. Otherwise Prometheus would see no
+    // increase when a method's first call fails.
     for (const { path, isNative } of METHODS.values()) if (!isNative) this.#getOrCreateCounters(path);
     const all = [...this.#countersByPath.values()].filter(({ peerMethod }) => peerMethod === null);
     const ended = all.flatMap(({ labels, finishedCountByStatus, successLatency }) =>

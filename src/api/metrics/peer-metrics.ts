@@ -166,7 +166,7 @@ export class PeerMetrics {
         (other) =>
           [{ [label]: hexIdOf(cluster, other) }, valueOf(this.#getOrCreatePeerStats(other))] as const,
       );
-    // List only the links between the leader and its followers, because followers do not call each other.
+    // Report only the connections between the leader and its followers, because followers do not call each other.
     const active = others
       .filter((other) => leaderId === id || leaderId === other)
       .map(

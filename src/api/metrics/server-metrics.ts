@@ -20,7 +20,7 @@ import { standbyPhaseOf, STANDBY_PHASES } from "../../health/standby-phase.ts";
 import { standbyState } from "../native/standby-service.ts";
 import type { SourceCost, StandbyState } from "../../net/wire/wire.ts";
 
-/** The services that count limited calls, watches and leases. */
+/** The components that supply the metrics for rate limits, watches and leases. */
 interface MetricSources {
   readonly limitTally: Pick<LimitTally, "metrics">;
   readonly hub: WatchHub;

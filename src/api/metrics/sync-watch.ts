@@ -13,7 +13,10 @@ const VERY_SLOW_FSYNC_MS = 1000;
 const SLOW_FSYNC_MS = 100;
 /** The number of recent log fsyncs from which the disk is judged. */
 const RECENT_SYNC_COUNT = 10;
-/** Slow fsyncs expire after this time, because an idle member makes no new ones to replace them. */
+/**
+ * Slow fsyncs are forgotten after this time. An idle member does not fsync, so its disk would otherwise count as slow
+ * forever.
+ */
 const SLOW_SAMPLE_TTL_MS = 300_000;
 
 export class FsyncMonitor {
@@ -53,7 +56,7 @@ export class FsyncMonitor {
     ];
   }
 
-  /** Returns a meter for the file at `path` that also passes everything on to `meter`. */
+  /** Wraps the meter of the file at `path`, so that this monitor also sees the file's fsync durations. */
   wrapMeter(path: string, meter: FileMeter): FileMeter {
     const file = basename(path);
     const isLog = isLogFile(file);

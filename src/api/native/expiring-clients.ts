@@ -1,4 +1,7 @@
-/** Lists the clients whose certificates expire soon. This is separate from Status, which needs no authentication. */
+/**
+ * Lists the clients whose certificates expire soon. The list is not part of the Status reply, because unauthenticated
+ * callers may call Status.
+ */
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../../net/certificate-warning.ts";
@@ -22,7 +25,8 @@ export function expiringClientsHandler(
       { currentCluster: current, call, method, args, localMember: own, tooOldErrorSuffix: "to list them" },
       (answers) => {
         const replies = answers.flatMap(({ reply }) => reply ?? []);
-        // A frontend adds its own clients only after a member has replied, which shows that the caller is authorised.
+        // The members check the caller's permissions. A frontend therefore reveals its own clients only if a member has
+        // accepted the call.
         if (own === null && replies.length > 0) replies.push(localExpiringClients());
         const earliest = firstDistinctClients(
           replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),

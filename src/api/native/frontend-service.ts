@@ -15,7 +15,7 @@ import { expiringClientsHandler } from "./expiring-clients.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
 const WHO_AM_I_TIMEOUT_MS = 2000;
-/** How long starting a server may take if the caller sets no deadline. A new one has to catch up. */
+/** The timeout for starting a server if the caller sets no deadline. It includes the time that a new server needs to catch up. */
 const START_TIMEOUT_MS = 30_000;
 
 /** Starts and stops the server processes of this machine. Every method may reject with RaftKvError. */
@@ -26,7 +26,7 @@ export interface ServerManager {
   /** Resolves to whether a process was started; false if the server was running. */
   startServer(id: MemberId, deadline: Deadline): Promise<boolean>;
   stopServer(id: MemberId, kill: boolean): Promise<void>;
-  /** Returns whether the member can be started and stopped here. */
+  /** Returns whether this manager can start and stop the member's process. */
   supervises(member: Member): boolean;
   /** Resolves to the directory that the old files were moved to; null if there were none. */
   replaceServer(id: MemberId, deadline: Deadline): Promise<string | null>;
@@ -34,7 +34,7 @@ export interface ServerManager {
   stopRemovedServer(id: MemberId): Promise<void>;
 }
 
-/** Returns a manager that refuses to start or stop any server, for a member or a frontend that only routes. */
+/** Returns a manager that refuses to start or stop any server. Members and routing-only frontends use it. */
 export function refusingServerManager(who: "frontend" | "member"): ServerManager {
   const refuse = (what: string) => (): Promise<never> =>
     Promise.reject(new RaftKvError("failedPrecondition", `this ${who} ${what}`));
@@ -64,13 +64,19 @@ export interface FrontEndServiceOptions {
   readonly version: string;
   /** The frontend's certificate monitor. A member omits it, and reports its certificates in its own status. */
   readonly certificates?: Pick<CertificateWatch, "earliestExpiry">;
-  /** Rejects with GrpcError if the caller may not start or stop servers on this machine, which may erase a cluster. */
+  /**
+   * Rejects with GrpcError unless the caller may start and stop servers on this machine. Those operations can erase a
+   * cluster.
+   */
   readonly authorizeStart: (call: CallContext) => Promise<void>;
-  /** Resolves to the caller's permissions according to the users files on this machine. */
+  /** Resolves to the caller's permissions, based on the users and roles that are saved on this machine. */
   readonly rightsFromUserFiles: (call: CallContext) => Promise<CallerRights>;
 }
 
-/** The FrontEnd service of raft.proto. Failures are in the replies, never a gRPC status. */
+/**
+ * Returns the handlers of the FrontEnd service of raft.proto. They report failures in the reply message instead of the
+ * gRPC status.
+ */
 export function frontEndService(options: FrontEndServiceOptions): Handlers<"FrontEnd"> {
   const { keyHandlers, membership, servers } = options;
   const start = async (
@@ -134,8 +140,8 @@ async function startServer(
   try {
     await membership.ensureVoter(id, deadline, currentCluster.authenticator.credentialsOf(call));
   } catch (error) {
-    // Stop a new server that the leader has rejected, or it would wait forever. After any other error it may still be
-    // added.
+    // If the leader refused to add the new server, stop its process, which would otherwise wait forever. After any
+    // other error, keep it running, because the membership change may still commit.
     const isRefused = error instanceof RaftKvError && error.code === "failedPrecondition";
     if (isRefused && isNew && member() === null) await servers.stopRemovedServer(id);
     throw error;

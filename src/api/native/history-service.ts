@@ -1,4 +1,4 @@
-/** The service History of raft.proto. Like etcd's services, it fails with gRPC statuses. */
+/** Implements the History service of raft.proto. Like etcd's services, it reports failures as gRPC statuses. */
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
@@ -9,7 +9,7 @@ import type { Declaration } from "../../net/declaration.ts";
 import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
-/** How far a client's "now" may be ahead of this member's clock. */
+/** A requested time may be this far in the future, because the client's clock may be ahead of this member's. */
 const CLOCK_SLACK_MS = 1000;
 
 export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly ServedMethod[] {
@@ -29,7 +29,10 @@ export function historyService(context: EtcdContext, timeOfDay?: () => number): 
   ];
 }
 
-/** Returns a method that answers from the latest state of the store, in steps. */
+/**
+ * Returns a unary method that answers by running `find` on the store. `find` runs in short steps, so that it does not
+ * block the member.
+ */
 export function serveStoreQuery<Query>(
   context: EtcdContext,
   rpc: Declaration<Query>,

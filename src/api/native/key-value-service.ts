@@ -1,4 +1,7 @@
-/** The service KeyValueStore: the calls of clients and frontends. Those between members are in ../peer/. */
+/**
+ * Implements the methods of the KeyValueStore service that clients and frontends call. The methods that peers call are
+ * in ../peer/.
+ */
 import { isUtf8ByteString, type ByteString } from "../../base/byte-string.ts";
 import type { Limits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -155,11 +158,11 @@ export async function getValue(
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {
   const { node, rights, limits, valueLength, isEncrypted } = context;
-  // Responses use this copy of the key, because `request.arg` would keep the whole request in memory until the client
-  // reads.
+  // Put this copy of the key into the response. `request.arg` points into the request's buffer, and would keep that
+  // buffer in memory until the client has read the response.
   const key = parseKey(request.arg, limits);
-  // While this member's permissions may be stale, a LOCAL read must catch up too, but only on a TLS port. Plaintext
-  // clients of raft.proto expect LOCAL reads to work without a leader.
+  // A member that is catching up may have stale permissions, so even a LOCAL read waits for a read index. Plaintext
+  // ports are exempt, because their raft.proto clients expect LOCAL reads to work without a leader.
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
     call.record.waitBeganMs = context.clock.nowMs();
     let readiness = await node.read();
@@ -196,7 +199,7 @@ export async function getValue(
       code: error.searchState === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
     };
   }
-  // The value may have grown while the call waited.
+  // Reserve memory again if the value has grown while the call waited.
   if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, SMALL_RESPONSE_BYTES))
     call.memory.reserveProxiedResponse(value?.length ?? 0, request.arg.length);
   if (value !== undefined && !isUtf8ByteString(value)) {
@@ -206,7 +209,7 @@ export async function getValue(
   return { key, value: value ?? "", found: value !== undefined };
 }
 
-/** Returns the refusal for a caller that lacks a right; null if `check` does not throw. */
+/** Runs a permission check. Returns a PERMISSION_DENIED refusal if it throws a GrpcError, or null if it passes. */
 function catchPermissionDenial(check: () => void): Refusal | null {
   try {
     check();
@@ -218,8 +221,8 @@ function catchPermissionDenial(check: () => void): Refusal | null {
 }
 
 /**
- * Returns whether the deadline allows another wait. A call without a deadline fails instead, so that its client can try
- * another member.
+ * Returns whether the call's deadline leaves time to retry a linearizable read. A call without a deadline is not
+ * retried, so that its client can try another member.
  */
 function hasTimeToRetryRead(call: CallContext): boolean {
   return (call.remainingMs ?? 0) > READ_APPLY_TIMEOUT_MS && !(call instanceof ServerCall && call.isOver);

@@ -1,6 +1,7 @@
 /**
- * The CompareMembers call, which checks that all members have the same data. It needs no login, so a member compares
- * with its own credentials and returns only verdicts. A frontend may lack credentials, and asks a member.
+ * Implements CompareMembers, which checks that all members have the same data. Callers need not log in, so the reply
+ * contains only a verdict per member. A member runs the comparison with its own credentials. A frontend may have no
+ * credentials, so it delegates the call to a member.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
@@ -15,7 +16,10 @@ import type { Node } from "../../engine/node/node.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Comparison } from "../../net/wire/wire.ts";
 
-/** Returns a function that pauses between consecutive jobs, so that they take up at most a third of the time. */
+/**
+ * Returns a job runner that limits the duty cycle to one third. After each job, the next one must wait twice that job's
+ * duration.
+ */
 export function throttle(clock: Clock): <T>(job: () => Promise<T>) => Promise<T> {
   let nextMs = -Infinity;
   return async (job) => {

@@ -66,7 +66,7 @@ export class MemberFrontEnd {
     this.#context = context;
     this.#currentCluster = current;
     const tellOthers = this.#withConnection((report: ReportArchivedArgs, call: CallContext) => {
-      // Refresh the member list, because nothing else tells this connection of membership changes.
+      // `current` is not notified of membership changes, so refresh its member list if it is stale.
       if (!isMemberListCurrent(current, context)) void current.refresh();
       return broadcastArchiveReport(current, report, call, context.identity.serverId);
     });
@@ -109,8 +109,8 @@ export class MemberFrontEnd {
   }
 
   /**
-   * Wraps a handler so that it connects to the cluster on first use. A joining server does not know the members yet
-   * when it starts.
+   * Wraps a handler so that it connects to the cluster on first use. The constructor cannot connect, because a joining
+   * server does not know the other members yet.
    */
   #withConnection<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
     return (...args) => {
@@ -134,8 +134,8 @@ export class MemberFrontEnd {
   }
 
   /**
-   * Fills in this member's status locally if it could not call itself. A lone member's advertised peer URL may be
-   * unreachable.
+   * If `member` is this member and was reported as unreachable, fills in its status locally. This can happen in a
+   * one-member cluster, which works even if its advertised peer URL is unreachable.
    */
   #fillInLocalStatus(member: MemberStatus): MemberStatus {
     if (member.reachable || member.id !== this.#context.identity.serverId) return member;

@@ -1,4 +1,7 @@
-/** Get, Put and PutMany of the FrontEnd service at a member. Failures are in the replies, never a gRPC status. */
+/**
+ * Implements the FrontEnd service's Get, Put and PutMany on a member. They report failures in the reply message instead
+ * of the gRPC status.
+ */
 import { parseRequestId } from "../../engine/kv/commands/write-ids.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { GetKey } from "../../net/wire/wire.ts";

@@ -29,8 +29,8 @@ export interface WriteContext {
 }
 
 /**
- * Serves a FrontEnd write at any member. Deduplication ids in the request's `routed` field are replaced with this
- * member's own.
+ * Serves a write of the FrontEnd service, and forwards it to the leader if necessary. The request's `routed` field is
+ * ignored, because this member assigns the request id that deduplicates forwarded writes.
  */
 export function writeAtAnyMember(
   { access, requestTimeoutMs }: WriteContext,
@@ -44,7 +44,10 @@ export function writeAtAnyMember(
   );
 }
 
-/** Serves a write of the service KeyValueStore. A member that does not lead refuses it, and names the leader. */
+/**
+ * Serves a write of the KeyValueStore service. Only the leader accepts it. Other members reply with an error that names
+ * the leader.
+ */
 export async function writeAsLeader(
   { node, access, requestTimeoutMs }: WriteContext,
   call: CallContext,

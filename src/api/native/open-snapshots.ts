@@ -47,7 +47,8 @@ export class OpenSnapshots {
     }
     this.#markRecentlyUsed(name, open.source);
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
-      // Drop the unreadable snapshot, because the checkpoint that replaces it can have the same name.
+      // Close the unreadable snapshot. Its replacement can have the same map key, and `add` would then keep the
+      // unreadable one.
       if (this.#snapshotsByKey.get(name)?.source === open.source) this.#closeAndRemove(name);
       if (!(error instanceof RaftKvError) || error.code !== "corruption") throw error;
       const advice = 'The member tries to repair the file: try again, or see "raftkv check"';
@@ -73,7 +74,7 @@ export class OpenSnapshots {
   }
 }
 
-/** Closes after pending reads. An error does not matter, because the file was only read. */
+/** Closes a snapshot once its pending reads have finished. Errors are ignored, because the file was only read. */
 function close(source: SnapshotSource): void {
   source.close().catch(() => {});
 }

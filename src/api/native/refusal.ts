@@ -26,8 +26,8 @@ export function notLeader(leaderId: MemberId | null): Refusal {
 }
 
 /**
- * Returns the leader to which a client should be redirected. Returns null instead of this server's own id, because it
- * has just failed to confirm its leadership.
+ * Returns the leader to which a client is redirected after this server has failed to confirm its own leadership.
+ * Returns null if this server still considers itself the leader.
  */
 export function leaderIdUnlessSelf(node: Pick<Node, "status">): MemberId | null {
   const { id, leaderId } = node.status();

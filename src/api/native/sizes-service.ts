@@ -1,4 +1,4 @@
-/** The service Sizes of raft.proto. Like etcd's services, it fails with gRPC statuses. */
+/** Implements the Sizes service of raft.proto. Like etcd's services, it reports failures as gRPC statuses. */
 import { intersection, keysWithPrefix } from "../../engine/kv/key-range.ts";
 import { prefixSizes } from "../../engine/kv/sizes/prefix-sizes.ts";
 import type { EtcdContext } from "../etcd/context.ts";

@@ -21,7 +21,7 @@ export function snapshotHandlers(
   return {
     TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
       const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
-      // Check permissions again, because this member may have applied changes to them while it took the snapshot.
+      // Check the caller's permissions again, because they may have been revoked while the snapshot was taken.
       rights.check(call, NO_PERMISSIONS);
       if (reply.error === undefined) audit.recordDownload("a snapshot", rights.authorOf(call));
       return reply;

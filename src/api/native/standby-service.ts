@@ -1,4 +1,4 @@
-/** The service Standby of raft.proto. Like etcd's services, it fails with gRPC statuses. */
+/** Implements the Standby service of raft.proto. Like etcd's services, it reports failures as gRPC statuses. */
 import { decodeStandbyNotes, hasStaleUsers } from "../../auth/stale-users.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -55,9 +55,9 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
   const notes = decodeStandbyNotes(standby.notes);
-  // If the users may have been stale at the takeover, the operator must review them, and creates this role to confirm
-  // the review. A role is used because the standby's notes can no longer change. Its name is unique per takeover,
-  // because a later standby copies all roles.
+  // A standby that took over from a lost source may have stale user accounts. The operator confirms a review of the
+  // accounts by creating this role, because the standby's notes cannot change after a takeover. Each takeover needs a
+  // different role name, because a later standby copies all existing roles.
   const role = `users-checked-${standby.agent.toString(36)}`;
   const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
   return {
@@ -70,7 +70,10 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   };
 }
 
-/** Returns `continues`, the source's cluster id, if the source's revisions, leases and locks remain valid after a takeover. */
+/**
+ * Returns `{ continues: <source cluster id> }` if this cluster is a former standby that took over while its source was
+ * still available. The source's revisions, leases and locks then remain valid here. Otherwise returns `{}`.
+ */
 export function predecessorClusterField({ clusterInfo: { standby } }: StateReader): {
   readonly continues?: string;
 } {
@@ -79,8 +82,8 @@ export function predecessorClusterField({ clusterInfo: { standby } }: StateReade
 }
 
 /**
- * Validates a change from the standby's agent. Rejects if it enables authentication that would cut members off, or if
- * its data exceeds the memory or disk space.
+ * Validates a change that the standby's agent has sent. Rejects if the data would not fit in memory or on disk. Also
+ * rejects if the change enables authentication and the members cannot authenticate each other.
  */
 async function validateStandbyStep(
   context: StandbyContext,
@@ -94,7 +97,8 @@ async function validateStandbyStep(
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;
-  // Scanning the items also detects damaged staged data, which would otherwise block the entry when it is applied.
+  // This scan also detects damage in the data that the agent uploaded earlier. Such damage would otherwise block the
+  // apply of the log entry.
   const counting = visitStepItems(store, step, (item) => {
     memoryBytes += INDEX_BYTES_PER_CHANGE + ("key" in item ? item.key.length : 0);
     return true;

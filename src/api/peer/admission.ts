@@ -1,7 +1,7 @@
 /**
- * Adds a server that was started with --auto-join as a learner, at its own request. The server then creates its files
- * as a member that has lost its disk would. Each volume therefore gets its own incarnation number, and a repeated
- * request is harmless.
+ * Handles the request of a server that was started with --auto-join, and adds the server as a learner. The server then
+ * rejoins like a member that has lost its disk. Each rejoin gives the new files their own incarnation number, so
+ * repeating the request is harmless.
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -48,7 +48,8 @@ export async function admitJoiningServer(
   const objection = (await context.joinRefusalReason(address)) ?? (await whyCannotJoin(context, address));
   if (objection !== null) throw refusal(objection);
   await members.runExclusive(async () => {
-    // A new leader knows all used ids only when it has applied its log.
+    // Wait for a linearizable read, because a new leader knows which member ids are taken only after it has applied its
+    // log.
     if ((await node.read()).kind !== "ready" || node.status().role !== "leader")
       throw refusal("this member does not lead");
     const listed = members.list();
@@ -63,7 +64,10 @@ export async function admitJoiningServer(
   });
 }
 
-/** Returns why the server at `address` cannot join, or null. Once added, a wrong address could be removed only by an operator. */
+/**
+ * Probes the server at `address`. Returns why it cannot join, or null if it can. Without this check, an operator would
+ * have to remove any member that was added with a wrong address.
+ */
 async function whyCannotJoin(
   { node, authenticator }: AdmissionContext,
   address: string,

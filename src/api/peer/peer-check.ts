@@ -17,8 +17,8 @@ export const PEER_AUTH_HINT =
   'use certificates between the servers, or run all on localhost, without --via, and with the same file "secret" in their state directories';
 
 /**
- * Rejects with GrpcError if authentication would cut one of the `members` off. With `mustRespond`, an unreachable voter
- * is an error too, as it may lack the secret.
+ * Rejects with GrpcError if one of the `members` would refuse this server's calls once authentication is enabled. With
+ * `mustRespond`, also rejects if a voter is unreachable, because that voter may lack the shared secret.
  */
 export async function checkPeers(
   authenticator: Authenticator,
@@ -70,8 +70,8 @@ export async function notifyListedMember(
 }
 
 /**
- * Asks a server whether it would accept this one as a peer under authentication. Rejects with RaftKvError if it does
- * not respond.
+ * Asks the server at `address` whether it would still accept this server as a peer with authentication enabled. Rejects
+ * with RaftKvError if there is no response.
  */
 export async function checkPeer(authenticator: Authenticator, address: string): Promise<PeerCheck> {
   return callMemberOnce(authenticator.privilegedDialer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);

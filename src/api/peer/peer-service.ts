@@ -34,7 +34,7 @@ export interface PeerContext extends AdmissionContext {
   readonly authenticator: Authenticator;
   readonly addresses: Addresses;
   readonly onPeerVersionTooOld: (call: CallContext, why: string) => void;
-  /** Handles the Claim RPC, by which a cluster tells this process that it lists a member at its address. */
+  /** Handles the Claim RPC, which tells this process that a cluster has a member configured at this process's address. */
   readonly onClaim: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
   readonly checkPeer: (call: CallContext) => PeerCheck;
@@ -149,7 +149,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
         );
       await requireMemberReachable(context, id);
       const outcome = node.changeConfiguration({ kind: "reincarnate", id });
-      // Read the status before awaiting: a configuration takes effect as soon as it is appended.
+      // Read the status before awaiting the commit. The new configuration is already in effect, because it has been
+      // appended.
       const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
       const refusal = changeRefusal(id, await outcome);
       if (refusal !== null) throw new RaftKvError("failedPrecondition", refusal.error);

@@ -13,7 +13,7 @@ export function intervalStartMs(timeMs: number, stepMs: number): number {
   return Math.floor(timeMs / stepMs) * stepMs;
 }
 
-/** Returns the resolution for a chart of that range. */
+/** Returns the time between two points of a chart that spans `rangeMs`. */
 export function chartResolutionMs(rangeMs: number): number {
   return rangeMs <= FULL_RESOLUTION_RETENTION_MS
     ? SERIES_SAMPLE_INTERVAL_MS

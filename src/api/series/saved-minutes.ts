@@ -1,10 +1,10 @@
 /**
- * A member's per-minute metric records, in memory and in a file. The oldest are dropped when the total duration or size
- * is too large. Timestamps play no part in that, so a clock jump removes no records. After a restart or a backward
- * jump, one minute can have several records.
+ * Stores a member's per-minute metric records in memory and in a file. The oldest records are dropped when the total
+ * duration or size exceeds its limit. Retention ignores timestamps, so a clock jump drops no records. One minute can
+ * have several records if the member restarted or its clock jumped back.
  *
- * A record is a JSON array of two base64 strings: a SeriesPoint, and a deflated TopReply, which is "" if load
- * accounting is off. A record replaces the previous one if both have the same time.
+ * A record is a JSON array of two base64 strings. The first is a SeriesPoint. The second is a deflated TopReply, or ""
+ * if load accounting is off. A record replaces the previous one if both have the same time.
  */
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { Logger } from "../../base/observability/logger.ts";
@@ -15,14 +15,20 @@ import { RecordFile, type RecordFileParts, type Records } from "../journal/recor
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
 import { SERIES_RETENTION_MS, intervalStartMs } from "./points.ts";
 
-/** Size limits for the file and for the records that a rewrite keeps. A rewrite needs both on disk, together under 5 MB. */
+/**
+ * At this size, the file is rewritten with at most MAX_RETAINED_RECORD_BYTES of records. The old and the new file
+ * together stay under 5 MB.
+ */
 const MAX_FILE_BYTES = 2_900_000;
 const MAX_RETAINED_RECORD_BYTES = 2_000_000;
 /** The size limit of a record, chosen so that a day's records fit in MAX_RETAINED_RECORD_BYTES. */
 const MAX_RECORD_BYTES = 1360;
 /** The overhead per record: its checksum and newline. */
 const FRAMING_BYTES = 10;
-/** Row counts as [clients, prefixes]. A record uses the first pair with which it fits in MAX_RECORD_BYTES. */
+/**
+ * The limits for the rows of the load tables in a record, as [clients, prefixes]. They are tried in order until the
+ * record fits in MAX_RECORD_BYTES.
+ */
 const ROW_LIMIT_CHOICES = [
   [10, 30],
   [6, 20],

@@ -20,8 +20,8 @@ import { MinuteRecordStore, type SavedMinutesParts } from "./saved-minutes.ts";
 /** The delay between the end of a sampling interval and its sample, which lets the load accounting close its last second. */
 const SAMPLE_DELAY_MS = 10;
 /**
- * The longest duration of a sampling interval. A longer one means that the process was paused, and leaves a gap in the
- * series.
+ * The longest duration that one sample may cover. If more time has passed, the process was paused, and the excess
+ * appears as a gap in the series.
  */
 const MAX_SAMPLE_DURATION_MS = 2 * SERIES_SAMPLE_INTERVAL_MS;
 
@@ -86,7 +86,10 @@ export class SeriesRecorder {
     return { nowMs, points: points.toSorted((a, b) => a.timeMs - b.timeMs) };
   }
 
-  /** Returns points at SERIES_SAMPLE_INTERVAL_MS resolution. Only whole minutes survive a restart, so those are spread evenly. */
+  /**
+   * Returns points at SERIES_SAMPLE_INTERVAL_MS resolution. For the time before a restart, only per-minute totals
+   * exist, so each total is divided evenly among its intervals.
+   */
   #fullResolutionPoints(minutes: readonly SeriesPoint[]): readonly SeriesPoint[] {
     const recentMinutes = new Set(this.#recentSamples.map(({ minuteMs }) => minuteMs));
     const earlier = minutes.filter(({ timeMs }) => !recentMinutes.has(timeMs));
@@ -133,7 +136,10 @@ export class SeriesRecorder {
     if (isComplete) [this.#currentMinuteTotals, this.#currentMinuteLoad] = [undefined, new LoadTables()];
   }
 
-  /** Returns a copy of the minute's tables, with the watches that are open. */
+  /**
+   * Returns a copy of the current minute's load tables, including the open watches. Returns null if load accounting is
+   * disabled.
+   */
   #collectLoad(durationMs: number, isLast: boolean): LoadTables | null {
     const { accounting } = this.#parts;
     if (accounting === null) return null;

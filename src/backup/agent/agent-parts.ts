@@ -6,7 +6,10 @@ import type { ArchiveMaintenanceParts } from "./maintenance.ts";
 export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
   /** The name under which the cluster records this archive's progress. */
   readonly archiveName: string;
-  /** The arguments that open this archive in the commands that messages suggest. Default: the location of the store. */
+  /**
+   * The command-line arguments that identify this archive, for messages that suggest a command to run. Defaults to the
+   * archive's location.
+   */
   readonly archiveArguments?: readonly string[];
   readonly sources: Sources;
   readonly clock: Clock;

@@ -1,4 +1,7 @@
-/** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
+/**
+ * The agent of a continuous backup. It archives whichever cluster runs at the configured addresses. If that cluster is
+ * replaced, or its log diverges from the archived log, the agent continues in a new folder of the archive.
+ */
 import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { majorityClusterAnswers } from "../../net/target-cluster.ts";
@@ -18,10 +21,16 @@ const FLUSH_TIMEOUT_MS = 10_000;
 export class BackupAgent {
   readonly #parts: AgentParts;
   readonly #condition: ConditionVariable;
-  /** The last backup belongs to the current cluster. Earlier backups are still uploading their queues. */
+  /**
+   * The running backups, oldest first. The last one archives the current cluster. The others belong to replaced
+   * clusters, and are only finishing their uploads.
+   */
   readonly #backups = new Set<ClusterBackup>();
   readonly #divergedFolders = new Set<string>();
-  /** The ids of replaced clusters. Cleared when the agent returns to one of them. */
+  /**
+   * The ids of the clusters that this agent archived before the current one. Cleared when the agent switches back to
+   * one of them.
+   */
   readonly #replacedClusterIds = new Set<string>();
   #stopPromise: Promise<void> | null = null;
 
@@ -48,7 +57,10 @@ export class BackupAgent {
     await this.#condition.until(() => this.#backups.size > 0, CLUSTER_SEARCH_TIMEOUT_MS);
   }
 
-  /** Archives the writes that were acknowledged before the call, and ends. Rejects with RaftKvError unless the archive has them for certain. */
+  /**
+   * Archives all writes acknowledged so far, and then stops the agent. Rejects with RaftKvError if some of them may be
+   * missing from the archive.
+   */
   stop(): Promise<void> {
     this.#stopPromise ??= this.#stop();
     return this.#stopPromise;
@@ -82,7 +94,8 @@ export class BackupAgent {
       this.#condition.notifyAll();
       const successor = await backup.run();
       const retired = successor === null ? null : this.#drainReplacedBackup(backup, clusterId, successor);
-      // Finish the uploads first, because the next backup lists the archive to find where this history ends.
+      // If the next backup is for the same cluster, wait for the pending uploads. That backup lists the archive to find
+      // the last archived entry.
       if (successor === clusterId) await Promise.race([retired, backup.untilAwaitingVolume()]);
       if (successor !== clusterId) this.#replacedClusterIds.add(clusterId);
       if (successor !== null && this.#replacedClusterIds.has(successor)) this.#replacedClusterIds.clear();
@@ -106,8 +119,8 @@ export class BackupAgent {
   }
 
   /**
-   * Resolves to the id of the cluster that serves at a majority of the addresses, else of the first to answer; null if
-   * the agent ends.
+   * Resolves to the id of the cluster that answers at a majority of the configured addresses. Without a majority, the
+   * first answer decides. Resolves to null if the agent is stopped.
    */
   async #findCluster(): Promise<string | null> {
     const { sources, clock, log } = this.#parts;
@@ -149,8 +162,8 @@ export class BackupAgent {
   }
 
   /**
-   * Switches back to a former cluster that serves at a majority of the addresses again. While its members were down,
-   * one stale DNS name may have led the agent to another cluster.
+   * Switches back to a previously archived cluster if it answers at a majority of the addresses again. While that
+   * cluster was down, a stale DNS name may have led the agent to the wrong cluster.
    */
   async #switchBackToFormerCluster(): Promise<void> {
     const given = this.#parts.sources.all.filter(({ isConfigured }) => isConfigured);
@@ -163,7 +176,7 @@ export class BackupAgent {
   }
 }
 
-/** Returns whether waiting does not help: the agent lacks the rights, or the member is too old. */
+/** Returns whether retrying is pointless, because the agent lacks permission or the member's release is too old. */
 function isPermanentRefusal(error: unknown): boolean {
   return (
     error instanceof RaftKvError && (error.code === "permissionDenied" || error.code === "failedPrecondition")

@@ -9,7 +9,10 @@ import type { Source } from "./sources.ts";
 
 const CHUNK_TIMEOUT_MS = 30_000;
 
-/** Yields the chunks of a base snapshot. Throws as `downloadSnapshot`, and RaftKvError "unavailable" as soon as `isWanted` is false. */
+/**
+ * Yields the chunks of a base snapshot. Throws the same errors as `downloadSnapshot`. Aborts with RaftKvError
+ * "unavailable" once `isWanted` returns false.
+ */
 export function downloadBaseSnapshot(
   source: Source,
   clusterId: string,
@@ -24,8 +27,8 @@ export function downloadBaseSnapshot(
 }
 
 /**
- * Returns an object name for a base snapshot, salted with `unique`. Objects are never overwritten, and the archive may
- * already have the same snapshot, damaged or encrypted with another key.
+ * Returns a new object name for a base snapshot. The archive may already hold a copy that is damaged or encrypted with
+ * another key. Objects are never overwritten, so `unique` is mixed in to give the new copy a different name.
  */
 export function newBaseSnapshotName(
   history: HistoryName,

@@ -1,16 +1,14 @@
 /**
- * The backup of one history of a cluster into its folder. These tasks run beside each other, so that a large base delays no entry:
+ * Archives one cluster into one folder, until the cluster is replaced or its log diverges from the archived log. These
+ * tasks run concurrently, so that uploading a large snapshot does not delay the log entries:
+ * - Read the log into a bounded queue (log-reader.ts), and upload that queue (log-queue.ts).
+ * - List the folder to find where to resume (continuation.ts), and to detect lost objects (folder-watch.ts).
+ * - Store base snapshots, state hashes (hash-schedule.ts), and markers for idle periods (quiet-notes.ts).
+ * - Verify the archive with a test restore (restore-tester.ts).
+ * - Remove old objects, and merge small ones (maintenance.ts).
+ * - Report the progress to all members (reporting.ts).
  *
- *   read     the log, into a bounded queue (log-reader.ts)
- *   upload   the queue (log-queue.ts)
- *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost or altered (folder-watch.ts)
- *   record   after each listing that the cluster is still idle (quiet-notes.ts)
- *   store    bases (full snapshots) and state hashes (hash-schedule.ts)
- *   verify   the archive with a test restore (restore-tester.ts)
- *   prune    the archive: remove old objects, and merge small ones (maintenance.ts)
- *   report   to all members what is archived (reporting.ts)
- *
- * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
+ * The agent keeps no local state. Each object is self-contained, and a listing of the folder shows where to resume.
  */
 import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
@@ -63,11 +61,11 @@ export class ClusterBackup {
   readonly #listFailures: FailureLog;
   readonly #storeFailures: FailureLog;
   readonly #startMs: number;
-  /** The history being archived. Its `branch` is set after the first listing. */
+  /** Identifies the archive folder that this backup writes to. `branch` is set after the archive is first listed. */
   #history: HistoryName;
-  /** The name of the newest base snapshot whose archived log continues without a gap up to the queue. */
+  /** The newest base snapshot after which all log entries are archived or queued, or null if there is none. */
   #baseName: string | null = null;
-  /** While there is no usable base snapshot: the last log index that the archive can still restore. */
+  /** The last log index that the archive can restore. Used only while `#baseName` is null. */
   #restorableIndex: LogIndex = 0;
   /** The agent has read all entries after this index, so a new base snapshot must be at this index or later. */
   #gaplessSinceIndex: LogIndex = 0;
@@ -79,7 +77,7 @@ export class ClusterBackup {
   /** `finish` waits for a listing of the archive folder that begins at this time or later. */
   #listingRequestedAtMs = -Infinity;
 
-  /** This backup adds its folder to `refuted` if the running checksum shows that the cluster has diverged from it. */
+  /** `refuted` collects the archive folders whose log has diverged from the cluster's. This backup may add its own. */
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
     this.#parts = parts;
     this.#history = { clusterId };
@@ -269,7 +267,7 @@ export class ClusterBackup {
     }
   }
 
-  /** Finds where to continue. Rejects with MissingKey if the agent would add objects without encryption to encrypted ones. */
+  /** Finds the folder and log index at which to resume. Rejects with MissingKey if an encryption key is needed. */
   async #findResumePoint(): Promise<void> {
     const { store, sources, log, wallMs } = this.#parts;
     const { clusterId } = this.#history;
@@ -310,11 +308,11 @@ export class ClusterBackup {
       this.#queue.awaitsVolume = true;
       return reader.stopReading();
     }
-    // Unknown objects may come from another agent that is ahead. Refresh the lineage before blaming another history.
+    // Another agent may have archived newer entries. Refresh the lineage before concluding that the logs diverge.
     if (hasForeignObjects(folder, reader.lineage))
       reader.advanceLineage(await readUpToDateState(await this.#source(), clusterId));
     if (hasForeignObjects(folder, reader.lineage)) {
-      // Drop the queue: the member that just answered has these entries, so the next history archives them.
+      // Drop the queued entries. The cluster still has them, so the next backup archives them in its new folder.
       reader.continueAt(0, 0);
       return reader.stopReading();
     }
@@ -329,7 +327,7 @@ export class ClusterBackup {
     await this.#folderWatch.checkOtherHistories(this.#parts, folder, () => reader.clusterHasEntries());
   }
 
-  /** Schedules a base snapshot if objects are lost or the log has grown. Read the last three arguments before listing. */
+  /** Schedules a base if objects are lost or the log is large. The last three arguments must predate the listing. */
   #scheduleBaseSnapshot(
     { clusterId, spans }: HistoryCatalogue,
     base: string | null,
@@ -340,7 +338,7 @@ export class ClusterBackup {
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
-    // List again when a new base may be due. This errs early, because `uploadedBytes` counts uncompressed bytes.
+    // List again when a new base may be due. `uploadedBytes` ignores compression, so that listing may come early.
     this.#nextListingAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
     if (base === null || base !== this.#baseName) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
@@ -406,7 +404,7 @@ export class ClusterBackup {
     this.#isBaseDue = false;
     this.#hashSchedule.isRequested = true;
     queue.awaitsBase = false;
-    // List now, so that later listings detect a change to the base after its test restore.
+    // List the folder now to record the new base, so that later listings can detect if it is altered.
     this.#nextListingAtBytes = 0;
     this.#tester.request();
   }
@@ -478,7 +476,7 @@ export class ClusterBackup {
     };
     const { source, lastReadAtMs } = this.#reader;
     if (source === null) return;
-    // If the source is silent, report to all members: after a loss of quorum, they compare their logs with the archive.
+    // If no member serves the log, report to all. After a quorum loss, each compares its log with the archive.
     const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + UNREACHABLE_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }

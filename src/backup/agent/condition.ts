@@ -11,12 +11,15 @@ export class ConditionVariable {
     this.clock = clock;
   }
 
-  /** Returns whether `end` was called. As a property, TypeScript would wrongly narrow it across an await. */
+  /** Returns whether `end` was called. This is a method because TypeScript would wrongly narrow a property across an await. */
   hasEnded(): boolean {
     return this.#hasEnded;
   }
 
-  /** Waits until `holds` returns true or `timeoutMs` passes, and resolves to its result. Each `notifyAll` calls `holds` again. */
+  /**
+   * Waits until `holds` returns true, `timeoutMs` passes or `end` is called. Resolves to the final result of `holds`,
+   * which is evaluated at each `notifyAll`.
+   */
   until(holds: () => boolean, timeoutMs: number = Infinity): Promise<boolean> {
     if (this.#hasEnded || holds()) return Promise.resolve(holds());
     return new Promise((resolve) => {

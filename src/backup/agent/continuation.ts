@@ -1,4 +1,7 @@
-/** Decides which archived history a cluster continues. If none provably matches, a new history begins (rule K5). */
+/**
+ * Decides in which archive folder a backup resumes. Each folder holds one history, that is, one version of a cluster's
+ * log. Unless the cluster's log provably extends one of them, the backup starts a new folder (rule K5 in RULES.md).
+ */
 import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
@@ -23,15 +26,18 @@ const CALL_TIMEOUT_MS = 5000;
 const MAX_TIMESTAMP_SEARCH_ENTRIES = 32;
 
 export interface ArchiveContinuation {
-  /** The history to append to. A new history has no objects. */
+  /** The contents of the archive folder to append to. A new folder has no objects. */
   readonly history: HistoryCatalogue;
-  /** Marker objects that record where a new history branches off the existing ones. They are stored before its data. */
+  /**
+   * For a new folder, the markers that record where its log branches off from each existing folder's log. They are
+   * stored before any data.
+   */
   readonly origins: readonly Omit<OriginMarkerName, "timeMs">[];
-  /** Whether the history is new because a standby has loaded a fresh copy of its source. */
+  /** Whether a new folder is needed only because the cluster is a standby that has loaded a fresh copy of its source. */
   readonly followsLoad?: boolean;
 }
 
-/** Resolves to the state of a member that has every acknowledged write. Rejects with RaftKvError. */
+/** Reads a member's log position and lineage. Rejects with RaftKvError unless the member has every acknowledged write. */
 export async function readUpToDateState(source: Source, clusterId: string): Promise<LogReply> {
   const reply = await source.call("ReadLog", { clusterId }, CALL_TIMEOUT_MS);
   if (reply.isCurrent && reply.clusterId === clusterId) return reply;
@@ -39,9 +45,9 @@ export async function readUpToDateState(source: Source, clusterId: string): Prom
 }
 
 /**
- * Resolves to the history that the cluster continues, or to a new one. `member` must be read after `histories` was
- * listed. Skips the folders in `divergedFolders`, whose lineage samples match the cluster but whose entries do not. Rejects
- * with RaftKvError.
+ * Finds the archive folder whose log the cluster continues, or else chooses a new folder. `member` must be read after
+ * `histories` was listed. `divergedFolders` are skipped, because their entries are known to differ from the cluster's
+ * even though their lineage samples match. Rejects with RaftKvError.
  */
 export async function findContinuation(
   histories: readonly HistoryCatalogue[],
@@ -73,8 +79,8 @@ export async function findContinuation(
 }
 
 /**
- * Records that this cluster is still running although later histories exist, such as from a restore drill. Resolves to
- * all histories.
+ * Writes a marker that says this cluster is still running, if a newer folder in the archive claims to succeed it. A
+ * restore drill can leave such a folder. Resolves to the catalogues of all folders.
  */
 export async function recordClusterStillRunning(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
@@ -88,7 +94,8 @@ export async function recordClusterStillRunning(
     if (await isRunning())
       await writeMarker(store, {
         kind: "origin",
-        // Match the format of the other history's origin note, so that any release that reads one note reads both.
+        // Use the same format as the other folder's origin marker, so that a release that can read one marker can read
+        // both.
         ...markerFormat(findOriginMarker(other, own)?.format !== 1),
         clusterId,
         branch,
@@ -117,8 +124,8 @@ async function clusterContinuesHistory(
 }
 
 /**
- * Resolves to whether the member's last command up to `index` has the time `timeMs`. This identifies the history in
- * archives of release 0.3, which have no lineage samples.
+ * Resolves to whether the member's last command at or before `index` has the timestamp `timeMs`. Archives of release
+ * 0.3 have no lineage samples, so this is how they are matched to a cluster.
  */
 async function hasMatchingEntryTime(
   source: Source,

@@ -1,4 +1,7 @@
-/** Uploads the rest of a queue after its history has ended. It may have the only copy of the last writes. */
+/**
+ * Uploads the log entries that are still queued when a cluster is replaced or diverges from its archive. The queue may
+ * hold the only copy of the last writes.
+ */
 import { nullIfExpected } from "../../base/errors.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { ConditionVariable } from "./condition.ts";
@@ -9,7 +12,10 @@ export interface DrainChecks {
   readonly checkIntervalMs: number;
   /** Resolves to whether the mounted archive volume has the base snapshot that the queued entries follow. */
   readonly hasBase: () => Promise<boolean>;
-  /** Resolves to whether the running cluster has applied the queued entries, so that the next history gets them. */
+  /**
+   * Resolves to whether the running cluster has applied the queued entries. If so, the next backup archives them, and
+   * the queue can be dropped.
+   */
   readonly clusterHasEntries: () => Promise<boolean>;
 }
 

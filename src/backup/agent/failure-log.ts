@@ -6,7 +6,7 @@ import type { Clock } from "../../base/clock.ts";
 const LOG_INTERVAL_MS = 60_000;
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 3000 };
 
-/** Logs the failures of a task that is repeated: at most one a minute, and the recovery after each that was logged. */
+/** Logs the failures of a retried task, at most once a minute. After a logged failure, the next success is logged too. */
 export class FailureLog {
   /** The latest error message, once the task has failed at least twice in a row; otherwise null. */
   cause: string | null = null;

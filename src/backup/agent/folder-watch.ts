@@ -1,6 +1,6 @@
 /**
- * Checks the listings of a history's folder for changes that invalidate the last test restore (rule K6), and for other
- * histories that make a restore ambiguous (rule K7).
+ * Watches the archive folder of a running backup. It detects changed objects, which invalidate the last test restore
+ * (rule K6 in RULES.md). It also detects other folders that make it unclear which cluster to restore (rule K7).
  */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
@@ -14,12 +14,15 @@ import { historyChoiceAdvice, fullHistoryId } from "../archive/choice-advice.ts"
 import type { AgentParts } from "./agent-parts.ts";
 import { recordClusterStillRunning } from "./continuation.ts";
 
-/** How many new objects of each kind are opened. Size alone does not reveal an overwrite with another encryption key. */
+/**
+ * After each listing, this many new objects of each kind are opened. The listing alone cannot show that an object was
+ * overwritten using another encryption key.
+ */
 const OBJECTS_TO_SAMPLE_PER_KIND = 3;
-/** An agent with another encryption key counts as gone after this many listings without a new object from it. */
+/** A conflict with another agent's encryption key is cleared after this many listings in which no new object needs that key. */
 const LISTINGS_TO_CLEAR_KEY_CONFLICT = 3;
 
-/** Completes the message "The archive …". */
+/** The problem that is reported when two agents use different encryption keys. It completes the sentence "The archive …". */
 export const KEY_CONFLICT_TEXT =
   "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
@@ -28,7 +31,7 @@ export class FolderWatch {
   otherHistoryFindings: { readonly lostHistory?: string; readonly choice?: string } = {};
   #lastLoggedAdvice: string | null = null;
   readonly #store: ObjectStore;
-  /** The size and the time of each object of the last listing. */
+  /** The size and modification time of each object in the last listing, by object name. */
   #fingerprints: ReadonlyMap<string, string> | null = null;
   #listingsSinceKeyConflict = Infinity;
   #isRemounted = false;
@@ -42,7 +45,10 @@ export class FolderWatch {
     return this.#listingsSinceKeyConflict < LISTINGS_TO_CLEAR_KEY_CONFLICT;
   }
 
-  /** Lists the history's folder. Resolves to null if a newly mounted volume lacks `base` or has a diverging history. */
+  /**
+   * Lists the backup's folder. Resolves to null if the archive's volume was replaced and the backup cannot continue on
+   * the new one. That is the case if the snapshot `base` is missing there, or if the log there diverges from `lineage`.
+   */
   async list(
     { clusterId, branch }: HistoryName,
     base: string | null,
@@ -84,7 +90,11 @@ export class FolderWatch {
     return errors.some((error) => error !== null && error.code !== "unavailable") || changed.some(isAltered);
   }
 
-  /** Checks whether this cluster started empty in place of an archived one, and whether a restore needs --from-cluster. */
+  /**
+   * Compares this backup's folder with the archive's other folders, and updates `otherHistoryFindings`. It looks for
+   * two problems: this cluster started empty in place of an archived cluster, or a restore would need --from-cluster to
+   * choose a folder.
+   */
   async checkOtherHistories(
     parts: AgentParts,
     own: HistoryCatalogue,

@@ -8,10 +8,13 @@ import { MAX_TIME_MS } from "../../base/time.ts";
 /** A report names at most this many gaps, and counts the earlier ones. */
 const MAX_LISTED_GAPS = 3;
 
-/** The grace period, beyond one upload interval, for a concurrent agent to upload the log up to this agent's first base. */
+/**
+ * If two agents share an archive, the other one may still be uploading the entries before this agent's first base
+ * snapshot. Those entries are not reported as a gap for one upload interval plus this time.
+ */
 const OTHER_AGENT_GRACE_MS = 3000;
 
-/** Tracks the gaps (unrestorable ranges) found in the listings of one history. */
+/** Tracks the gaps in one archive folder. A gap is a range of the log that cannot be restored. */
 export class GapWatch {
   /**
    * Whether the folder was listed since the agent got a usable base snapshot. An earlier listing cannot show a gap
@@ -20,7 +23,7 @@ export class GapWatch {
   hasCheckedForGaps = false;
   readonly #parts: AgentParts;
   #gaps: readonly Gap[] = [];
-  /** The log index and the time at which this agent began to archive a new history. */
+  /** The log index and the time at which this agent began to archive into a new folder. */
   #historyStart = { index: 0, atMs: -Infinity };
 
   constructor(parts: AgentParts) {
@@ -45,8 +48,8 @@ export class GapWatch {
   }
 
   /**
-   * Returns the report's `gaps` field. Uses the earlier of the agent's and the member's time, so one fast clock expires
-   * no gap.
+   * Returns the `gaps` field of the agent's progress report. Gaps older than the retention period are omitted. Their
+   * age is measured by the earlier of the agent's and the member's clocks, so that one fast clock cannot hide a gap.
    */
   report(memberTimeMs: number): { readonly gaps?: string } {
     const { wallMs, keepMs } = this.#parts;
@@ -56,9 +59,9 @@ export class GapWatch {
 }
 
 /**
- * Returns the gaps that are real, and not just uploads that the listing has missed. Entries may still be on their way
- * from `neededIndex` on (this agent's next upload when the listing began; 0 if unknown), and up to `sharedIndex`
- * (another agent's uploads).
+ * Filters out apparent gaps whose entries may still have been uploading during the listing.
+ * - This agent may be uploading entries from `neededIndex` on. It is 0 if unknown.
+ * - Another agent may be uploading entries up to `sharedIndex`.
  */
 export function confirmedGaps(
   gaps: readonly Gap[],
@@ -88,7 +91,10 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
   return `has ${count}: it cannot restore ${named}${others}. This report ends ${end}`;
 }
 
-/** Returns when a gap ends: the later of its two bounds, because the clocks may have jumped back within it. */
+/**
+ * Returns the time at which a gap ends. If the clock jumped back during the gap, its start time can be later, and is
+ * used instead.
+ */
 function gapEndTimeMs({ after, before }: Gap): number {
   return before === null ? Infinity : Math.max(before.timeMs, after?.timeMs ?? 0);
 }

@@ -12,7 +12,7 @@ import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
 /** The memory limit of the queue. When it is reached, reading pauses and the members retain the log. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
 const TARGET_OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
-/** Entries that are not user writes are uploaded with the next write, or once they reach this size. */
+/** Internal log entries, unlike user writes, do not trigger an upload until they add up to this size. */
 const MAX_INTERNAL_ENTRY_BYTES = 2 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES = 200;
 
@@ -31,7 +31,7 @@ interface Batch extends ReadLogEntries {
 }
 
 export class LogQueue {
-  /** The first entry that is not read yet. */
+  /** The index of the next log entry to read from the cluster. */
   nextIndex: LogIndex = 0;
   /** The total size of the uploaded entries, before compression. */
   uploadedBytes = 0;
@@ -133,7 +133,10 @@ export class LogQueue {
     this.uploadedBytes += bytes - entries.length * ENTRY_OVERHEAD_BYTES;
   }
 
-  /** Returns the batches for the next log object, ending with a batch of known revision if possible. */
+  /**
+   * Returns the batches to upload as the next log object. If possible, the last batch is one whose revision is known,
+   * because the object records the revision at its end.
+   */
   #batchesForNextObject(): readonly Batch[] {
     let bytes = 0;
     const fitting = this.#batches.filter(

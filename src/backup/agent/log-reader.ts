@@ -38,17 +38,23 @@ export class LogReader {
   isReadingFromLeader = false;
   /** The start time of the last ReadLog call that brought the reader fully up to date. */
   caughtUpMs = -Infinity;
-  /** The member's wall-clock time for the call of `caughtUpMs`; Infinity if the member did not report it. */
+  /** The wall-clock time that the member reported when the reader last caught up, or Infinity if it reported none. */
   caughtUpTimeOfDayMs = Infinity;
   /** When a source last served the log. Initially the reader's start time. */
   lastReadAtMs: number;
-  /** The cluster that now runs at the agent's addresses in place of this one. It has the same id if only its history differs. */
+  /**
+   * The id of the cluster that has replaced the archived one, or null. If the same cluster's log has diverged from the
+   * archive, this is that cluster's own id.
+   */
   successor: string | null = null;
-  /** Whether the running checksum has revealed a diverging history although the lineage samples match. */
+  /**
+   * Whether the checksum of the entries read differs from the member's. The logs have then diverged, even though their
+   * lineage samples match.
+   */
   hasChecksumMismatch = false;
-  /** The most advanced lineage that any member has reported for this history. */
+  /** The lineage with the highest applied index that any member has reported. */
   lineage: AppliedLineage = { appliedIndex: 0, waypoints: [] };
-  /** The running checksum before the queue's next entry. 0: unknown. */
+  /** The running checksum of all log entries before `queue.nextIndex`, or 0 if it is unknown. */
   #checksum = 0;
   readonly #condition: ConditionVariable;
   readonly #sources: Sources;
@@ -103,7 +109,7 @@ export class LogReader {
     if (member.appliedIndex > this.lineage.appliedIndex) this.setLineage(member);
   }
 
-  /** Resolves to whether a member with a leader has applied every entry that was read. */
+  /** Resolves to whether an up-to-date member confirms that the cluster still has every entry that this reader has read. */
   async clusterHasEntries(): Promise<boolean> {
     const { appliedIndex } = this.lineage;
     const asked = this.#sources.all.map((source) => readUpToDateState(source, this.#clusterId));
@@ -112,7 +118,10 @@ export class LogReader {
     return member.appliedIndex >= appliedIndex && this.#matchesLineage(member);
   }
 
-  /** Stops reading, because the cluster has another history, or another cluster has its addresses. */
+  /**
+   * Stops reading because the cluster `successor` has replaced the archived one. Omit `successor` if the same cluster's
+   * log has diverged from the archive.
+   */
   stopReading(successor: string = this.#clusterId): void {
     this.successor ??= successor;
     this.#condition.notifyAll();
@@ -145,7 +154,10 @@ export class LogReader {
     }
   }
 
-  /** Reads from `source`, with a null reply after `HEDGE_AFTER_MS`. Entries that arrive later are still queued. */
+  /**
+   * Reads from `source`. Resolves with a null reply after `HEDGE_AFTER_MS`, so that the caller can try another member.
+   * Entries that arrive later are still queued.
+   */
   async #hedgedRead(source: Source): Promise<{ readonly reply: LogReply | null }> {
     const outcome: { reply: LogReply | null } = { reply: null };
     if (this.#inFlight.has(source)) return outcome;
@@ -179,7 +191,7 @@ export class LogReader {
           this.successor = reply.clusterId;
         throw new RaftKvError("unavailable", `a member belongs to cluster ${reply.clusterId}`);
       }
-      // A lower applied index proves a rollback only if the member is up to date with a leader.
+      // If an up-to-date member has applied fewer entries than were seen before, the cluster was rolled back.
       if (reply.isCurrent && reply.appliedIndex < knownIndex) this.stopReading();
       if (
         !this.#matchesLineage(reply) &&
@@ -212,7 +224,8 @@ export class LogReader {
     if (from === 0 || from !== queue.nextIndex || this.successor !== null) return;
     const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
     const checksum = this.#checksum === 0 ? runningChecksum : entries.reduce(checksumAfter, this.#checksum);
-    // Lineage alone misses a VM resumed from a memory snapshot, which writes different entries in the same term.
+    // Compare the checksum of the entries too. A VM that resumes from a memory snapshot can write different entries in
+    // the same term, which the lineage samples do not reveal.
     this.hasChecksumMismatch = runningChecksum !== 0 && runningChecksum !== checksum;
     if (this.hasChecksumMismatch) return this.stopReading();
     this.#checksum = checksum;

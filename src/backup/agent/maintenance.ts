@@ -16,7 +16,7 @@ export interface ArchiveMaintenanceParts {
   readonly log: Logger;
   /** Returns the time of day, which may be wrong. */
   readonly wallMs: () => number;
-  /** The period that stays restorable. */
+  /** The retention period: how far into the past the archive must be able to restore. */
   readonly keepMs: number;
 }
 

@@ -53,8 +53,8 @@ export class IdleMarkerWriter {
       });
     this.#wasThrottled = hasMany;
     if (hasMany && clock.nowMs() < this.#lastMarkerAtMs + THROTTLED_MARKER_INTERVAL_MS) return;
-    // Read the wall clock before asking the member. It cannot be derived from the monotonic clock afterwards, which may
-    // stand still while this machine is suspended.
+    // Read the wall clock before asking the member. Calculating this time afterwards from the monotonic clock would be
+    // wrong if the machine was suspended in between.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
     this.#isWritingMarker = true;
@@ -73,8 +73,8 @@ export class IdleMarkerWriter {
   }
 
   /**
-   * Uploads all queued entries, and then an idle marker. The reader must have caught up since `agentMs`. Store errors
-   * propagate.
+   * Uploads all queued entries, and then a final idle marker. The log reader must have caught up with the cluster after
+   * the wall-clock time `agentMs`. Rejects if the marker cannot be stored.
    */
   async writeAtStop(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
@@ -94,7 +94,8 @@ export class IdleMarkerWriter {
     if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
     const { nextUploadIndex, writtenIndex, nextIndex } = this.#queue;
     const isWriteQueued = writtenIndex < nextIndex - 1;
-    // The archive may end within this agent's queue, because another agent may already have uploaded those entries.
+    // `index`, the last archived entry, may still be in this agent's queue, because another agent may have uploaded it
+    // first.
     return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndex;
   }
 

@@ -1,4 +1,7 @@
-/** Tells the members how far the archive reaches. The member that gets a report passes it on to the others. */
+/**
+ * Reports to the cluster up to which index the log is archived. The member that receives a report forwards it to the
+ * other members.
+ */
 import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import type { ArchiveReport } from "../../engine/node/feed/archive-progress.ts";
 import type { ConditionVariable } from "./condition.ts";

@@ -3,7 +3,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { ConditionVariable } from "./condition.ts";
 
-/** After a successful test restore, the agent pauses for this multiple of its duration, even if new bases are stored. */
+/**
+ * After a successful test restore, the next one waits this many times the test's duration, even if a new base snapshot
+ * was stored.
+ */
 const COOLDOWN_TO_RUNTIME_RATIO = 10;
 const FIRST_RETRY_MS = 1000;
 const MAX_RETRY_DELAY_MS = 60_000;
@@ -87,8 +90,8 @@ export class RestoreTester {
       const startMs = condition.clock.nowMs();
       await this.#testRestore(base, startMs);
       this.#failures = this.passedAtMs === startMs ? 0 : this.#failures + 1;
-      // Replace the base after 1, 2, 4, … failures, because a new base may not help, as when read permission is
-      // missing.
+      // Store a new base snapshot only after 1, 2, 4, … failures. A new base does not always help, for example if the
+      // agent may not read the archive.
       if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
       condition.notifyAll();
       const { proveEveryMs } = this.#parts;

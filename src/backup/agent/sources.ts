@@ -16,10 +16,13 @@ import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts
 import { RPCS } from "../../client-core/rpcs.ts";
 
 const DISCOVERY_TIMEOUT_MS = 2000;
-/** A connection that is silent for this long is dropped. Otherwise one that a firewall has cut would stall the backup. */
+/**
+ * A connection that receives nothing for this long is closed. Otherwise the backup would hang if a firewall silently
+ * dropped the connection.
+ */
 const IDLE_CONNECTION_TIMEOUT_MS = 3000;
 
-/** Garbage collection is forced after this many received bytes. Otherwise hundreds of megabytes of copies pile up. */
+/** Garbage collection is forced after this many received bytes. Otherwise hundreds of megabytes of unused buffers accumulate. */
 const GC_AFTER_BYTES = 16 * 1024 * 1024;
 
 const NO_ADDRESSES: ReadonlySet<string> = new Set();
@@ -68,13 +71,16 @@ export class RemoteSources implements Sources {
   /** The cluster whose log the agent reads. */
   #followedClusterId = "";
   readonly #transports = new Map<string, DirectTransport>();
-  /** One login per address, so that a partitioned or foreign member cannot invalidate the token used for other members. */
+  /**
+   * The agent logs in separately at each address. A member that is partitioned or belongs to another cluster then
+   * cannot invalidate the token that is used for other members.
+   */
   readonly #logins = new Map<string, Login>();
   /** Bytes received since the last forced garbage collection. */
   #receivedBytes = 0;
   #sources = new Map<string, Source>();
 
-  /** Without a user, calls have the credentials of `dialer`. */
+  /** If `user` is null, the agent does not log in, and calls use the credentials of `dialer`. */
   constructor(addresses: readonly string[], dialer: Dialer, user: AgentUser | null) {
     this.#dialer = dialer;
     this.#user = user;
@@ -268,8 +274,8 @@ export class RemoteSources implements Sources {
   }
 
   #newTransport(address: string): DirectTransport {
-    // Credentials are computed per connection, because a server rejects a proof of the cluster secret made before its
-    // port opened.
+    // Let the client compute the credentials for each new connection. A server rejects a proof of the cluster secret
+    // that was made before the server began to listen.
     const metadata = this.#user === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,

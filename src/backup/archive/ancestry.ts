@@ -1,4 +1,7 @@
-/** Compares the histories of an archive with the lineage of a running cluster (rule K5). */
+/**
+ * Checks whether archived objects come from the same log as a running cluster, by comparing lineage checksums (rule K5
+ * in RULES.md).
+ */
 import {
   BEFORE_FULL_COPY_CHECKSUM,
   sampleChecksumAt,
@@ -14,8 +17,8 @@ export interface AppliedLineage {
 }
 
 /**
- * Checks whether an archive object belongs to a member's history. Read the lineage from an up-to-date member after
- * listing the object, or a recent object would look foreign.
+ * Returns "own" if an archived object comes from the member's log, and "foreign" if it comes from a diverging log. The
+ * lineage must be read from an up-to-date member after the object was listed, or a recent object would look foreign.
  */
 export function checkObjectAncestry(
   object: ArchiveObject,
@@ -29,8 +32,8 @@ export function checkObjectAncestry(
 }
 
 /**
- * Returns whether a folder has objects from another history. Read `member` from an up-to-date member after listing the
- * folder.
+ * Returns whether an archive folder has objects from a log that diverges from the member's. `member` must be read from
+ * an up-to-date member after the folder was listed.
  */
 export function hasForeignObjects({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
   return (
@@ -39,7 +42,10 @@ export function hasForeignObjects({ objects, notes }: HistoryCatalogue, member: 
   );
 }
 
-/** Returns the last index that an archived history shares with the member, judging by object names; 0 if they share none. */
+/**
+ * Returns the last index at which an archived log agrees with the member's log, or 0 if there is none. Only the
+ * checksums in the object names are compared.
+ */
 export function lastCommonIndex(
   { objects }: HistoryCatalogue,
   { appliedIndex, waypoints }: AppliedLineage,
@@ -47,7 +53,8 @@ export function lastCommonIndex(
   const ends = new Map(
     waypoints.map(({ checksum }, at) => [checksum, (waypoints[at + 1]?.index ?? appliedIndex + 1) - 1]),
   );
-  // Stop at the first foreign object: matching objects may have been added after it, but are not a shared prefix.
+  // Stop at the first object from a diverging log. Later objects may match again, but they are not part of the common
+  // prefix.
   const foreign = objects.findIndex(
     (each) => each.kind !== "hash" && checkObjectAncestry(each, { appliedIndex, waypoints }) === "foreign",
   );
@@ -58,7 +65,10 @@ export function lastCommonIndex(
   }, 0);
 }
 
-/** Returns the last restorable range of the newest history that has this cluster id, or shares entries with the lineage. */
+/**
+ * Finds the newest archive folder that has this cluster id or shares log entries with `lineage`. Returns that folder's
+ * last restorable range.
+ */
 export function latestRelatedSpan(
   histories: readonly HistoryCatalogue[],
   clusterId: string,

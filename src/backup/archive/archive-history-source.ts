@@ -1,6 +1,7 @@
 /**
- * Serves history queries from an archive, for --from. It restores only what a query needs, and caches that state. A
- * base snapshot includes its uncompacted history, so some revisions before it are readable too.
+ * Answers queries about past revisions from a backup archive, for commands run with --from. It restores only the state
+ * that a query needs, and caches it. A base snapshot contains all uncompacted revisions, so some revisions older than
+ * the snapshot are readable too.
  */
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
@@ -41,7 +42,10 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
   #currentReplay: ArchiveReplay | null = null;
-  /** The archive's last revision, cached when no object name has it and a replay had to find it. */
+  /**
+   * Caches the archive's last revision. It is set only if the last object's name lacks the revision, so that the log
+   * had to be replayed to find it.
+   */
   #lastRevision: Revision | null = null;
   /** The replays that running iterators still read, and that must therefore stay open. A replay is listed once per iterator. */
   readonly #replaysInUse: ArchiveReplay[] = [];
@@ -197,8 +201,8 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   /**
-   * Resolves to the first readable revision at or after `revision`, skipping gaps; Infinity if there is none. Damaged
-   * objects are not skipped, so that the read reports them.
+   * Resolves to the first revision at or after `revision` that is not in a gap of the archive, or to Infinity if there
+   * is none. If damaged objects are known, resolves to `revision` itself, so that reading it reports the damage.
    */
   async #firstReadableRevision(revision: Revision): Promise<Revision> {
     const point = { kind: "revision", revision } as const;
@@ -207,7 +211,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return Math.max(revision, (await this.#openNearestReplay(point)).baseCompactedRevision);
   }
 
-  /** Resolves to a replay that can read the revision. */
+  /** Resolves to a state, restored from the archive, in which `revision` can be read. */
   async #replayAt(revision: Revision): Promise<ArchiveReplay> {
     const point = { kind: "revision", revision } as const;
     const replay = await this.#openNearestReplay(point);
@@ -215,8 +219,9 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   /**
-   * Resolves to a replay that has reached the requested revision or time. If no restorable range contains that point,
-   * it opens the next base snapshot, whose uncompacted history may still cover it.
+   * Restores the archive up to the requested revision or time, reusing the current replay if possible. If that point is
+   * not restorable, opens the next base snapshot instead, because the snapshot's uncompacted revisions may include the
+   * point.
    */
   async #openNearestReplay(point: RevisionOrTimePoint, isExact = false): Promise<ArchiveReplay> {
     const [span, current] = [this.#findRestorableSpan(point), this.#currentReplay];

@@ -1,9 +1,9 @@
 /**
- * Writes and reads the objects of an archive (layout.ts). The store must add the envelope. Inside it:
- *
- *   base   a backup, as `raftkv snapshot save` writes it
- *   log    a protobuf message whose field 1 is repeated: LogEntry of raft.proto, for each entry that the name has
- *   hash   the text of kv/state/state-hash.ts
+ * Writes and reads the objects of an archive (layout.ts). The given store must wrap each object in an envelope
+ * (envelope.ts). The payload depends on the kind of object:
+ * - base: a snapshot, as `raftkv snapshot save` writes it.
+ * - log: a protobuf message whose repeated field 1 has one LogEntry of raft.proto per index in the object name's range.
+ * - hash: a state hash as text (kv/state/state-hash.ts).
  */
 import { assert, defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -38,23 +38,26 @@ const ENTRIES_FIELD = 1;
 export type ReadableStore = Pick<ObjectStore, "location" | "get" | "list">;
 
 export interface LogBatch extends HistoryName {
-  /** The checksums that identify the object's history; absent if the cluster records no lineage. */
+  /** The lineage checksums that identify the log from which the entries come. Absent if the cluster records no lineage. */
   readonly trace?: ObjectLineage;
   /** One or more consecutive, committed entries. */
   readonly entries: readonly Entry[];
   /** The revision after the last entry; 0 if unknown. */
   readonly revision: Revision;
-  /** The time of the first entry that has one, and the latest time of any entry. Both are 0 if none has one. */
+  /**
+   * `firstTimeMs` is the first timestamp among the entries, and `timeMs` is the latest. Both are 0 if no entry has a
+   * timestamp.
+   */
   readonly firstTimeMs: number;
   readonly timeMs: number;
 }
 
-/** Lists all histories of an archive. Rejects with the store's errors or NewerFormatError. */
+/** Lists the archive, and returns one catalogue per folder. Rejects with the store's errors or NewerFormatError. */
 export async function readCatalogue(store: ReadableStore): Promise<readonly HistoryCatalogue[]> {
   return buildArchiveCatalogue(await store.list(""));
 }
 
-/** Lists one history of a cluster. The result has no spans if the history has no base snapshot. */
+/** Lists one archive folder of a cluster. If the folder has no base snapshot, the result has no restorable ranges (`spans`). */
 export async function readHistoryCatalogue(
   store: ReadableStore,
   clusterId: string,
@@ -68,7 +71,10 @@ export function writeMarker(store: ObjectStore, note: MarkerName): Promise<void>
   return store.put(formatObjectName(note), new Uint8Array());
 }
 
-/** Stores a snapshot with its segments (snapshot-stream.ts). `timeMs` is the latest time of an entry in it. */
+/**
+ * Stores a base snapshot, including its segments (snapshot-stream.ts). `base.timeMs` is the latest timestamp of the
+ * entries that it covers.
+ */
 export function writeBase(
   store: ObjectStore,
   base: Omit<BaseName, "kind">,

@@ -1,4 +1,7 @@
-/** Restores the state at a point of an archive. A damaged object is skipped if other objects have the same entries. */
+/**
+ * Restores the state at a given revision, time or log index from an archive. A damaged object is skipped if other
+ * objects have the same entries.
+ */
 import { RaftKvError } from "../../base/errors.ts";
 import { closeOnError } from "../../engine/storage/fs/file-system.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
@@ -31,14 +34,15 @@ import { markForksDamaged } from "./forks.ts";
 
 export interface ArchivedState extends AsyncDisposable {
   readonly replay: ArchiveReplay;
-  /** What the user should know, such as the damaged objects that were avoided. */
+  /** Warnings for the user, for example about damaged objects that were skipped. */
   readonly warnings: readonly string[];
 }
 
 /**
- * Resolves to the state at `point`; for null, after the last entry of the archive. For `clusterId`, see chooseCluster. Rejects with
- * RaftKvError "corruption" if an object that it needs is missing or damaged, "failedPrecondition" if the archive does not cover the
- * point, and with the store's errors.
+ * Restores the state at `point`, or the archive's latest state if `point` is null. `clusterId` selects one of the
+ * archived clusters (see `chooseCluster`). Rejects with the store's errors, or with RaftKvError:
+ * - "corruption" if a required object is missing or damaged.
+ * - "failedPrecondition" if the archive does not cover `point`.
  */
 export async function openArchivedState(
   readContext: ArchiveReadContext,
@@ -83,7 +87,10 @@ type TimeLookupResult =
   | { readonly kind: "ambiguous"; readonly first: Revision; readonly last: Revision }
   | { readonly kind: "before" };
 
-/** Maps a time to log entries in a history whose clocks have jumped. Resolves to null if they have not. */
+/**
+ * Finds the log position for `timeMs` if the cluster's clock jumped while the log was written. Resolves to null if
+ * there was no clock jump.
+ */
 export async function resolveTimeAcrossClockJumps(
   readContext: ArchiveReadContext,
   history: HistoryCatalogue,
@@ -122,7 +129,7 @@ export function archiveEndsBeforeTime(
   return point.timeMs > knownIdleUntilMs(history, wallMs());
 }
 
-/** Returns what can be restored without the damaged objects. */
+/** Returns a copy of the catalogue without the damaged objects, with its restorable ranges recalculated. */
 export function withoutDamagedObjects(
   { clusterId, objects, ...rest }: HistoryCatalogue,
   damaged: DamagedObjects,
@@ -134,7 +141,10 @@ export function withoutDamagedObjects(
   );
 }
 
-/** Restores one history up to the point `asked`, or its end for null. Unreadable objects are skipped like damaged ones. */
+/**
+ * Restores a cluster's archived state at `asked`, or its latest state if `asked` is null. An object that cannot be read
+ * is skipped as if it were damaged.
+ */
 export async function replayTo(
   readContext: ArchiveReadContext,
   cluster: HistoryCatalogue,
@@ -158,7 +168,8 @@ export async function replayTo(
     store: { location: store.location, get, list: (prefix: string) => store.list(prefix) },
   };
   return replaySkippingDamage(avoiding, cluster, asked, damaged).catch((error: unknown) => {
-    // Prefer the read error: it may be temporary, so the user must not be advised to restore an earlier state.
+    // If an object could not be read, throw that error instead of the corruption error. A read failure may be
+    // temporary, and the corruption error would advise the user to restore an earlier state.
     throw unreadable.entries().find(([name]) => damaged.has(name))?.[1] ?? error;
   });
 }
@@ -205,7 +216,10 @@ async function replaySkippingDamage(
   }
 }
 
-/** Lists the history again, because an agent may have merged or removed objects. A vanished object may have a replacement. */
+/**
+ * Lists the archive folder again. An object that seemed to be missing may have been merged into a new object by a
+ * running agent.
+ */
 async function relistHistory(
   { store }: ArchiveReadContext,
   before: HistoryCatalogue,
