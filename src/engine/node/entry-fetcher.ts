@@ -7,12 +7,12 @@ import { CancellableWaits } from "./snapshots/cancellable-waits.ts";
 import type { TransferRate } from "./snapshots/transfer-rate.ts";
 import { maxCatchUpBytes } from "./maintenance/file-retention.ts";
 
-/** The pause after a read that has found no free file descriptor. */
+/** The delay before a log read is retried after the process has run out of file descriptors. */
 const RETRY_MS = 100;
 
 /**
- * One log read fetches at most the bytes that the transfer rate limit allows in this time. Snapshot transfers share
- * that limit, and must not be starved.
+ * Limits the size of one log read to this many seconds' worth of the transfer rate. Snapshot transfers share the same
+ * rate limit, so a larger read would starve them.
  */
 const BURST_SECONDS = 1 / 16;
 

@@ -1,15 +1,16 @@
 /**
- * Linearizable reads (dissertation §6.4). Reads that arrive in the same turn form a group:
+ * Serves linearizable reads (dissertation §6.4). Reads that arrive in the same turn form a group:
  *
- *   1. At the end of the turn, ask for a read index: the core of this server if it leads, otherwise the leader (ReadIndex).
+ *   1. At the end of the turn, the group requests a read index from the leader, which may be this server.
  *   2. The leader confirms its leadership with a majority, and replies with its commit index.
- *   3. When this server has applied the log up to there, the reads are ready (rule L4).
+ *   3. When this server has applied the log up to that index, the reads are ready (rule L4).
  *
- * The read index covers everything that was acknowledged before step 1. So a read never joins a group that has asked
- * already. While a ReadIndex request to a near leader is in flight, new reads wait for the next one (pipeline.ts).
+ * The read index covers only writes that were acknowledged before step 1, so a read never joins a group that has
+ * already sent its request. If the round trip to the leader is short, only one request is in flight at a time
+ * (pipeline.ts).
  *
- * When the leader is lost, the reads of its groups fail at once (rule C5). Only those whose read index is committed on this
- * server go on waiting, because the entries are about to be applied.
+ * When the leader is lost, pending reads fail at once (rule C5). A read keeps waiting only if this server knows that
+ * its read index is committed.
  */
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -62,14 +63,14 @@ export interface ReadsParts {
   readonly raft: Pick<Raft, "read" | "readIndexFor" | "awaitedBy" | "status" | "learnCommitted" | "termAt">;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
-  /** The limit for this server's reads and the ReadIndex requests of other servers together. */
+  /** The maximum number of pending reads. Both local reads and ReadIndex requests from other servers count. */
   readonly maxPending: number;
   /** Requests a turn of the driver loop. */
   readonly wake: () => void;
   readonly meter?: NodeMeter;
 }
 
-/** Answers a ReadIndex request of another server. null: this server could not confirm that it leads. */
+/** Answers another server's ReadIndex request. `readIndex` is null if this server could not confirm its leadership. */
 type ReadIndexCallback = (readIndex: LogIndex | null) => void;
 
 interface ReadGroup {
@@ -166,7 +167,10 @@ export class LinearizableReads {
     return { kind: "readIndexReply", readIndex, ...(indexTerm === null ? {} : { indexTerm }) };
   }
 
-  /** Requests a read index for the new reads. Runs before the core's batch is taken, so the batch includes the request. */
+  /**
+   * Requests a read index for the new reads. The driver calls this before it takes the turn's work from the Raft core,
+   * so that the request is sent in the same turn.
+   */
   requestReadIndex(): void {
     const { localReadCount, peerCallbacks } = this.#nextGroup;
     if (localReadCount === 0 && peerCallbacks.length === 0) return;
@@ -272,7 +276,10 @@ export class LinearizableReads {
     for (const group of ready) this.#answer(group, { kind: "ready" });
   }
 
-  /** Fails the groups whose leader does not lead any more, unless their read index is committed on this server. */
+  /**
+   * Fails pending reads if the leader that they asked has lost its leadership. A read keeps waiting if this server
+   * knows that its read index is committed.
+   */
   #failReadsOfLostLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
     if (this.#awaitingApply.length === 0 && this.#awaitingLeader.length === 0) return;
     const hasLostLeader = (group: RequestedReadGroup): boolean =>

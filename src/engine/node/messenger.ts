@@ -1,4 +1,4 @@
-/** Carries the core's requests and replies to the other servers, and theirs to the core. */
+/** Exchanges Raft requests and replies between the local Raft core and the other servers. */
 import type { Batch } from "../raft/batch.ts";
 import { type Configuration, memberOf } from "../raft/configuration.ts";
 import { entriesByteLength, type MemberId } from "../raft/entry.ts";
@@ -17,8 +17,8 @@ import type { DiskAdmission } from "./maintenance/disk-admission.ts";
 import { RetiredFilesError } from "../storage/rebuild/damage.ts";
 
 /**
- * Calls `feed` with the Raft core and requests a turn, unless the node has halted. `endsHeartbeat` means that the input
- * is a heartbeat's reply or loss, for which an idle leader needs no turn.
+ * Gives the Raft core an input by calling `feed`, and requests a turn. Does nothing if the node has halted.
+ * `endsHeartbeat` is true if the input only reports the outcome of a heartbeat; an idle leader then skips the turn.
  */
 type RaftInputRunner = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
 
@@ -56,7 +56,10 @@ export class Messenger {
     this.#fetcher = new EntryFetcher(node, rate);
   }
 
-  /** Resolves to the core's reply to another server. Rejects with RaftKvError "overloaded", and RetiredFilesError. */
+  /**
+   * Passes another server's request to the Raft core, and resolves to the reply. Rejects with RaftKvError "overloaded"
+   * or with RetiredFilesError.
+   */
   handle(request: Exclude<Request, InstallSnapshot>): Promise<PeerReply> {
     const retired = "toIncarnation" in request ? this.#failIfStaleIncarnation(request.toIncarnation) : null;
     if (retired !== null) return Promise.reject(retired);
@@ -90,7 +93,10 @@ export class Messenger {
     return true;
   }
 
-  /** Stops the node if a newer incarnation has replaced it, before it can vote or acknowledge. Returns the error, or null. */
+  /**
+   * Stops the node and returns the error if `incarnation` is newer than the node's own. The node's files have then been
+   * replaced, so it must not vote or acknowledge entries. Otherwise returns null.
+   */
   #failIfStaleIncarnation(incarnation: number = 0): RetiredFilesError | null {
     if (incarnation <= this.#node.incarnation) return null;
     const error = new RetiredFilesError(this.#node.raftOptions.id);
@@ -105,7 +111,7 @@ export class Messenger {
       : { ...request, toIncarnation };
   }
 
-  /** Returns the core's next batch, telling it which followers' pipelines can take more entries. */
+  /** Takes the next batch of work from the Raft core. Tells the core which followers can be sent more entries now. */
   takeBatch(): Batch {
     const due: MemberId[] = [];
     const wide: MemberId[] = [];

@@ -7,9 +7,9 @@ export type LeaderFault = "followersCannotCall" | "entriesDoNotArrive";
 /** Something that happened in the core or its driver. For logs and traces, never for decisions. */
 export type NodeEvent =
   | RaftEvent
-  /** A snapshot of this server's own state is in use. */
+  /** This server has taken a snapshot of its state. */
   | { readonly kind: "snapshotTaken"; readonly index: LogIndex; readonly term: Term; readonly bytes: number }
-  /** A snapshot of this server's own state was given up. It is tried again later. */
+  /** This server failed to take a snapshot, and will try again later. */
   | { readonly kind: "snapshotFailed"; readonly why: string }
   /** A transfer to a follower begins or resumes. */
   | { readonly kind: "snapshotSending"; readonly to: MemberId; readonly index: LogIndex }
@@ -27,12 +27,12 @@ export type NodeEvent =
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
   /** `readers` watches, ranges or backups were cancelled, because they had pinned compacted revisions. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
-  /** This leader gives up leadership because it cannot serve, while a majority could without it. */
+  /** This leader steps down because it cannot serve requests, and the other members can form a majority without it. */
   | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
   /** A file other than a segment has failed an integrity check. It will be rewritten from the state in memory. */
   | { readonly kind: "fileDamaged"; readonly path: string }
   | ({ readonly kind: "repaired" } & Repair)
-  /** A damaged value is lost, or no copy has arrived for seconds. */
+  /** A damaged value cannot be repaired: either no intact copy exists, or no peer has supplied one for several seconds. */
   | { readonly kind: "valueMissing"; readonly what: string; readonly why: string }
   /** This leader's wall clock is far from the other voters', so revisions are stamped with the median time. */
   | { readonly kind: "clockDiffers"; readonly aheadMs: number }
@@ -47,8 +47,8 @@ export type NodeEvent =
       readonly index: LogIndex;
       readonly hashes: readonly string[];
     }
-  /** The disk is nearly full apart from the reserve file, or has free space again. */
+  /** "diskShort": the disk is nearly full, not counting the emergency reserve. "diskHasRoom": that shortage has ended. */
   | { readonly kind: "diskShort" | "diskHasRoom"; readonly reserveBytes: number }
-  /** Writes wait for free disk space until `diskHasSpace`. */
+  /** The disk is full, so writes are blocked. A "diskHasSpace" event follows when they resume. */
   | { readonly kind: "diskFull"; readonly why: string }
   | { readonly kind: "diskHasSpace" };

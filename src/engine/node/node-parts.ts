@@ -26,9 +26,9 @@ export interface NodeLimits {
 export interface HistoryOptions {
   /** The number of key changes to keep. */
   readonly revisions: number;
-  /** The disk space that replaced versions may use. */
+  /** The disk space that old versions of keys may use. */
   readonly bytes: number;
-  /** How much of this member's quota, memory or disk the store takes, whichever share is highest. Absent: 0. */
+  /** The fraction of this member's quota, memory or disk that the store uses, whichever is highest. Defaults to 0. */
   readonly usedShare?: number;
 }
 
@@ -39,18 +39,18 @@ export interface SnapshotOptions {
    */
   readonly entries: number;
   /**
-   * A snapshot is also due when the log has grown by this many bytes, or by half the size of the last snapshot's file if that is more.
-   * So snapshots write at most twice as much as the log.
+   * A snapshot is due when the log has grown by this many bytes, or by half the size of the last snapshot file,
+   * whichever is more. Snapshots therefore write at most twice as many bytes as the log does.
    */
   readonly bytes: number;
   /**
-   * Entries that stay in the log although a snapshot covers them, for followers that are slightly behind. They take at
-   * most half of `bytes`, or half the size of the last snapshot.
+   * How many entries stay in the log after a snapshot, for followers that are slightly behind. Their total size is
+   * limited to half of `bytes`, or to half the size of the last snapshot.
    */
   readonly keepEntries: number;
   /** Whether an idle server also retains `keepEntries` entries. */
   readonly keepsWhenQuiet?: boolean;
-  /** The limit for all transfers to followers together. */
+  /** The combined rate limit for sending snapshots and compacted log entries to followers. */
   readonly transferBytesPerSecond: number;
   /** The size of a snapshot chunk, at most MAX_CHUNK_BYTES. */
   readonly chunkBytes: number;
@@ -71,7 +71,7 @@ export interface NodeMeter {
   applyStarted(): void;
   /** Called when the command announced by `applyStarted` is done, possibly in a later turn. */
   applied(command: Command, result: ApplyResult): void;
-  /** A group of linearizable reads has got its read index. */
+  /** Called when a group of linearizable reads has received its read index. */
   readConfirmed(durationMs: number): void;
   readFailed(): void;
   /** Called after each step that frees compacted versions. */
@@ -113,7 +113,7 @@ export interface NodeParts {
   readonly meter?: NodeMeter;
   /** Called when the state machine has changed. */
   readonly onApplied?: () => void;
-  /** The disk has failed, or there is a bug. The process must end: what the disk holds is unknown. */
+  /** Called after a disk failure or an internal error. The process must exit, because the state on disk is unknown. */
   readonly onFailure: (error: unknown) => void;
 }
 
@@ -127,13 +127,16 @@ export interface NodeObserver {
     entry: Entry,
     command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
   ): void;
-  /** An entry with a configuration was applied. */
+  /** Called when a membership change has been applied. */
   reconfigured?(entry: Entry, before: Configuration, after: Configuration): void;
-  /** Called after turns with housekeeping, which include all that apply an entry or change the term or leader. */
+  /**
+   * Called after each turn that runs housekeeping. A turn always does so if it applies an entry, or if the term or
+   * leader changes.
+   */
   afterTurn?(): void;
   /**
-   * Returns whether clients wait for watch events, so that the leader announces commits at once. Only one observer may
-   * set it.
+   * Returns whether clients are waiting for watch events. If so, the leader sends this member each new commit index at
+   * once. Only one observer may define this hook.
    */
   readonly isWatched?: () => boolean;
   /** Called when the node has stopped or failed. */

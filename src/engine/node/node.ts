@@ -5,7 +5,7 @@
  *   1. Send requests and replies. The core only includes what does not depend on the next step.
  *   2. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
  *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
- *      Many entries wait for the next turn if steps 1 and 2 had work, so that the disk and the other servers are not kept idle.
+ *      If steps 1 and 2 started I/O, a large batch is applied in the next turn, so that it does not delay that I/O.
  *   4. Run housekeeping, if the state has changed or it was requested (housekeeping-schedule.ts): answer reads, begin a snapshot.
  *
  * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had
@@ -137,8 +137,8 @@ export class Node {
       },
       () => {
         this.#stepRaft((raft) => raft.handleProcessPause());
-        // Stay out of idle mode: a process pause discards the ticks of an idle sleep, so a starved node would lose
-        // them.
+        // Tick at the normal rate after a process pause. An idle node sleeps through several ticks, and a pause
+        // discards them, so a node that is paused often would lose most of its ticks.
         this.#housekeeping.recordActivity();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),
@@ -164,7 +164,7 @@ export class Node {
     return this.#readBarrier.replayed;
   }
 
-  /** Whether the applied state is at least as new as any that this server has served before its start. */
+  /** Whether the applied state is at least as new as every state that this server served before it restarted. */
   get hasResumed(): boolean {
     return this.#readBarrier.hasCaughtUpAfterRestart;
   }
@@ -177,9 +177,9 @@ export class Node {
   }
 
   /**
-   * A leader first transfers its leadership, for up to half a second. Then the pending writes are finished, unless they
-   * wait for disk space, and the storage is closed. Callers whose entries are not applied by then get the outcome "unknown".
-   * `keepsValues`: see `Storage.close`. `drain` is awaited after the transfer, while the node still runs.
+   * Stops the node. A leader first spends up to 500 ms transferring leadership. The node then awaits `drain`, finishes
+   * the disk writes that are not blocked by a full disk, and calls `Storage.close(keepsValues)`. Proposals that have
+   * not been applied get the outcome "unknown".
    */
   stop(keepsValues = false, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
     this.#stopPromise ??= this.#stop(keepsValues, drain);
@@ -190,12 +190,12 @@ export class Node {
     return this.#raft.status();
   }
 
-  /** Returns an entry from windowStart to lastLogIndex. */
+  /** Returns a log entry from memory. `index` must be between `firstCachedIndex` and `lastLogIndex`. */
   entryAt(index: LogIndex): Entry {
     return this.#raft.entryAt(index);
   }
 
-  /** Returns null for discarded entries and after the last one. Only for checks and reports. */
+  /** Returns the term of an entry, or null if the entry is not in the log. Only for checks and reports. */
   termAt(index: LogIndex): Term | null {
     return this.#raft.termAt(index);
   }
@@ -223,8 +223,8 @@ export class Node {
   }
 
   /**
-   * Resolves to "ready" when this server, whatever its role, has applied everything that was acknowledged anywhere before
-   * the call. Then `get` reads linearizably (dissertation §6.4).
+   * Resolves to "ready" when this server has applied every write that any member acknowledged before the call. A
+   * following `get` is then linearizable, even on a follower (dissertation §6.4).
    */
   read(): Promise<Readiness> {
     return this.#reads.read();
@@ -280,7 +280,7 @@ export class Node {
     return this.#proposer.changeConfiguration(change);
   }
 
-  /** Transfers leadership to `to`; null: to the best successor. Resolves when the new leader is known. */
+  /** Transfers leadership to `to`, or to the best successor if null. Resolves when the new leader is known. */
   transferLeadership(to: MemberId | null): Promise<TransferOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
     const { tickMs, raftOptions } = this.#context;
@@ -457,7 +457,7 @@ export class Node {
   }
 
   #fail(error: unknown, why = "the server's disk failed"): void {
-    // A write that waited for disk space fails when the server stops. That is no failure of the disk.
+    // Stopping the server rejects the writes that wait for disk space. Do not report that as a disk failure.
     const isGivenUp = error instanceof RaftKvError && error.code === "diskFull";
     if (this.#state === "failed" || (this.#state === "stopping" && isGivenUp)) return;
     this.#halt("failed", why);

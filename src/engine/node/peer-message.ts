@@ -1,6 +1,6 @@
 /**
- * The messages between the drivers of two servers: those of the core, with two differences. An InstallSnapshot travels
- * in chunks, and a server that does not lead sends ReadIndex to the leader for its readers.
+ * The messages that servers exchange. They are the Raft core's messages, except that InstallSnapshot is split into
+ * chunks. Further messages serve reads on followers, corruption checks, value repair and version checks.
  */
 import { assert } from "../../base/assert.ts";
 import type { Revision } from "../kv/key-version.ts";
@@ -35,7 +35,10 @@ export interface SnapshotChunk {
   readonly offset: number;
   /** The chunk's bytes, at most MAX_CHECKPOINT_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
   readonly data: Uint8Array;
-  /** Identifies the leader's process, whose history the receiver must have accepted (checks/history-guard.ts). */
+  /**
+   * Identifies the leader's process. The receiver accepts the chunk only after checking that this process's log has not
+   * diverged from its own (checks/history-guard.ts).
+   */
   readonly runId?: number | undefined;
 }
 
@@ -57,8 +60,8 @@ export interface ReadIndex {
    */
   readonly asker?: ReadRequester;
   /**
-   * Identifies the leader process whose log the sender has found consistent with its own. Any other process refuses the
-   * request.
+   * The run id of the leader process that this request is meant for. The sender has checked that its log has not
+   * diverged from that process's log. A process with another run id refuses the request.
    */
   readonly runId?: number | undefined;
 }
@@ -66,8 +69,8 @@ export interface ReadIndex {
 export interface ReadIndexReply {
   readonly kind: "readIndexReply";
   /**
-   * Everything that was acknowledged before the request is at or below this index. null: the receiver does not lead, or
-   * could not confirm that it does.
+   * A log index that covers every write acknowledged before the request. Null if the responding server could not
+   * confirm that it is the leader.
    */
   readonly readIndex: LogIndex | null;
   /** The term of the entry at `readIndex`, if it is committed. Release 0.1 omits it. */
@@ -86,7 +89,7 @@ export interface HashStateReply {
   readonly kind: "hashStateReply";
   /** The state hash, or empty while it is pending. */
   readonly hash: string;
-  /** The member had begun to apply a later entry already, so there will be no hash. */
+  /** Whether the member has already applied entries beyond the requested index, or begun to, and so cannot compute the hash. */
   readonly isPast: boolean;
 }
 

@@ -27,7 +27,7 @@ export type ConfigurationChangeOutcome =
   | { readonly kind: "stopping" }
   | UnknownOutcome;
 
-/** The entry is in a log. It may be committed later, or never. */
+/** The outcome of a proposal that was appended to the log, but may or may not be committed. */
 interface UnknownOutcome {
   readonly kind: "unknown";
   readonly why: string;
@@ -40,7 +40,7 @@ interface PendingProposal<R> {
   readonly settle: (outcome: { readonly kind: "done"; readonly result: R } | UnknownOutcome) => void;
 }
 
-/** The callers whose entries are in this leader's log, and not applied yet. `R` is the result of applying an entry. */
+/** Tracks the proposals that this leader has appended to its log but not applied yet. `R` is the result of applying an entry. */
 export class PendingProposals<R> {
   /** The pending proposals, in log order. */
   readonly #pending: PendingProposal<R>[] = [];
@@ -49,8 +49,8 @@ export class PendingProposals<R> {
   #bytes = 0;
   #unknownOutcomeCount = 0;
   /**
-   * The index of the newest pending proposal at each recent tick, oldest first. It shows which proposals have timed
-   * out, without a timer for each.
+   * For each recent tick, oldest first, the log index of the newest proposal that was pending then. This detects
+   * timeouts without a timer per proposal.
    */
   readonly #lastIndexByTick: LogIndex[] = [];
   /** How many of the oldest proposals have timed out. They still count against the limits, because their entries use memory. */
@@ -112,7 +112,7 @@ export class PendingProposals<R> {
       this.#overdueCount -= 1;
       return;
     }
-    // Compare the terms, because a new leader's entry may have replaced this proposal before it could be failed.
+    // A different term means that a new leader has overwritten this proposal's entry with another one.
     if (proposal.term === term) {
       proposal.settle({ kind: "done", result });
     } else {

@@ -5,7 +5,10 @@ import type { Clock, Timer } from "../../base/clock.ts";
 
 /** The outcome of a leadership transfer (dissertation §3.10). */
 export type TransferOutcome =
-  /** `leaderId` leads in a later term. It is the chosen server, unless another one won the election. */
+  /**
+   * Another server has become the leader. `leaderId` is usually the transfer's target, but a different server may have
+   * won the election.
+   */
   | { readonly kind: "done"; readonly leaderId: MemberId }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "refused"; readonly why: TransferRefusal }

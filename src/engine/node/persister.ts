@@ -13,7 +13,7 @@ export class Persister {
   readonly #onPersisted: (sequence: number) => void;
   readonly #onFailure: (error: unknown) => void;
   #queuedGroups: WriteGroup[] = [];
-  /** Resolves when the present call of the storage has ended. */
+  /** Resolves when the current storage write has finished. Null while no write is in progress. */
   #writeInFlight: Promise<void> | null = null;
   #hasFailed = false;
 

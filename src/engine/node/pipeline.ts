@@ -1,17 +1,18 @@
 /**
- * Decides whether a message to another member may leave while earlier ones have no reply.
+ * Decides whether to send a peer another message while earlier messages are still in flight.
  *
- * A message costs as much CPU time as several writes. So on a low-latency ("near") link, work is batched until the
- * previous reply arrives. Between distant members that wait would double the latency, so messages leave at even
+ * A message costs as much CPU time as several writes. So for a low-latency ("near") peer, work is batched until the
+ * previous reply arrives. For a distant peer that wait would double the latency, so messages are sent at even
  * intervals:
  *
  *   near      |--request--reply--|--request--reply--|
  *   distant   |-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|    at most MESSAGES_PER_ROUND_TRIP
  *
- * A member is near if it has replied quickly a moment ago. One quick reply is enough, because a busy machine delays many.
+ * One recent quick reply is enough for a peer to count as near. Slow replies prove little, because load also causes
+ * them.
  *
- * It also decides how large a message may be. No write of a batch is acknowledged before all have arrived, so large batches are only
- * for a link that has just shown high bandwidth.
+ * The pipeline also limits the message size. A write is acknowledged only after its whole batch has arrived, so large
+ * batches are used only on a link that has recently shown high bandwidth.
  */
 import { LARGE_BATCH_FACTOR } from "../raft/options.ts";
 import type { Clock } from "../../base/clock.ts";
@@ -54,7 +55,10 @@ export class Pipeline {
   #windowStartMs = -Infinity;
   #highBandwidthUntilMs = -Infinity;
 
-  /** `roundTrips` is the number of round trips that a reply needs. `batchBytes` is the normal message size limit. */
+  /**
+   * `roundTrips` is the number of network round trips between a request and its reply. `batchBytes` is the normal size
+   * limit of a message.
+   */
   constructor(
     clock: Pick<Clock, "nowMs" | "setTimer">,
     wake: () => void,
@@ -67,7 +71,7 @@ export class Pipeline {
     this.#lowLatencyThresholdMs = roundTrips * LOW_LATENCY_RTT_MS;
   }
 
-  /** Records a message. Returns the function to call, once, when it has an outcome. */
+  /** Records that a message was sent. Call the returned function once, when the reply arrives or the message is lost. */
   recordSend(bytes = 0): (isAnswered: boolean) => void {
     const sentAtMs = this.#clock.nowMs();
     this.#sentAtMs = sentAtMs;
@@ -86,7 +90,7 @@ export class Pipeline {
     };
   }
 
-  /** Whether a message may have LARGE_BATCH_FACTOR times its usual bytes. */
+  /** Whether the link has recently been fast enough for messages of LARGE_BATCH_FACTOR times the normal size. */
   get hasHighBandwidth(): boolean {
     return this.#clock.nowMs() < this.#highBandwidthUntilMs;
   }
@@ -101,7 +105,10 @@ export class Pipeline {
       this.#highBandwidthUntilMs = nowMs + BANDWIDTH_WINDOW_MS;
   }
 
-  /** Returns whether to pipeline another message now. If it is merely too early, schedules a call of `wake`. */
+  /**
+   * Returns whether another message may be sent while earlier ones are in flight. If the only obstacle is the interval
+   * between messages, `wake` is called when that interval ends.
+   */
   canPipelineNow(): boolean {
     if (this.#messagesInFlight === 0) return false;
     if (this.#messagesInFlight >= MAX_PIPELINED_MESSAGES || this.#bytesInFlight >= MAX_PIPELINED_BYTES)
@@ -112,8 +119,8 @@ export class Pipeline {
   }
 
   /**
-   * Returns whether to delay a message that no commit depends on, because this low-latency peer was sent data very
-   * recently. If so, schedules a call of `wake`.
+   * Returns whether non-urgent messages to this peer should wait. They wait if the peer has low latency and was sent
+   * data within LAZY_APPEND_INTERVAL_MS. `wake` is called when the wait ends.
    */
   isThrottled(): boolean {
     const nowMs = this.#clock.nowMs();

@@ -36,7 +36,7 @@ export class Proposer {
     this.#writes = new PendingProposals(node.limits.maxPendingProposals, node.limits.maxPendingBytes);
   }
 
-  /** The writes of clients. */
+  /** Statistics about the pending client writes. */
   get writes(): Pick<PendingProposals<ApplyResult>, "count" | "unknownCount" | "hasOverdue"> {
     return this.#writes;
   }

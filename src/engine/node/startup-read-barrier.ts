@@ -1,12 +1,14 @@
 /**
- * Detects when a restarted server has caught up with everything it may have served before (rule P12). That needs an
- * upper bound on the index that it has served. The end of its log is not one, because a server applies committed
- * entries before they reach its own disk: it may have served index 105 while its log ends at 100. Valid bounds are:
+ * Detects when a restarted server has caught up with every state that it served before the restart (rule P12). This
+ * requires an upper bound on the log index that it served. The last log index is not such a bound, because a server can
+ * apply committed entries before they reach its disk. The valid bounds are:
  *
- *   - the index saved by a clean stop
- *   - the end of the log of a sole voter, which commits nothing before it is on disk
- *   - any read index obtained since the start. This may be a no-op that is lost with its leader, and that an idle log
- *     never reaches, so the server keeps asking until it has reached one
+ *   - The index saved by a clean shutdown.
+ *   - The last log index of a sole voter, because a sole voter commits only entries that are on its disk.
+ *   - Any read index obtained since the restart.
+ *
+ * A read index may refer to a new leader's no-op that never commits, and an idle cluster may then never reach that
+ * index. So the server keeps requesting read indexes until it has reached one.
  */
 import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
@@ -19,8 +21,8 @@ import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";
 
 /**
- * How often the commit index is saved to disk. After a crash, only entries up to the saved index are known to be
- * committed, which the check for diverged logs relies on.
+ * How often the commit index is saved to disk. After a crash, the check for diverged logs uses the saved index to know
+ * which entries are committed.
  */
 const COMMIT_SAVE_INTERVAL_MS = 100;
 /** One in this many saves of the commit index also fsyncs the on-disk record of the log's last entry. */
@@ -67,7 +69,8 @@ export class StartupReadBarrier {
   /** Tracks the log replay, and schedules read index requests and saves of the commit index. Called during housekeeping. */
   update(status: RaftStatus): void {
     const { machine } = this.#context;
-    // Also stop waiting if a damaged value blocks the replay: members must open their ports to repair each other.
+    // End the wait for the replay early if a damaged value blocks it. The member must go on to open its ports, because
+    // members repair such values from each other.
     if (
       this.#isReplaying &&
       (machine.appliedIndex >= this.#commitIndexAtStart || machine.blockingDamagedValue !== null)

@@ -1,6 +1,6 @@
 import type { Clock, Timer } from "../../base/clock.ts";
 
-/** A timer that is this late means that the process did not run: stopped, swapped out or starved. */
+/** If a timer fires this late, the process is assumed to have been paused: suspended, swapped out or starved of CPU. */
 const PROCESS_PAUSE_THRESHOLD_MS = 50;
 /** The longest idle sleep, which bounds the delay of the other checks that run on ticks. */
 const MAX_SLEEP_MS = 200;
@@ -23,7 +23,7 @@ export class Ticker {
   readonly #onStall: () => void;
   readonly #ticksToSleep: (lateTicks: number) => number;
   #timer: Timer | null = null;
-  /** After how many ticks the timer is due. */
+  /** The length of the current sleep, in ticks. */
   #plannedSleepTicks = 1;
   /** The time up to which ticks were counted. */
   #tickedUntilMs = 0;
@@ -62,7 +62,7 @@ export class Ticker {
     return this.#plannedSleepTicks > 1;
   }
 
-  /** Counts the ticks that were slept through. Called before an input whose effect depends on the time. */
+  /** Runs the ticks that have elapsed during an idle sleep. Call it before handling an input whose effect depends on the time. */
   catchUp(): void {
     if (this.#timer !== null) this.#runElapsedTicks();
   }

@@ -3,15 +3,17 @@ import type { MemberId } from "../raft/entry.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
 
 /**
- * How a connection to a peer has ended. "closed": the server had accepted the connection. "refused": its machine, or a
- * proxy, reports that no process listens.
- * "failed": nothing is known, as after a timeout.
+ * How a connection to a peer ended:
+ *
+ *   - "closed": the peer had accepted the connection before it ended.
+ *   - "refused": the peer's machine, or a proxy, reported that no process is listening.
+ *   - "failed": the cause is unknown, as after a timeout.
  */
 export type ConnectionEnd = "closed" | "refused" | "failed";
 
 /** Sends requests to the other servers. Requests may be lost or reordered. */
 export interface Transport {
-  /** Calls `settle` once, later: with the reply, or with null if there will be none. */
+  /** Sends a request. `settle` is called once, asynchronously, with the reply or with null if the request failed. */
   send(to: MemberId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void;
   /** Sends queued requests now, instead of at the end of the turn. */
   flush?(): void;
@@ -21,8 +23,8 @@ export interface Transport {
    */
   setPeers(peers: Configuration): void;
   /**
-   * Opens a connection that carries no requests, and calls `onEnd` once, later, when it ends. Returns a function that closes
-   * it without that call.
+   * Opens a connection that carries no requests, and calls `onEnd` when the connection ends. Returns a function that
+   * closes the connection without calling `onEnd`.
    */
   openIdleConnection(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void;
   /** Returns how long ago `to` last read a part of a large request; null if it never has. */

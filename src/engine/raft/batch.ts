@@ -18,11 +18,11 @@ import type { SnapshotPosition } from "./snapshot-position.ts";
 export type LogWrite =
   /** Appends `entries`, which follow the log's last entry without a gap. */
   | { readonly kind: "append"; readonly entries: readonly Entry[] }
-  /** Removes the entry at `from` and all after it. There is at least one. */
+  /** Removes all entries from index `from` on. The log must contain an entry at `from`. */
   | { readonly kind: "truncate"; readonly from: LogIndex }
   /**
-   * Makes a snapshot of this server's own state the current one. After that, entries up to `through`, at most the
-   * snapshot's index, may be deleted.
+   * Switches to a snapshot that this server has taken. The entries up to `through` may then be deleted. `through` never
+   * exceeds the snapshot's index.
    */
   | { readonly kind: "compact"; readonly snapshot: SnapshotPosition; readonly through: LogIndex }
   /** Makes a snapshot from the leader the current one, and then empties the log. The next entry follows the snapshot's index. */
@@ -54,8 +54,8 @@ export type ReadId = number;
 export interface ReadIndexOutcome {
   readonly read: ReadId;
   /**
-   * Any server that has applied the log up to here may answer the read (dissertation §6.4). null: leadership was lost
-   * before that could be confirmed.
+   * The log index that a server must apply before it answers the read (dissertation §6.4). Null if the leader could not
+   * confirm its leadership.
    */
   readonly readIndex: LogIndex | null;
 }
@@ -93,7 +93,10 @@ export interface Batch {
   readonly reads: readonly ReadIndexOutcome[];
   /** The newly committed entries, contiguous with those of earlier batches. */
   readonly committed: readonly Entry[];
-  /** Entries to read from the disk, at any time. Each fetch needs one call of Raft.fetched. */
+  /**
+   * Ranges of log entries that the driver must read from disk. It passes the result of each read to Raft.fetched, at
+   * any later time.
+   */
   readonly fetches: readonly LogFetch[];
   /** Events for logs and traces, oldest first. */
   readonly events: readonly RaftEvent[];

@@ -24,7 +24,7 @@ export class CatchUp {
     this.#startTick = nowTick;
   }
 
-  /** Returns whether the last round took less than `maxTicks`, and the current one has not lasted longer. */
+  /** Returns whether both the previous catch-up round and the current one, so far, have taken less than `maxTicks`. */
   areRoundsShorterThan(maxTicks: number, nowTick: number): boolean {
     return Math.max(this.#lastRoundTicks, nowTick - this.#startTick) < maxTicks;
   }

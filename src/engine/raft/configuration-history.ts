@@ -3,7 +3,7 @@ import { type Configuration, votersOf } from "./configuration.ts";
 import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import { configurationsOf, type PersistentState } from "./persistent-state.ts";
 
-/** A configuration and the entry from which on it is in effect. */
+/** A configuration, and the log index at which it takes effect. */
 interface IndexedConfiguration {
   readonly index: LogIndex;
   readonly configuration: Configuration;

@@ -13,11 +13,11 @@ export type ConfigurationChange =
   /** Adds a non-voter, which then catches up. */
   | { readonly kind: "add"; readonly id: MemberId; readonly address: string; readonly incarnation?: number }
   /**
-   * Lets a member rejoin with a new data directory, and fences off the old one. The index of this entry becomes the
-   * member's incarnation number. The voters stay the same.
+   * Lets a member rejoin with a new data directory. The index of this log entry becomes the member's incarnation, so
+   * its old data directory is refused from then on. The voters stay the same.
    */
   | { readonly kind: "reincarnate"; readonly id: MemberId }
-  /** Makes a voter of a non-voter that has caught up. */
+  /** Promotes a non-voter that has caught up. */
   | { readonly kind: "promote"; readonly id: MemberId }
   /** Gives a member another address. The voters stay the same. */
   | { readonly kind: "move"; readonly id: MemberId; readonly address: string }
@@ -33,17 +33,17 @@ export type ChangeRefusal =
   | "transferring"
   /** The server to add is already a member. */
   | "member"
-  /** "add", "move": another member has that address. */
+  /** The requested address already belongs to another member. */
   | "addressTaken"
-  /** "add": there are MAX_MEMBERS already. */
+  /** The cluster already has MAX_MEMBERS members. */
   | "tooMany"
-  /** "promote", "move", "reincarnate", "remove": there is no such member. */
+  /** The change refers to a server that is not a member. */
   | "unknownMember"
   /** The server to promote is already a voter. */
   | "voter"
   /** The server to promote lags by more than an election timeout, or does not respond. */
   | "notCaughtUp"
-  /** "remove": the cluster would have no voters. */
+  /** The server to remove is the only voter. */
   | "lastVoter"
   /** No majority of the new voters responds, so nothing could be committed any more. */
   | "noQuorum";

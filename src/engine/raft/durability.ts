@@ -11,18 +11,19 @@ interface UnsyncedLogEnd {
 }
 
 /**
- * Tracks which part of the hard state and the log is durable. Writes are collected into a group. `takePendingWrites` gives the group
- * the next sequence number and hands it to the driver. Groups become durable in that order.
+ * Tracks which parts of the hard state and the log are durable. Disk writes are collected into batches.
+ * `takePendingWrites` gives each batch a sequence number and hands it to the driver. Batches become durable in sequence
+ * order.
  */
 export class Durability {
   /** The writes collected for the next group commit. */
   #hardState: HardState | null = null;
   #writes: LogWrite[] = [];
-  /** The entries of the pending group's last append. Further appends are merged into it. */
+  /** The entries of the last append in `#writes`. Consecutive appends are merged into this array. */
   #pendingAppendEntries: Entry[] = [];
   #lastSubmittedSequence = 0;
   #persistedSequence = 0;
-  /** The sequence number of the write group that contains the latest hard state. */
+  /** The sequence number of the batch of disk writes that contains the latest hard state. */
   #hardStateSequence = 0;
   #durableIndex: LogIndex;
   /** The last log index of each batch of appends that is not synced yet, oldest first. */
@@ -33,7 +34,7 @@ export class Durability {
     this.#durableIndex = durableIndex;
   }
 
-  /** Up to here the log on disk is the same as the log in memory. */
+  /** The highest index up to which the log on disk matches the log in memory. */
   get durableIndex(): LogIndex {
     return this.#durableIndex;
   }
@@ -86,9 +87,9 @@ export class Durability {
   }
 
   /**
-   * Keeps truncated entries, from index `from` on, from counting as durable. Example: entries 5 to 7 are being written
-   * when a new leader replaces them. The
-   * fsync that ends then says nothing about the new entries 5 to 7.
+   * Marks the entries from index `from` on as not durable, because they are being replaced. Suppose that a new leader
+   * replaces entries 5 to 7 while their fsync is running. When that fsync finishes, the new entries 5 to 7 must not
+   * count as durable.
    */
   #invalidateDurabilityFrom(from: LogIndex): void {
     this.#durableIndex = Math.min(this.#durableIndex, from - 1);
@@ -117,7 +118,7 @@ export class Durability {
     return isOnlyAppend ? (this.#pendingAppendEntries[0]?.index ?? null) : null;
   }
 
-  /** Returns what was collected since the last call, or null if there is nothing to write. */
+  /** Returns the disk writes collected since the last call, or null if there are none. */
   takePendingWrites(): (PendingDiskWrites & { readonly sequence: number }) | null {
     const hardState = this.#hardState;
     const writes = this.#writes;
@@ -128,7 +129,7 @@ export class Durability {
     return { sequence: this.#lastSubmittedSequence, hardState, writes };
   }
 
-  /** Records that all groups up to `sequence` are durable. */
+  /** Records that all batches of disk writes up to number `sequence` are durable. */
   persisted(sequence: number): void {
     assert(sequence <= this.#lastSubmittedSequence, `group ${sequence} was never taken`);
     assert(sequence > this.#persistedSequence, `group ${sequence} was persisted before`);

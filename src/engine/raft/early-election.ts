@@ -1,14 +1,14 @@
 /**
- * The rules of an election that begins before the election timeout, because the leader's process is evidently gone (rule E12), or because
- * members without a leader have found each other (rule E15).
+ * An early election starts without waiting for the election timeout. It happens when the leader's process appears to
+ * have crashed (rule E12), or when members without a leader reconnect to each other (rule E15).
  *
- * All followers learn of a crash at the same moment, so they would split the vote. A fixed ranking prevents that: a
- * server grants a pre-vote only to a higher-ranked rival, and then withdraws. The highest-ranked server
- * wins within a few round trips. For example, if servers 1 and 2 have equal logs and timeouts, 2 grants 1's pre-vote and withdraws.
+ * All followers notice a crash at the same moment, so they would split the vote. A fixed ranking prevents that: a
+ * server grants a pre-vote only to a higher-ranked rival, and then withdraws. For example, if servers 1 and 2 have
+ * equal logs and timeouts, server 2 withdraws in favour of server 1. The ranking applies for only one election timeout,
+ * because the highest-ranked server may be unable to reach a majority.
  *
- * A server may wrongly suspect a crash, so it does not pass its suspicion on. The other servers deny pre-votes while they
- * hear from the leader. These rules end after one election timeout, because the highest-ranked server may be
- * unable to reach a majority.
+ * A server may wrongly suspect a crash, so it does not pass its suspicion on. Servers that still hear from the leader
+ * deny its pre-votes.
  */
 import type { RequestVote } from "./message.ts";
 import type { RaftState } from "./state.ts";
@@ -41,7 +41,10 @@ export function suspectSplitVote({ earlyElection, nowTick, options }: RaftState)
   earlyElection.retryTick = Math.min(earlyElection.retryTick, nowTick + options.heartbeatTicks);
 }
 
-/** Returns whether this server comes before the rival: by a more complete log, a shorter election timeout, or else a lower id. */
+/**
+ * Returns whether this server ranks above a rival candidate. The more up-to-date log wins. Ties go to the shorter
+ * election timeout, and then to the lower id.
+ */
 export function outranksCandidate(state: RaftState, rival: RequestVote): boolean {
   const { id, log } = state;
   const order =

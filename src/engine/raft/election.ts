@@ -35,7 +35,10 @@ export function tickElection(state: RaftState): boolean {
   return true;
 }
 
-/** Starts an election at once if server `id`, which is evidently gone, is this server's leader (early-election.ts). */
+/**
+ * Handles evidence that server `id` has crashed. If that server is the current leader, starts an election at once
+ * (early-election.ts).
+ */
 export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): void {
   if (state.role.kind !== "follower" || state.leaderId !== id || state.currentTerm !== term) return;
   state.events.push({ kind: "leaderGone", term, leaderId: id });
@@ -69,7 +72,7 @@ function tickEarlyElection(state: RaftState): boolean {
 
 function campaign(state: RaftState): void {
   if (state.hasRecentlyResigned) return forgetLeader(state);
-  // A candidate has to save its term and vote, for which a full disk has no space.
+  // Do not campaign with a full disk, because a candidate must persist its term and vote.
   if (state.abstains || state.diskFull || !mayCampaign(state)) forgetLeader(state);
   else becomePreCandidate(state);
 }
@@ -173,7 +176,10 @@ function preemptRival(state: RaftState): void {
   else campaign(state);
 }
 
-/** In an early election, withdraws in favour of a rival that got this server's pre-vote, or asks a lower-ranked rival again. */
+/**
+ * Follows up on a rival's pre-vote request during an early election. If this server granted the pre-vote, it stops
+ * campaigning. If this server ranks higher, it requests the rival's pre-vote again.
+ */
 function resolveRivalPreVote(state: RaftState, rival: RequestVote, isGranted: boolean): void {
   const isCampaigning = state.role.kind === "preCandidate";
   if (isGranted) {
@@ -184,8 +190,8 @@ function resolveRivalPreVote(state: RaftState, rival: RequestVote, isGranted: bo
     outranksCandidate(state, rival) &&
     state.configurations.voters.includes(rival.candidateId)
   ) {
-    // The rival may have denied this server's last pre-vote because it still had a leader. Now that it campaigns
-    // itself, ask again.
+    // The rival may have denied this server's last pre-vote request before noticing that the leader was gone. The rival
+    // is campaigning now, so ask again.
     state.send(rival.candidateId, voteRequest(state, state.currentTerm + 1, true));
   }
 }

@@ -51,8 +51,8 @@ function payloadFields(payload: Payload): Buffer {
 }
 
 /**
- * Decodes the entry at `index` from the rest of a message, of which its command may be a view. Throws RaftKvError "invalidArgument" if the
- * bytes are no entry. The command is not checked.
+ * Decodes the cursor's remaining bytes as the log entry at `index`. The entry's command is not validated, and may share
+ * memory with the cursor's buffer. Throws RaftKvError "invalidArgument" if the entry is malformed.
  */
 export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
   const { bytes, at: start, end } = cursor;

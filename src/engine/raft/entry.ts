@@ -14,7 +14,7 @@ export interface Member {
   readonly address: string;
   /** Whether the member counts in elections and commits. A non-voter only receives the log (dissertation §4.2.1). */
   readonly voter: boolean;
-  /** Increases whenever the member's data directory is replaced, which fences off the old one. Defaults to 0. */
+  /** Increases whenever the member's data directory is replaced, so that the old directory can be refused. Defaults to 0. */
   readonly incarnation?: number;
 }
 
@@ -24,7 +24,7 @@ export interface Member {
 export type Payload =
   /** A new leader's first entry (Raft §8). It changes nothing; once it is committed, so is everything before it. */
   | { readonly kind: "noop" }
-  /** The members of the cluster from here on. The state machine skips it. */
+  /** A membership change, which lists all members of the new configuration. The state machine skips this entry. */
   | { readonly kind: "configuration"; readonly configuration: readonly Member[] }
   | { readonly kind: "command"; readonly command: Buffer };
 
@@ -65,7 +65,10 @@ export function entriesByteLength(entries: readonly Entry[]): number {
   return bytes;
 }
 
-/** Returns the entries from position `start` on that fit both limits, but at least one if there is any. */
+/**
+ * Returns as many entries from array position `start` as fit both limits. The first entry is included even if it
+ * exceeds `maxBytes`.
+ */
 export function sliceEntriesWithinLimits(
   entries: readonly Entry[],
   start: number,

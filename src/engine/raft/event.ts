@@ -25,7 +25,10 @@ export type RaftEvent =
   | { readonly kind: "transferStarted"; readonly term: Term; readonly to: MemberId }
   /** `to` did not take over in time, so this leader continues. */
   | { readonly kind: "transferFailed"; readonly term: Term; readonly to: MemberId }
-  /** A request contradicts committed entries, or comes from a second leader of this server's own term. */
+  /**
+   * This server refused a request that no correct leader could send: it conflicts with committed entries, or comes from
+   * a second leader in the same term.
+   */
   | { readonly kind: "refused"; readonly leaderId: MemberId; readonly term: Term; readonly why: string };
 
 /** Why a server became a follower. */
@@ -35,9 +38,9 @@ export type StepDownReason =
   | "otherLeader"
   /** A leader could not reach a majority for an election timeout. */
   | "noQuorum"
-  /** A leader has no free disk space, and the others do. */
+  /** The leader's disk is full, while other members have free space. */
   | "diskFull"
-  /** The leader cannot serve, but a majority can without it. */
+  /** The leader cannot serve requests, and the other members can form a majority without it. */
   | "gaveWay"
   /** A leader was removed from the cluster. */
   | "removed";

@@ -1,13 +1,16 @@
 /**
- * Fetches entries that are no longer in memory (log.ts). The core reads no file: it puts a fetch into a batch, and the driver answers
- * with Raft.fetched. All such entries are committed, so an answer never becomes wrong, however late it comes (rule S7).
+ * Fetches log entries that are no longer cached in memory (log.ts). The core does no I/O, so it asks the driver for
+ * them, and the driver answers with Raft.fetched. Only committed entries leave the cache, so even a late answer is
+ * correct (rule S7).
  *
- * Example: a leader has discarded its log up to entry 500, and its window begins at 900. A follower returns with the log up to 300.
+ * Example: a leader has compacted its log up to entry 500, and caches the entries from 900 on. A follower reconnects
+ * with a log that ends at 300.
  *
  *   1. The leader fetches 301 to 899. The driver returns 301 to 360, from a file that it has held for this follower.
- *   2. The leader sends them as ordinary AppendEntries, and fetches from 361, until the follower reaches the window.
- *   3. If a fetch fails, the follower gets the snapshot. If the snapshot ends before the entry, the leader tries again with each
- *      heartbeat. Meanwhile the driver replaces the damaged file with a newer snapshot.
+ *   2. The leader sends them in AppendEntries, and keeps fetching until the follower reaches the cached entries.
+ *
+ * If a fetch fails, the leader sends its snapshot instead. If the snapshot does not cover the unreadable entry, the
+ * leader retries at each heartbeat, until the driver has taken a newer snapshot.
  */
 import type { LogFetch } from "./batch.ts";
 import { sliceEntriesWithinLimits, type Entry, type LogIndex, type MemberId } from "./entry.ts";
@@ -37,11 +40,12 @@ export function evictCachedEntries(state: RaftState): void {
 }
 
 /**
- * Requests a follower's next entries from disk, one fetch at a time. Skips a follower that is not responding.
+ * Asks the driver to read a follower's next entries from disk. Does nothing if a fetch is pending or the follower is
+ * not responding.
  *
- * A disk read takes several turns, so one message per fetch would never catch up with a busy leader. The byte limit
- * therefore covers all messages that may be sent now. The entry limit is that of one message, because decoding delays
- * clients.
+ * One fetch may read enough bytes for several messages. A disk read takes several turns, so with one message per fetch
+ * the follower would never catch up with a busy leader. The number of entries is still limited to one message's worth,
+ * because decoding them delays client requests.
  */
 export function fetchEntriesForFollower(
   state: RaftState,

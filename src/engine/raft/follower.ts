@@ -28,9 +28,11 @@ export function handleAppendEntries(state: RaftState, rpc: RpcId, request: Appen
 }
 
 /**
- * Follows the sender of a request as leader of its term, or returns false. `positions` are entries that the request
- * says the leader has, in log order. A request that no correct leader can have sent is reported as an event: it was
- * written by hand, or a server has lost data.
+ * Accepts the request's sender as the leader of its term, or returns false. `positions` are the indexes and terms of
+ * the entries that the request mentions, in log order.
+ *
+ * If no correct leader could have sent the request, a "refused" event is emitted. Such a request was either crafted by
+ * hand, or caused by data loss on some server.
  */
 export function acceptLeader(
   state: RaftState,
@@ -47,7 +49,7 @@ export function acceptLeader(
   return why === null;
 }
 
-/** Returns what is wrong if the terms fall from one entry to the next, or exceed the leader's own term. */
+/** Returns an error message if the entries' terms decrease or exceed the leader's term. Otherwise returns null. */
 function describeInvalidTerms(leaderTerm: Term, positions: readonly SnapshotPosition[]): string | null {
   let previous = 1;
   for (const { index, term } of positions) {
@@ -59,7 +61,10 @@ function describeInvalidTerms(leaderTerm: Term, positions: readonly SnapshotPosi
     : null;
 }
 
-/** Adopts a higher term. Returns why the leader of `term` cannot lead this server, or null. */
+/**
+ * Checks the term of a leader's request, and steps down if it is higher than the current term. Returns the reason to
+ * refuse the request, or null.
+ */
 function checkTerm(state: RaftState, term: Term): string | null {
   if (term < state.currentTerm) return "stale";
   if (term > state.currentTerm) state.stepDown(term, "higherTerm");

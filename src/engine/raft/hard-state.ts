@@ -10,14 +10,17 @@ export interface HardState {
   /** The server that got this server's vote in `currentTerm`, or null. It never changes within a term. */
   readonly votedFor: MemberId | null;
   /**
-   * Set for a server that starts with an empty disk under an id that was in use before. The earlier server may have
-   * helped to commit entries that this one lacks, so this one neither votes nor campaigns until the end of
-   * its durable log has at least this index and this term. null: it takes part in elections.
+   * The server neither votes nor campaigns until its last durable entry has at least this index and this term. Null if
+   * there is no such restriction.
+   *
+   * It is set when a server restarts with an empty disk. The server may have helped to commit entries that it no longer
+   * has, so its vote could elect a leader that lacks them.
    */
   readonly abstainsUntil: SnapshotPosition | null;
   /**
-   * Set if the server has kept its votes, but lost the tail of a log that ended at `abstainsUntil`. It does not
-   * campaign, and votes only for candidates that are at least as up to date as that log.
+   * Set if the server has lost the tail of its log, but not its votes. `abstainsUntil` is then the position at which
+   * the log used to end. The server does not campaign, and votes only for candidates whose logs are at least that up to
+   * date.
    */
   readonly hasLostEnd?: true;
 }
@@ -26,17 +29,20 @@ export interface HardState {
 export const INITIAL_HARD_STATE: HardState = { currentTerm: 0, votedFor: null, abstainsUntil: null };
 
 /**
- * Returns the state of a new server `id` that waits to be added to a cluster. The leader of `term` had committed its
- * log up to `index`.
+ * Returns the hard state of a new server that is about to join a cluster. `term` and `index` are the leader's current
+ * term and commit index. The server abstains until its log reaches `index`.
  */
 export function hardStateOfJoiner(term: Term, id: MemberId, index: LogIndex): HardState {
   return { currentTerm: term, votedFor: id, abstainsUntil: { index, term: 1 } };
 }
 
 /**
- * Returns the state of server `id` after its disk was replaced. `highestTerm` is the highest term of all other servers:
- * an entry of a later term comes from a leader that was elected without this server's vote, and so has everything that
- * was committed. While all are in term 0, nothing is committed yet, and the server need not abstain.
+ * Returns the hard state of a server whose disk was replaced. `highestTerm` is the highest term among all other
+ * servers.
+ *
+ * The server abstains until it stores an entry from a later term. That entry's leader was elected without this server's
+ * vote, and so has every committed entry. If `highestTerm` is 0, nothing has been committed, and the server need not
+ * abstain.
  */
 export function hardStateAfterDiskLoss(highestTerm: Term, id: MemberId): HardState {
   const currentTerm = highestTerm + 1;

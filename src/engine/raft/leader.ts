@@ -36,7 +36,8 @@ export function becomeLeader(state: RaftState): void {
 }
 
 export function tickLeader(state: RaftState, leader: LeaderRole): void {
-  // Without this, a leader that is cut off would keep its clients waiting (dissertation §6.2).
+  // Step down if no majority is reachable, so that a partitioned leader does not keep its clients waiting (dissertation
+  // §6.2).
   if (!reachesMajority(state, leader)) {
     state.stepDown(state.currentTerm, "noQuorum");
     return;
@@ -85,7 +86,7 @@ export function sendReadRound(state: RaftState, leader: LeaderRole): void {
   }
 }
 
-/** Returns an AppendEntries without entries, after an entry that is known to match, so that the follower accepts it. */
+/** Builds an empty AppendEntries. Its prevLogIndex is known to match the follower's log, so the follower will accept it. */
 function heartbeat(state: RaftState, leader: LeaderRole, progress: Progress): AppendEntries {
   return appendEntries(state, leader, heartbeatPrevLogIndex(state, progress), 0);
 }
@@ -136,9 +137,8 @@ function lastIndexOf(request: AppendEntries): LogIndex {
 /**
  * Sends every follower the entries that it lacks, within the in-flight limit. Called once per turn.
  *
- * Non-voters get only committed entries. Otherwise a non-voter could have a longer log than the voters when the leader
- * fails, and would deny them its vote. A candidate may need that vote, if its log has an uncommitted promotion of the
- * non-voter.
+ * Non-voters get only committed entries. After the leader fails, a candidate whose log contains a non-voter's promotion
+ * may need that server's vote. If the non-voter had the longer log, it would deny that vote.
  */
 export function replicate(
   state: RaftState,
@@ -239,8 +239,8 @@ export function sendFetchedEntries(
  * quorum without it. Two kinds of voters do not count towards that quorum:
  *
  *   - A voter that lacks committed entries, so that a slow voter does not keep delaying commits.
- *   - A voter with a longer election timeout than this follower. It is less preferred as leader, but its longer log
- *     would win an election.
+ *   - A voter with a longer election timeout than this follower. This follower is the preferred next leader, but
+ *     the voter's longer log would win an election.
  */
 function canDelayReplication(
   state: RaftState,
@@ -261,8 +261,9 @@ function canDelayReplication(
 }
 
 /**
- * Returns whether the leader can delay writing new entries. Until they are sent to a voter, an fsync could not commit
- * them. Writing them when they are sent batches them into one fsync, in parallel with the voter's.
+ * Returns whether the leader can postpone writing new entries to its disk. The entries cannot commit before they are
+ * sent to another voter, so an earlier fsync gains nothing. Postponing lets more entries share one fsync, which then
+ * runs in parallel with the voter's fsync.
  */
 export function mayDelayWrite(state: RaftState, leader: LeaderRole): boolean {
   const first = state.durability.firstPendingAppendIndex;
@@ -330,8 +331,9 @@ export function handleAppendEntriesLost(state: RaftState, to: MemberId, request:
 }
 
 /**
- * Returns where to probe next. With a conflict, the leader steps back by a whole term instead of by one entry (Raft
- * §5.3, end). A follower that only lacks disk space is sent the same entries again.
+ * Returns the nextIndex to try after a follower has rejected an AppendEntries. After a log conflict, the leader steps
+ * back by a whole term instead of one entry (end of Raft §5.3). If the follower only lacked disk space, it gets the
+ * same entries again.
  */
 function nextIndexAfterRefusal(
   state: RaftState,
@@ -346,9 +348,11 @@ function nextIndexAfterRefusal(
 }
 
 /**
- * Commits what a majority holds durably (Raft §5.3, §5.4.2). Only an entry of the leader's own term is committed by
- * counting; earlier entries are committed with it. Raft figure 8 shows how an earlier entry on a majority can still be
- * overwritten. The leader counts itself only as far as its own disk has written.
+ * Commits the entries that are durable on a majority (Raft §5.3, §5.4.2). The leader's own copy counts only once it is
+ * synced.
+ *
+ * Replicas are counted only for entries of the current term, because an older entry can be overwritten even if a
+ * majority has it (Raft figure 8). Older entries commit together with a newer one.
  */
 export function advanceCommitIndex(state: RaftState): void {
   if (state.role.kind !== "leader" || state.commitIndex === state.log.lastIndex) return;

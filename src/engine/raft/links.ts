@@ -6,7 +6,10 @@ export interface FollowerLinkState {
   readonly followersToPipeline: readonly MemberId[];
   /** Followers on high-bandwidth links, which get larger batches. */
   readonly highBandwidth: readonly MemberId[];
-  /** Returns whether to delay entries that no commit depends on, to batch them. If so, the driver schedules another turn. */
+  /**
+   * Returns whether the link to a follower is throttled, so that non-urgent entries should wait and form a larger
+   * batch. The driver schedules a turn for when the wait ends.
+   */
   readonly isThrottled: (follower: MemberId) => boolean;
 }
 

@@ -8,13 +8,14 @@ import { TermRuns } from "./term-runs.ts";
 const ENTRY_MEMORY_OVERHEAD_BYTES = 400;
 
 /**
- * One server's replicated log: entries base.index + 1 to lastIndex, contiguous, with terms that never fall. Entries up to
- * the base were discarded, because a snapshot replaces them (Raft §7).
+ * One server's Raft log, with the entries from base.index + 1 to lastIndex. `base` is the last entry that was compacted
+ * into a snapshot (Raft §7).
  *
- * Memory has all the terms, but only a window of the entries. The others are on disk, and the core fetches them (fetches.ts).
+ * The terms of all entries are in memory, but only the newest entries themselves are cached. Older ones are fetched
+ * from disk (fetches.ts).
  *
- *   base          firstCachedIndex      released               lastIndex
- *     |  on disk      |   on disk too   |  not applied, or not durable  |
+ *   base       firstCachedIndex    #lastEvictableIndex                 lastIndex
+ *     | only on disk | cached and on disk | cached; unapplied or not durable |
  */
 export class Log {
   #terms: TermRuns;
@@ -30,7 +31,7 @@ export class Log {
     this.#lastEvictableIndex = this.firstCachedIndex - 1;
   }
 
-  /** The last discarded entry, or ORIGIN. */
+  /** The position of the last compacted entry, or LOG_ORIGIN if nothing has been compacted. */
   get base(): SnapshotPosition {
     return this.#terms.base;
   }
@@ -55,14 +56,17 @@ export class Log {
     return this.#evictableBytes;
   }
 
-  /** Returns the term at `index`; 0 at index 0; null where it is unknown, below the base and after the last entry. */
+  /**
+   * Returns the term of the entry at `index`, or null if the index is before `base` or after the last entry. Index 0
+   * has term 0.
+   */
   termAt(index: LogIndex): Term | null {
     return index === 0 ? 0 : this.#terms.termAt(index);
   }
 
   /**
-   * Returns whether this log has an entry of that term at that index. Below the base the terms are forgotten, but
-   * everything there is committed, so any leader's log matches.
+   * Returns whether this log has an entry with the given index and term. Compacted entries before `base` always count
+   * as matching: they are committed, so every leader has the same ones.
    */
   matches({ index, term }: SnapshotPosition): boolean {
     const knownTerm = this.termAt(index);
@@ -76,7 +80,10 @@ export class Log {
     throw new AssertionError(`no entry ${index} in a window of ${this.firstCachedIndex}..${this.lastIndex}`);
   }
 
-  /** Returns the entries from `from` on that fit both limits, but at least one if there is any. `from` must not be before the window. */
+  /**
+   * Returns as many entries from index `from` as fit both limits. The first entry is included even if it exceeds
+   * `maxBytes`. `from` must be at least `firstCachedIndex`.
+   */
   slice(from: LogIndex, maxEntries: number, maxBytes: number): readonly Entry[] {
     const first = this.firstCachedIndex;
     if (from < first) throw new AssertionError(`entry ${from} of a window that begins at ${first}`);
@@ -132,7 +139,10 @@ export class Log {
     this.#evictableBytes = 0;
   }
 
-  /** Returns whether a log that ends with this entry is at least as up-to-date as this one (Raft §5.4.1). */
+  /**
+   * Returns whether a candidate's log, which ends at `lastIndex` and `lastTerm`, is at least as up to date as this log
+   * (Raft §5.4.1).
+   */
   isUpToDate(lastIndex: LogIndex, lastTerm: Term): boolean {
     return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);
   }

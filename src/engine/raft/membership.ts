@@ -26,7 +26,10 @@ import { isMajorityCaughtUp, isReachable, reachesMajority } from "./reachability
 import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
-/** "accepted" means in effect. The change is final when its entry comes back in `committed`. */
+/**
+ * The result of proposing a membership change. An accepted change takes effect at once, but is final only when its
+ * entry is committed.
+ */
 export type ChangeResult =
   | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
@@ -56,8 +59,8 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
 }
 
 /**
- * Returns whether the leader has a quorum without server `id`. A changed address takes effect at once. If it were wrong
- * and the quorum needed that server, no correction could ever be committed.
+ * Returns whether the leader can reach a quorum without server `id`. This is required before that server's address
+ * changes. A wrong address cuts the server off at once, so the others must be able to commit a correction.
  */
 function hasQuorumWithout(state: RaftState, { progress }: LeaderRole, id: MemberId): boolean {
   const others = [...progress].filter(([peer, each]) => peer !== id && isReachable(state, each));

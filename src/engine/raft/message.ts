@@ -27,7 +27,10 @@ export interface LogHistory {
   readonly checksum: number;
   /** Samples of the log checksum at earlier indexes. */
   readonly waypoints: readonly { readonly index: LogIndex; readonly checksum: number }[];
-  /** The receiver must exit if this is its log checksum, because a majority has a different history. */
+  /**
+   * The checksum of a log that has diverged from the majority's log. If the receiver's log has this checksum, the
+   * receiver must exit.
+   */
   readonly outvoted?: number | undefined;
 }
 
@@ -63,13 +66,13 @@ export interface AppendEntries extends DriverFields {
   readonly leaderId: MemberId;
   readonly prevLogIndex: LogIndex;
   readonly prevLogTerm: Term;
-  /** Contiguous from prevLogIndex + 1; empty in a heartbeat. */
+  /** The entries from index prevLogIndex + 1 on. A heartbeat has none. */
   readonly entries: readonly Entry[];
   readonly leaderCommit: LogIndex;
   /**
-   * The number of the leader's latest heartbeat round, by which it confirms its leadership for reads (read-rounds.ts).
-   * The number is not transmitted. The leader takes it from the request that a reply answers, so a late reply never
-   * confirms a later round.
+   * The leader's heartbeat round at the time of sending. A reply confirms the leadership for that round's reads
+   * (read-rounds.ts), so a late reply never confirms a later round. The field is not transmitted: the leader keeps the
+   * request until the reply arrives.
    */
   readonly round: number;
   readonly runId?: number | undefined;
@@ -87,7 +90,10 @@ export interface AppendEntriesReply {
   readonly history?: LogHistory | undefined;
   /** Whether the follower has watches, and so wants each commit index at once. Added by its driver. */
   readonly isWatched?: boolean | undefined;
-  /** The follower's minimum election timeout, which ranks it as a successor. Added by its driver. */
+  /**
+   * The follower's minimum election timeout. A leadership transfer prefers followers with shorter timeouts. The
+   * follower's driver adds this field.
+   */
   readonly electionTimeoutMs?: number | undefined;
   /** Health reports that help the leader detect its own faults (node/checks/follower-report.ts). The core ignores both. */
   readonly cannotCallLeader?: boolean | undefined;
@@ -100,7 +106,7 @@ export interface AppendEntriesReply {
 
 /** Lets the leader step back by a whole term instead of by one entry (Raft §5.3, end). */
 export interface Conflict {
-  /** The first index of `term` in the follower's log, or the index after its last entry. */
+  /** The first index of `term` in the follower's log. If that log ends before prevLogIndex, this is its last index plus 1. */
   readonly index: LogIndex;
   /** The term of the follower's entry at prevLogIndex, or 0 when its log is shorter. */
   readonly term: Term;
@@ -115,7 +121,7 @@ export interface InstallSnapshot {
   readonly term: Term;
   readonly leaderId: MemberId;
   readonly snapshot: SnapshotPosition;
-  /** The configuration at that position. It is transmitted within the snapshot. */
+  /** The cluster's configuration at the snapshot's index. It is transmitted as part of the snapshot's data. */
   readonly configuration: Configuration;
 }
 

@@ -13,21 +13,25 @@ export interface RaftOptions {
    */
   readonly electionTimeoutMs?: number;
   readonly heartbeatTicks: number;
-  /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also LARGE_BATCH_FACTOR. */
+  /** The maximum number of entries in one AppendEntries. */
   readonly maxBatchEntries: number;
   /**
-   * The byte limit of one AppendEntries. It also limits the committed entries applied per turn, because a single entry
-   * may hold thousands of writes.
+   * The byte limit of one AppendEntries (see also LARGE_BATCH_FACTOR). A larger entry is sent alone. The same limit
+   * caps the entries applied per turn, because a single entry may hold thousands of writes.
    */
   readonly maxBatchBytes: number;
   /** How many AppendEntries with entries may be outstanding to one follower. */
   readonly maxInflight: number;
   /**
-   * If set, partial batches wait while an AppendEntries is in flight, or while the driver throttles the follower
-   * (links.ts), because a message and its fsync cost as much as many entries. Followers with high latency are exempt.
+   * If set, a batch of entries that is not full waits while another AppendEntries is in flight or the follower is
+   * throttled (links.ts). This saves messages and fsyncs, which cost far more than an extra entry. Batches for
+   * high-latency followers do not wait.
    */
   readonly pipelinesOnlyFullBatches?: boolean;
-  /** How many committed entries one batch returns. Applying a long log in one go would delay heartbeats. */
+  /**
+   * The maximum number of committed entries that the driver receives per turn. Applying a long log all at once would
+   * delay heartbeats.
+   */
   readonly maxCommittedPerBatch: number;
   /** The memory for applied entries that lagging followers may need. If absent, the whole log stays in memory. */
   readonly windowBytes?: number;

@@ -6,7 +6,7 @@ import { TermRuns } from "./term-runs.ts";
 
 /** The log as recovered at startup. It reaches at least up to the snapshot. */
 export interface SavedLog {
-  /** The entry before the first one. It is at or before the snapshot. */
+  /** The position just before the log's first entry. It is never later than the snapshot's position. */
   readonly base: SnapshotPosition;
   /** The terms and configurations of the older, committed entries that are not loaded into memory. */
   readonly older?: { readonly terms: TermRuns; readonly configurations: readonly Entry[] };
@@ -18,7 +18,7 @@ export interface SavedLog {
 export interface PersistentState {
   readonly hardState: HardState;
   readonly log: SavedLog;
-  /** The position of the newest snapshot, or ORIGIN without one. */
+  /** The position of the newest snapshot, or LOG_ORIGIN if there is none. */
   readonly snapshot: SnapshotPosition;
   /** The configuration in the snapshot. Without a snapshot, the one that the server was created with. */
   readonly configuration: Configuration;

@@ -18,7 +18,7 @@ import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./messa
  *   snapshot   refused or lost -------------------------> probe
  */
 export class Progress {
-  /** The follower durably holds the log up to here. It only grows, except in `rollBackMatchIndex`. 0: nothing is known. */
+  /** The highest index known to be durable on the follower, or 0 if unknown. Only `rollBackMatchIndex` lowers it. */
   matchIndex: LogIndex = 0;
   /** The next entry to send, always after matchIndex. */
   nextIndex: LogIndex;
@@ -32,14 +32,14 @@ export class Progress {
   #snapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
   pendingFetch: LogFetch | null = null;
-  /** If `nextIndex` equals this index, the follower needs a snapshot, because replication from there has failed. 0 if unset. */
+  /** A log index from which replication has failed, or 0. While `nextIndex` equals this index, the follower needs a snapshot. */
   needsSnapshotAt: LogIndex = 0;
   /**
    * Whether replication to this follower is paused until the next heartbeat, so that a follower that is down or refuses
    * everything costs little.
    */
   paused = false;
-  /** The largest commit index that the follower can have learned from what it was sent. */
+  /** The highest commit index that the follower can derive from the requests sent to it so far. */
   sentCommit: LogIndex = 0;
   /** When the follower was last sent a message only to report the commit index. */
   commitSentTick = -Infinity;
@@ -91,7 +91,7 @@ export class Progress {
     return Math.max(this.matchIndex, this.#snapshot?.snapshot.index ?? 0);
   }
 
-  /** Returns whether another AppendEntries may be sent now, heartbeats apart. */
+  /** Returns whether another AppendEntries may be sent now. Heartbeats are not subject to this check. */
   canSend(maxInflight: number): boolean {
     if (this.paused || this.state === "snapshot") return false;
     return this.state === "probe" ? this.probe === null : this.inflight < maxInflight;
@@ -117,8 +117,11 @@ export class Progress {
   }
 
   /**
-   * Records that a request was answered or lost, and returns what it was. "other" is a heartbeat, a second reply to the
-   * same request, or a request from before a snapshot: it shows only that the follower responds.
+   * Records that a request was answered or lost, and returns the kind of request:
+   *
+   *   - "probe": the outstanding probe.
+   *   - "inflight": any other outstanding request with entries.
+   *   - "other": a heartbeat, a request that had already finished, or one that a snapshot has superseded.
    */
   finish(request: AppendEntries): "probe" | "inflight" | "other" {
     const wasInflight = remove(this.#inflight, request);
@@ -129,8 +132,9 @@ export class Progress {
   }
 
   /**
-   * Returns the first entry that the follower had acknowledged and no longer has, if its refusal proves that, or null.
-   * Only a refusal of the last heartbeat does: an older request may have been sent before those entries matched.
+   * Checks whether a rejected AppendEntries proves that the follower has lost entries that it had acknowledged. Returns
+   * the first lost index, or null. Only a rejection of the latest heartbeat is proof, because an older request may
+   * predate the acknowledgement.
    */
   firstLostEntry(request: AppendEntries, { conflict }: AppendEntriesReply): LogIndex | null {
     if (request !== this.lastHeartbeat || conflict === null) return null;
@@ -142,7 +146,8 @@ export class Progress {
     this.matchIndex = Math.max(this.matchIndex, index);
     this.nextIndex = Math.max(this.nextIndex, this.matchIndex + 1);
     if (this.state === "snapshot") return;
-    // Stay in the probe state if this reply, such as one to a heartbeat, confirms no entry of the outstanding probe.
+    // Keep probing if `index` does not reach the entries of the outstanding probe. That happens when a heartbeat is
+    // answered first.
     const isBeforeProbe = this.probe !== null && index <= this.probe.prevLogIndex;
     if (!isBeforeProbe && this.matchIndex + 1 === this.nextIndex) this.#enter("replicate");
   }

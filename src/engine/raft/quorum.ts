@@ -7,7 +7,7 @@ export function majority(voterCount: number): number {
   return Math.floor(voterCount / 2) + 1;
 }
 
-/** Returns whether `servers` include a majority of `voters`. Servers that are no voters do not count. */
+/** Returns whether `servers` includes a majority of `voters`. Non-voters do not count. */
 export function hasMajority(voters: readonly MemberId[], servers: ReadonlySet<MemberId>): boolean {
   return voters.filter((voter) => servers.has(voter)).length >= majority(voters.length);
 }

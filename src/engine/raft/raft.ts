@@ -73,7 +73,7 @@ import {
   type TransferResult,
 } from "./transfer.ts";
 
-/** "accepted" means appended to the leader's log. The proposal is committed when it comes back in `committed`. */
+/** The result of a proposal. "accepted" means that it is in the leader's log, but not committed yet. */
 export type ProposeResult =
   | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
@@ -94,10 +94,10 @@ export interface RaftStatus {
   readonly commitIndex: LogIndex;
   /** The first entry that the log still holds. Earlier ones were discarded, because the snapshot replaces them. */
   readonly firstLogIndex: LogIndex;
-  /** The first entry in memory. Except during the replay after a start, the entries before it are applied. */
+  /** The first log index that is cached in memory. Earlier entries are applied, except during startup replay. */
   readonly firstCachedIndex: LogIndex;
   readonly lastLogIndex: LogIndex;
-  /** Up to here the log is durable on this server. */
+  /** The highest log index that is durable on this server. */
   readonly durableIndex: LogIndex;
   /**
    * On a leader, the index of its no-op, otherwise null. A leader that has applied it has the latest committed state.
@@ -113,7 +113,7 @@ export interface RaftStatus {
   readonly hasRecentlyResigned: boolean;
   /** The latest configuration in the log, committed or not. Empty: the server waits to be added to a cluster. */
   readonly configuration: Configuration;
-  /** The index of that configuration's entry; 0 if the server was created with it. */
+  /** The log index of the latest configuration, or 0 for the server's initial configuration. */
   readonly configurationIndex: LogIndex;
   /** The server to which this leader is transferring leadership, or null. */
   readonly transferTo: MemberId | null;
@@ -136,8 +136,8 @@ export class Raft {
   }
 
   /**
-   * Advances the time by one tick. Returns false if the next turn has nothing to do because of it: on most ticks of a
-   * follower, only its election timer advances.
+   * Advances the time by one tick, and returns whether the driver needs to run a turn. On a follower, most ticks only
+   * advance the election timer, and need no turn.
    */
   tick(): boolean {
     const state = this.#state;
@@ -147,7 +147,7 @@ export class Raft {
     return true;
   }
 
-  /** How many of the next ticks neither send a heartbeat nor start an election, if no input comes. */
+  /** How many ticks can pass before a heartbeat or an election may be due, assuming no other input. */
   get skippableTicks(): number {
     const { role, options, earlyElection, electionElapsedTicks, leaderId } = this.#state;
     if (role.kind === "leader")
@@ -164,7 +164,7 @@ export class Raft {
     if (this.#state.role.kind === "leader") sendHeartbeats(this.#state, this.#state.role);
   }
 
-  /** Reports evidence that the process which led `term` as server `id` has ended. False evidence is harmless. */
+  /** Reports that server `id`, the leader of `term`, appears to have crashed. A false report is harmless. */
   leaderGone(id: MemberId, term: Term): void {
     handleLeaderGone(this.#state, id, term);
   }
@@ -215,7 +215,7 @@ export class Raft {
     }
   }
 
-  /** Handles the reply of `from` to `request`, which must be the same object that a batch contained. */
+  /** Handles a peer's reply. `request` must be the very object that `takeBatch` returned, not a copy. */
   handleReply(from: MemberId, request: Request, reply: Reply): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
       handleRequestVoteReply(this.#state, from, request, reply);
@@ -286,7 +286,7 @@ export class Raft {
       .map(([id, { matchIndex }]) => ({ id, matchIndex }));
   }
 
-  /** Advances the commit index to an entry that the leader has reported outside AppendEntries, once this log has that entry. */
+  /** Records a commit that the leader reported outside AppendEntries. It takes effect once the log has the entry. */
   learnCommitted(position: SnapshotPosition): void {
     const state = this.#state;
     if (position.index <= state.commitIndex || state.role.kind === "leader") return;
@@ -295,8 +295,8 @@ export class Raft {
   }
 
   /**
-   * Records that a follower's clients wait for the entry at `index`. The follower will learn of the commit from the
-   * reply to its own request. Returns true if the entry has not been sent to that follower yet.
+   * Records that a follower's clients are waiting for the entry at `index`, so that its replication is not delayed. The
+   * caller's reply tells the follower about the commit. Returns true if the entry has yet to be sent.
    */
   awaitedBy(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
@@ -313,7 +313,7 @@ export class Raft {
     advanceCommitIndex(this.#state);
   }
 
-  /** Reports that the state machine has the entries up to `index`. */
+  /** Reports that the state machine has applied the log up to `index`. */
   applied(index: LogIndex): void {
     this.#state.appliedIndex = index;
   }
@@ -325,16 +325,17 @@ export class Raft {
   fetched(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
     if (wanted.follower !== null) sendFetchedEntries(this.#state, wanted.follower, wanted, fetched);
     else if (fetched !== null) this.#replay.fetched(wanted, fetched.entries);
-    // A leader's snapshot may have replaced the log meanwhile.
+    // The failed read is harmless if a leader's snapshot has replaced these entries in the meantime.
     else return wanted.from <= this.#state.log.base.index;
     return true;
   }
 
   /**
-   * Reports that a snapshot of the applied state after the entry at `snapshot` is complete, under a temporary name. The
-   * core discards entries up to `through`, at most snapshot.index, and a write "compact" gives the snapshot its final
-   * name. Returns false if there is a snapshot at least as new. Then the driver must delete this one. With `mayRepeat`,
-   * the snapshot may replace one at the same index.
+   * Reports that a snapshot has been written to a temporary file. The core discards its log up to `through` (at most
+   * snapshot.index), and asks the storage to switch to the snapshot.
+   *
+   * Returns false if the current snapshot is at least as new; the driver must then delete the file. `mayRepeat` allows
+   * replacing a snapshot at the same index.
    */
   compact(snapshot: SnapshotPosition, through: LogIndex, mayRepeat = false): boolean {
     assert(
@@ -353,7 +354,7 @@ export class Raft {
     return role.kind === "leader" ? replicatedIndex(this.#state, role) : Infinity;
   }
 
-  /** On a leader, the last entry that each follower holds, or will hold after the snapshot that it is being sent. 0: not known. */
+  /** On a leader, each follower's matchIndex (0 if unknown), or the index of the snapshot being sent to it. */
   get matchOrSnapshotIndexes(): ReadonlyMap<MemberId, LogIndex> {
     const { role } = this.#state;
     if (role.kind !== "leader") return new Map();
@@ -361,9 +362,8 @@ export class Raft {
   }
 
   /**
-   * Reports that writes wait for free disk space, or no longer do. While they wait, this server accepts no proposals,
-   * refuses at once what it cannot save, and takes no part in elections. A leader transfers leadership to a follower
-   * that has space.
+   * Reports whether the disk is full. While it is, this server refuses proposals and any requests that need a disk
+   * write, and takes no part in elections. A leader transfers leadership to a follower that has space.
    */
   setDiskFull(full: boolean): void {
     this.#disk.isFull = full;
@@ -436,19 +436,19 @@ export class Raft {
     return from >= this.#state.log.firstCachedIndex || this.#replay.canAdvance(this.#state, from);
   }
 
-  /** Returns the term at `index`; 0 at index 0; null for discarded entries and after the last one. */
+  /** Returns the term of the entry at `index`, or null if it is not in the log. Index 0 has term 0. */
   termAt(index: LogIndex): Term | null {
     return this.#state.log.termAt(index);
   }
 
-  /** Returns an entry from firstCachedIndex to lastLogIndex. */
+  /** Returns a log entry from memory. `index` must be between `firstCachedIndex` and `lastLogIndex`. */
   entryAt(index: LogIndex): Entry {
     return this.#state.log.entryAt(index);
   }
 
   /**
-   * Returns the configuration as of the entry at `index`, which is not before the newest snapshot. Empty if it is not
-   * known.
+   * Returns the configuration in effect at `index`, or an empty one if it is unknown. `index` must not precede the
+   * newest snapshot.
    */
   configurationAt(index: LogIndex): Configuration {
     return this.#state.configurations.at(index);

@@ -41,9 +41,9 @@ export function replicatedIndex(state: RaftState, leader: LeaderRole): LogIndex 
 }
 
 /**
- * Returns whether a majority of `voters` is reachable and holds the leader's no-op and the latest configuration. A
- * server that lacks them may abstain from elections (HardState). If the cluster came to depend on it, and the leader
- * crashed, no leader could be elected any more.
+ * Returns whether a majority of `voters` is reachable and has both the leader's no-op and the latest configuration
+ * entry. A server without those entries may still be abstaining from elections. If every majority needed such a server,
+ * no leader could be elected after this one crashed.
  */
 export function isMajorityCaughtUp(
   state: RaftState,
@@ -67,9 +67,10 @@ export function quickestVoters(state: RaftState, leader: LeaderRole): readonly R
 }
 
 /**
- * Returns the candidates for a leadership transfer, best first. They are the reachable voters with free disk space.
- * Under load their logs are seldom equal, so all that are within one batch of the longest log count as caught up. Those
- * come first, ordered by shortest election timeout and then by longest log.
+ * Returns the possible targets of a leadership transfer, best first: the reachable voters that have free disk space.
+ *
+ * Voters that are caught up come first, ordered by shortest election timeout and then by longest log. Logs are seldom
+ * equal under load, so a voter within one batch of the longest log counts as caught up.
  */
 export function rankedTransferTargets(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;
@@ -86,8 +87,9 @@ export function rankedTransferTargets(state: RaftState, leader: LeaderRole): rea
 }
 
 /**
- * Returns whether a majority can commit writes without this leader. These servers must hold the leader's whole log:
- * when all disks fill up at once, a follower may report free space from before its last write.
+ * Returns whether enough followers have disk space to form a majority without this leader. A follower counts only if it
+ * has stored the leader's whole log. Otherwise the remaining entries might fill its disk too, since all disks often
+ * fill up together.
  */
 export function othersHaveDiskSpace(state: RaftState, leader: LeaderRole): boolean {
   const able = rankedTransferTargets(state, leader).filter(

@@ -8,7 +8,7 @@
  *      committed anything before the read arrived (rule L1).
  *   3. Any server that has applied the log up to readIndex may answer the read (rule L4).
  *
- * A round serves all reads that wait when it begins. One runs at a time, unless its voters are distant. Asking only a majority instead
+ * A round serves all reads that wait when it begins. Rounds overlap only if the voters have high latency. Asking only a majority instead
  * of everyone raised throughput by about 20 % with three servers. If a request was lost or a server has died, the read does not fail:
  * every regular heartbeat is a new round as well, and goes to all voters.
  *

@@ -9,7 +9,10 @@ export interface FollowerRole {
   readonly leaderId: MemberId | null;
 }
 
-/** Asks whether it could win an election, before it raises its term (dissertation §9.6). */
+/**
+ * A server that is collecting pre-votes, to learn whether it could win an election before it raises its term
+ * (dissertation §9.6).
+ */
 export interface PreCandidateRole {
   readonly kind: "preCandidate";
   readonly granted: Set<MemberId>;

@@ -3,7 +3,7 @@
  * follower that needs an entry which is no longer on the leader's disk gets the leader's newest snapshot instead:
  *
  *   1. The leader sends InstallSnapshot when it cannot fetch the entry at nextIndex (fetches.ts).
- *   2. The follower ignores a snapshot of which it has committed everything. If its log already holds the snapshot's
+ *   2. The follower ignores a snapshot that is not beyond its commitIndex. If its log already holds the snapshot's
  *      last entry, it only advances its commitIndex. Otherwise the snapshot replaces its state and its whole log.
  *   3. Once that is durable, the follower replies, and the leader continues with AppendEntries after the snapshot. If
  *      the follower refuses or does not reply, the leader tries again with the next heartbeat.
@@ -37,8 +37,8 @@ export function compactRaftLog(
 }
 
 /**
- * Returns whether a follower needs a snapshot. After compaction an empty follower always gets one, rather than every
- * past write.
+ * Returns whether a follower needs a snapshot. Once the leader has compacted its log, a follower with an empty log
+ * always gets a snapshot, so that it does not replay every past write.
  */
 export function needsSnapshot({ log, snapshot, options }: RaftState, progress: Progress): boolean {
   const { nextIndex, needsSnapshotAt } = progress;

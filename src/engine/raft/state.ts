@@ -21,13 +21,13 @@ export interface EarlyElection {
 }
 
 /**
- * How much one message can raise currentTerm. Elections never get this far, but a mistyped request may carry the
- * largest possible number, after which there would be no term left for another election. Any term that fits in an
- * int32, as in the original protocol definition, is adopted at once.
+ * The most that one message can raise currentTerm. Without a limit, a faulty request with the largest possible term
+ * would leave no term for any later election. The limit is high enough that every int32 term, as in the original
+ * protocol definition, is adopted at once.
  */
 const MAX_TERM_INCREASE = 2 ** 31;
 
-/** A reply that is held back until the write group `afterSequence` is durable. */
+/** A reply that is held back until the batch of disk writes numbered `afterSequence` is durable. */
 interface PendingReply extends OutgoingReply {
   readonly afterSequence: number;
 }
@@ -58,7 +58,7 @@ export class RaftState {
   electionElapsedTicks = 0;
   /**
    * The state of an election that began before the election timeout, for example because the leader has crashed. It is
-   * cleared when this server votes for another one or learns of a leader.
+   * cleared when this server votes for another server or learns of a leader.
    */
   earlyElection: EarlyElection | null = null;
   /** The last term in which this server campaigned to preempt a rival with a longer election timeout. */
@@ -124,7 +124,7 @@ export class RaftState {
   get commitIndex(): LogIndex {
     return this.#commitIndex;
   }
-  /** The newest snapshot, or ORIGIN. It is not before the log's base and not after commitIndex. */
+  /** The position of the newest snapshot, or LOG_ORIGIN. It always lies between the log's base and commitIndex. */
   get snapshot(): SnapshotPosition {
     return this.#snapshot;
   }
@@ -182,8 +182,8 @@ export class RaftState {
   }
 
   /**
-   * Returns whether to deny a vote to a candidate whose log ends at `end`, because it may lack an entry that this
-   * server acknowledged before losing data.
+   * Returns whether this server must deny its vote because it has lost data. The candidate, whose log ends at `end`,
+   * might lack an entry that this server acknowledged before the loss.
    */
   mustWithholdVoteFor(end: SnapshotPosition): boolean {
     return this.#abstention.hasLostEnd === true ? !isCaughtUpToVote(this.#abstention, end) : this.abstains;
@@ -208,12 +208,11 @@ export class RaftState {
   }
 
   /**
-   * Becomes a follower, in `term` if that is higher. "If RPC request or response contains term T > currentTerm: set
-   * currentTerm = T, convert to follower."
+   * Becomes a follower, and adopts `term` if it is higher than the current term (Raft figure 2).
    *
-   * A term that is far ahead is approached in steps of MAX_TERM_INCREASE. While it is still ahead, the caller must not
-   * grant or accept anything. Ignoring such a term instead would be wrong: servers whose terms were driven apart would
-   * ignore each other for ever.
+   * One call raises the term by at most MAX_TERM_INCREASE. If `term` is still higher afterwards, the caller must refuse
+   * the request. Such a term is not simply ignored, because servers whose terms are far apart would then ignore each
+   * other forever.
    */
   stepDown(term: Term, reason: StepDownReason): void {
     if (term > this.#currentTerm) this.enterTerm(Math.min(term, this.#currentTerm + MAX_TERM_INCREASE));

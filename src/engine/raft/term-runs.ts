@@ -11,7 +11,7 @@ export class TermRuns {
   /** The position at which each term begins, in ascending order. The term of `#base` is not listed. */
   #termStarts: SnapshotPosition[] = [];
 
-  /** `base` is the entry before the first one. */
+  /** `base` is the position just before the first entry. */
   constructor(base: SnapshotPosition) {
     this.#base = base;
     this.#lastIndex = base.index;
@@ -61,7 +61,7 @@ export class TermRuns {
     this.#lastTerm = term;
   }
 
-  /** Adds the entries of `next`, whose base is the last entry. */
+  /** Appends the terms of `next`, which must begin right after this object's last entry. */
   extend(next: TermRuns): void {
     const { index, term } = next.base;
     assert(index === this.#lastIndex && term === this.#lastTerm, "the terms follow the last entry");

@@ -7,7 +7,7 @@
  *      election.ts), and its higher term makes this leader step down.
  *   3. If the successor refuses, or an election timeout has passed since step 1, the leader gives up and continues.
  *
- * Reads go on meanwhile, since each read confirms the leadership. Besides operators, three conditions begin a transfer:
+ * Reads go on meanwhile, since each read confirms the leadership. A transfer also starts automatically if
  * the leader has no free disk space while the others have, it was removed, or it cannot serve (rules P6, M4, E13).
  */
 import { memberOf } from "./configuration.ts";
@@ -30,7 +30,10 @@ export type TransferRefusal =
   /** No server was named, and no reachable voter has free disk space. */
   | "noSuccessor";
 
-/** "accepted" means begun: either `to` becomes leader soon, or the event transferFailed follows. */
+/**
+ * The result of starting a leadership transfer. After "accepted", either `to` becomes the leader or a "transferFailed"
+ * event follows.
+ */
 export type TransferResult =
   | { readonly kind: "accepted"; readonly to: MemberId }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
@@ -139,7 +142,10 @@ export function handleTimeoutNowReply(
   if (role.transfer?.request === request) abortTransfer(state, role, role.transfer);
 }
 
-/** Aborts a transfer. A leader that must not continue steps down, so that any server can win the next election. */
+/**
+ * Aborts a leadership transfer. The leader steps down anyway if it was removed, has resigned, or has a full disk while
+ * a majority has space.
+ */
 function abortTransfer(state: RaftState, leader: LeaderRole, { to }: Transfer): void {
   leader.transfer = null;
   state.events.push({ kind: "transferFailed", term: state.currentTerm, to });

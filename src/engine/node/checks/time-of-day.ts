@@ -28,8 +28,8 @@ export class TimeOfDay {
   /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #peerClockOffsetsMs = new Map<MemberId, number>();
   /**
-   * The wall-clock offsets of the two peers around the median. If this member's offset lies between them, its own clock
-   * is the median.
+   * The clock offsets of the two peers on either side of the median. If this member's offset lies between these two,
+   * this member's clock is the median.
    */
   #lowerMedianOffsetMs = -Infinity;
   #upperMedianOffsetMs = Infinity;
@@ -41,7 +41,10 @@ export class TimeOfDay {
     this.#node = node;
   }
 
-  /** Returns whole milliseconds since the epoch, at least 1; null if this member has no time of day. */
+  /**
+   * Returns the timestamp for a new entry, in whole milliseconds since the epoch and at least 1. Returns null if this
+   * member has no wall clock.
+   */
   now(): number | null {
     const { timeOfDay, clock, onEvent } = this.#node;
     if (timeOfDay === undefined) return null;

@@ -1,10 +1,11 @@
 /**
- * Raises the cluster version, and stops a binary that is too old for it.
+ * Raises the cluster version, and stops a binary that is too old for that version.
  *
- * A leader that supports a higher version polls all members in rounds. Answers count only within their round, because a
- * member can be downgraded (rule V2). A follower asks the leader for the version once, because it might be unable to
- * decode the entry or snapshot that carries it (rule V4). After that, the version cannot rise without this follower's
- * answer.
+ * A leader that supports a higher version repeatedly polls all members for the version that they support. It never
+ * reuses answers from an earlier poll, because a member may have been downgraded since (rule V2).
+ *
+ * A follower asks the leader for the cluster version, because it might be unable to decode the entry or snapshot that
+ * carries the version (rule V4). Asking once is enough: the version rises further only if this follower supports it.
  */
 import { SUPPORTED_VERSION, tooOldError } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
@@ -90,7 +91,8 @@ export class VersionCheck {
   async #tryRaiseVersion(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
     const { raft, machine, clock } = this.#node;
     const { configuration, configurationIndex, commitIndex, currentTerm } = before;
-    // Wait for a pending membership change: the removal of a member on an old release could still be undone.
+    // Wait until the pending membership change commits. If it removes a member that runs an old release, that removal
+    // could still be undone.
     if (configurationIndex > commitIndex) return;
     // Raise the cluster version only if every member keeps up with the log. A member that is stuck on the new release
     // can then still be downgraded.

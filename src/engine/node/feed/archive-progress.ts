@@ -16,8 +16,8 @@ const CONCURRENT_REPORT_WINDOW_MS = 1000;
 const MAX_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
 /**
- * An entry in the list of archives with this prefix is not an archive. It records that an operator has accepted the
- * loss of the history that the rest of the name identifies.
+ * Marks a name in the replicated list of archives as an acknowledgement of data loss, rather than a real archive. The
+ * rest of the name identifies the backed-up data that the operator has agreed to do without.
  */
 export const ACCEPTED_LOSS_PREFIX = "accepted-loss:";
 
@@ -36,7 +36,10 @@ export interface ArchiveReport {
   readonly archive?: string;
   readonly intervalMs?: number;
   readonly fault?: string;
-  /** A message that says between which histories a restore must choose. */
+  /**
+   * If the archive holds several diverging histories of the cluster, a message that asks the operator to choose one for
+   * a restore.
+   */
   readonly choice?: string;
   /** Describes the states within the retention period that cannot be restored. */
   readonly gaps?: string;
@@ -44,7 +47,7 @@ export interface ArchiveReport {
   readonly proofAgeMs?: number;
   /** Whether the agent has only just started, so that `archivedIndex` does not count yet. */
   readonly isUnsure?: boolean;
-  /** An archived history whose keys the cluster lacks, because the cluster started empty. */
+  /** Set if the cluster started empty although the archive holds earlier data. It identifies that data. */
   readonly lostHistory?: string;
 }
 
@@ -69,7 +72,10 @@ type TimedReport = ArchiveReport & { readonly atMs: number };
 interface WritePeriod {
   readonly startMs: number;
   lastIndex: LogIndex;
-  /** Whether the writes may predate `startMs`: they came from log replay or a snapshot, or the archive has lost them. */
+  /**
+   * Whether the writes may be older than `startMs`. The real time is unknown for writes that came from log replay or a
+   * snapshot, and for writes that must be archived again.
+   */
   readonly mayPredateStart: boolean;
 }
 
@@ -81,7 +87,7 @@ interface Archive {
   /** When the writes after `archivedIndex` were applied, the oldest first. */
   unarchivedWritePeriods: WritePeriod[];
   report?: TimedReport;
-  /** The gaps in the archive, from any agent that reports them. Agents of release 0.5 do not. */
+  /** Describes the states that cannot be restored from the archive. Backup agents of release 0.5 do not report this. */
   gaps?: string | undefined;
   lastVerifiedAtMs?: number;
 }
@@ -104,12 +110,12 @@ export class ArchiveProgress {
     this.#startMs = clock.nowMs();
   }
 
-  /** The highest lag of an archive. null: there is none. */
+  /** The lag of the archive that is furthest behind, or null if there are no archives. */
   get lagMs(): number | null {
     return this.#archives.size === 0 ? null : Math.max(...this.statuses().map(({ lagMs }) => lagMs));
   }
 
-  /** The first entry that each archive lacks, by its name. 0: not known. */
+  /** Maps each archive's name to the first log index that the archive still needs, or to 0 if that index is unknown. */
   get neededIndexes(): ReadonlyMap<string, LogIndex> {
     return new Map(Array.from(this.#archives, ([name, { neededIndex }]) => [name, neededIndex]));
   }

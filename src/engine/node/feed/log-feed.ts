@@ -1,6 +1,7 @@
 /**
- * The applied log, for the agent of a continuous backup. Entries come from the log, or from old log files that are held for the archive
- * (maintenance/file-retention.ts). Nothing here adds an entry to the log, or makes a write wait.
+ * Serves applied log entries to the agent of a continuous backup. The entries come from the current log, or from old
+ * log files that are held for the archive (maintenance/file-retention.ts). Reading them never appends to the log or
+ * delays a write.
  */
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import { RaftKvError, stoppingError } from "../../../base/errors.ts";
@@ -28,7 +29,7 @@ export interface LogMark {
 
 export interface FeedBatch {
   readonly entries: readonly Entry[];
-  /** A summary of the state after the batch's last entry, or null if none was recorded there. A later batch then carries one. */
+  /** A summary of the state after the batch's last entry. Summaries are saved only at some indexes, so this may be null. */
   readonly mark: LogMark | null;
 }
 
@@ -120,7 +121,7 @@ export class LogFeed {
     return this.#summaryAtOrAfter(from).index === this.#node.machine.appliedIndex;
   }
 
-  /** Resolves when an entry from `index` on is applied, or after `timeoutMs`. It may resolve earlier. */
+  /** Resolves when the applied index reaches `index`, or after `timeoutMs`. It may also resolve earlier. */
   untilApplied(index: LogIndex, timeoutMs: number): Promise<void> {
     if (this.#isStopped || this.#node.machine.appliedIndex >= index) return Promise.resolve();
     return new Promise((resolve) => {
@@ -134,7 +135,10 @@ export class LogFeed {
     });
   }
 
-  /** Resolves to the next applied entries from `from` on; to null if this member no longer has that one. Rejects with RaftKvError. */
+  /**
+   * Resolves to a batch of applied entries that starts at index `from`, or to null if this member has discarded the
+   * entry at `from`. Rejects with RaftKvError.
+   */
   async read(from: LogIndex): Promise<FeedBatch | null> {
     const { raft, storage, machine } = this.#node;
     if (this.#isStopped) throw stoppingError();

@@ -30,7 +30,7 @@ const USABLE_KEY_BUFFERS = (7 / 8) * MAX_KEY_BUFFERS;
 
 /** The operations of the member that Capacity calls when the store reaches a limit. */
 export interface CapacityActions {
-  /** Gets a command to the leader, and resolves when it is applied or given up. */
+  /** Sends a command to the leader. Resolves when the command has been applied or has failed. */
   propose(command: Command): Promise<unknown>;
   /** Frees all compacted versions, evicting slow readers if necessary (pin-limit.ts). */
   freeCompacted(): Promise<void>;
@@ -58,7 +58,7 @@ export class Capacity {
     this.#actions = actions;
   }
 
-  /** The last measurement; null: there is none yet. */
+  /** The most recent measurement of memory and disk space, or null before the first one. */
   get resources(): Resources | null {
     return this.#resources;
   }
@@ -78,7 +78,10 @@ export class Capacity {
     return Math.min(this.#config.space.maxIndexBytes ?? fitting, MAX_INDEX_BYTES);
   }
 
-  /** The configured quota, or else the available disk space, because etcd's Prometheus alerts divide by the quota metric and need a real value. */
+  /**
+   * The configured storage quota. Without one, this is the size to which the store could grow on this disk: etcd's
+   * Prometheus alerts divide by the quota metric, so they need a realistic value.
+   */
   get quotaBytes(): number {
     return this.#config.space.quotaBytes ?? this.#diskCapacity?.segments ?? Number.MAX_SAFE_INTEGER;
   }
@@ -88,7 +91,10 @@ export class Capacity {
     return this.#diskCapacity?.history ?? Infinity;
   }
 
-  /** A standby's quota minus the size of its live keys, which may be negative. Infinity without a quota or a standby. */
+  /**
+   * The storage quota minus the size of the live keys; the result may be negative. It is Infinity unless this cluster
+   * is a standby and has a quota.
+   */
   get standbyFreeQuotaBytes(): number {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
@@ -114,8 +120,8 @@ export class Capacity {
   }
 
   /**
-   * The usage to compare with `quotaBytes`. Garbage in segment files counts only if no quota is set, so that the disk
-   * is the limit.
+   * The usage to compare with `quotaBytes`. If no quota is configured, the disk is the limit, so garbage in the segment
+   * files counts too.
    */
   get quotaUsageBytes(): number {
     const { byteLength, segments } = this.#machine.store;
@@ -132,12 +138,13 @@ export class Capacity {
       : null;
   }
 
-  /** Returns why a command must not be proposed; null if it may. */
+  /** Returns the space limit that the command would exceed, or null if the command may be proposed. */
   limitExceededBy(command: Command): ExhaustedResource | null {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
     const shortage = this.limitBlockingNewKeys;
-    // During a NOSPACE alarm, leave the refusal to the state machine, which also recognizes retries.
+    // During a NOSPACE alarm, let the state machine refuse the command. It can recognize a retry of a write that has
+    // already succeeded, which must not be refused.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
     if (command.kind === "standby") return this.fitsQuota(command.step) ? null : "quota";
@@ -178,8 +185,9 @@ export class Capacity {
   }
 
   /**
-   * Estimates the index memory without the keys deleted by the latest revision. Compaction can free those only after a
-   * later write. If they counted, a full store whose keys were all deleted would refuse that write forever.
+   * Estimates the index's memory use, excluding the keys that the latest revision deleted. Compaction can free those
+   * keys only after another write. If they counted, a full store would refuse that write forever, even after all its
+   * keys were deleted.
    */
   #indexBytesWithoutLastDeletion(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;

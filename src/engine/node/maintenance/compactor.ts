@@ -1,7 +1,7 @@
 /**
- * Decides when the history is compacted: when it exceeds its limits, when memory or disk space is short, and when it is older than
- * the retention. Only the leader proposes that. The command is in the log, so that all members forget the same revisions, whatever
- * their own limits are.
+ * Decides when to compact the MVCC history: when it exceeds its size limits or its retention period, or when memory or
+ * disk space is low. The leader proposes each compaction through the log, so all members discard the same revisions
+ * even if their limits differ.
  */
 import { DEFAULT_HISTORY, type Config } from "../../../base/config/config.ts";
 import type { AutoCompactionRetention } from "../../../base/config/retention.ts";
@@ -17,7 +17,10 @@ import { MIN_HISTORY_BYTES } from "./disk-policy.ts";
 /** The defaults of cluster version 1, whose members may hold the history in memory. */
 const VERSION_1_HISTORY_LIMITS: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
-/** The minimum fraction of a full history to compact at once. It is small because freeing takes time. */
+/**
+ * When the history exceeds its limit, at least this fraction of it is compacted. The fraction is small because freeing
+ * old versions takes time.
+ */
 const MIN_COMPACTION_FRACTION = 1 / 32;
 
 /** The index memory used by one change. */
@@ -53,7 +56,7 @@ export class Compactor implements HistoryOptions {
     this.#capacity = capacity;
   }
 
-  /** How many changes the history may have now. */
+  /** The current limit on the number of key changes in the history. The limit drops when the index runs low on memory. */
   get revisions(): number {
     const { history, memoryBytes } = this.#machine.store;
     const max = this.#capacity.maxIndexBytes;
@@ -66,8 +69,10 @@ export class Compactor implements HistoryOptions {
   }
 
   /**
-   * The current size limit of the history: at most as much as remains free on the disk. A standby applies the same rule
-   * to its quota, because its source's compactions are not replicated, and clients need free space after a failover.
+   * The current size limit of the history. The history may use half of the disk space that is available to it.
+   *
+   * On a standby, the history is also limited to half of the free quota. The source's compactions are not replicated,
+   * so the history would otherwise fill the quota and leave clients no space after a failover.
    */
   get bytes(): number {
     return Math.min(

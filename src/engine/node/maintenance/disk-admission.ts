@@ -1,6 +1,7 @@
 /**
- * Decides at the leader whether the disks have space for a command that adds data (rule I8). All writes pass here, so
- * only the leader knows how many bytes are in flight. Followers report their free space in replies once it is low.
+ * Decides whether the cluster's disks have space for a command that adds data (rule I8). The check runs on the leader,
+ * because only the leader knows how many bytes are in flight. A follower that is low on disk space reports its free
+ * space in its replies.
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { Command } from "../../kv/commands/command.ts";
@@ -36,9 +37,15 @@ export class DiskAdmission {
   readonly #freeSpaceReports = new Map<MemberId, FreeSpaceReport>();
   /** Whether any follower reports low disk space. */
   #isAnyFollowerLowOnDisk = false;
-  /** The free space of the followers that this leader needs for a majority. */
+  /**
+   * The least free disk space among the followers that this leader needs for a majority. Followers with more space are
+   * chosen first.
+   */
   #majorityFreeBytes = Infinity;
-  /** The follower with the most free space, if a majority could continue without this leader's disk. */
+  /**
+   * The follower that should lead if this leader's disk fills up: the one with the most free space. Null if too few
+   * followers have space to form a majority.
+   */
   #transferTarget: MemberId | null = null;
   #nextTransferMs = 0;
   /**

@@ -7,7 +7,10 @@ const MIB = 1024 * 1024;
 
 /** New data takes twice its size on disk: once in the log, and once in a segment. */
 export const WRITE_AMPLIFICATION = 2;
-/** Below this much available space, files are reclaimed early. It is about what a member writes between two checkpoints. */
+/**
+ * When less disk space than this is available, obsolete files are deleted early. A member writes about this much
+ * between two checkpoints.
+ */
 export const EARLY_RECLAIM_BYTES = 256 * MIB;
 /**
  * Writes in flight may use only this fraction of the available disk space, because the free space that followers report
@@ -23,13 +26,16 @@ export const MIN_SUCCESSOR_FREE_BYTES = 8 * MIB;
 export const SMALL_UPDATE_BYTES = 64 * 1024;
 /** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
 export const SMALL_NEW_KEY_BYTES = 1024;
-/** The fraction of the disk reserve for small writes that only updates of existing keys may use. New keys get the rest. */
+/**
+ * Small writes may use a part of the emergency disk reserve. This fraction of that part is kept for updates of existing
+ * keys, so new keys cannot use it up.
+ */
 export const UPDATE_ONLY_RESERVE_FRACTION = 3 / 4;
 /** Low disk space never shrinks the history below this size, so that watches survive when another program fills the disk. */
 export const MIN_HISTORY_BYTES = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */
 export const DAMAGED_COPY_DISK_FRACTION = 0.1;
-/** With less free space, `raftkv check` warns. */
+/** `raftkv check` warns when a member has less free disk space than this. */
 export const LOW_DISK_BYTES = 16 * MIB;
 
 /**
@@ -38,11 +44,11 @@ export const LOW_DISK_BYTES = 16 * MIB;
  */
 const FIXED_RESERVE_UNITS = 2;
 const MAX_CLEANUP_BYTES = 256 * MIB;
-/** Space left free in addition to the reserve, so that ordinary writes do not draw on it. */
+/** The disk space that is left free in addition to the emergency reserve, so that ordinary writes never need the reserve. */
 const FREE_SPACE_MARGIN_UNITS = 1;
 /**
- * The disk counts as nearly full below this many `unitBytes` of available space, where the largest put no longer fits.
- * It stops counting as nearly full only at NEARLY_FULL_EXIT_UNITS, to avoid flapping.
+ * The disk counts as nearly full when fewer than this many units (1 MiB each on a real disk) are available, because the
+ * largest put then no longer fits. To avoid flapping, the state ends only at NEARLY_FULL_EXIT_UNITS.
  */
 const NEARLY_FULL_ENTER_UNITS = 3;
 const NEARLY_FULL_EXIT_UNITS = 5;
@@ -96,17 +102,23 @@ export function smallWriteReserveBytes(segmentBytes: number, unitBytes: number =
   return unitBytes * Math.min(32, 1 + Math.floor(segmentBytes / (32 * unitBytes)));
 }
 
-/** Returns the log size above which the log is dropped when disk space is low. */
+/** Returns how large the Raft log may grow before it is compacted, when disk space is low. */
 export function maxLogBytesOnLowDisk(availableBytes: number): number {
   return Math.max(MIB / 4, availableBytes / 2);
 }
 
-/** Returns a reduced log file size for a small disk, or undefined. Log space can only be freed in whole files. */
+/**
+ * Returns the size of one log file for a small disk, or undefined if the default size applies. A small disk needs
+ * smaller files, because log space is freed only in whole files.
+ */
 export function logFileBytes(diskBytes: number): number | undefined {
   return diskBytes > 0 && diskBytes < 1024 * MIB ? Math.ceil(diskBytes / 64) : undefined;
 }
 
-/** Returns the free space that a follower needs for a snapshot, with the log and the first checkpoint after it. */
+/**
+ * Returns the free disk space that a follower needs to receive a snapshot. This includes a margin for the log entries
+ * and the checkpoint that follow.
+ */
 export function diskBytesNeededForSnapshot(snapshotBytes: number): number {
   return 1.1 * snapshotBytes + 4 * MIB;
 }

@@ -8,7 +8,7 @@ const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 
 /** Tracks whether the disk is full, based on failed writes, and schedules their retries. */
 export class DiskSpace {
-  /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
+  /** The disk space that is available for new data. reserve-keeper.ts sets this field and `isNearlyFull`. */
   availableBytes = Infinity;
   isNearlyFull = false;
   /** The bytes of the emergency disk reserve that small writes may still use. Set by reserve-keeper.ts. */
@@ -53,8 +53,8 @@ export class DiskSpace {
   }
 
   /**
-   * Called when a write was refused with `refusal`, a "diskFull". Resolves when it is time to repeat it; rejects with
-   * `refusal` when the server stops. Calls at the same time share one wait.
+   * Waits before retrying a write that failed with the "diskFull" error `refusal`. Concurrent callers share one timer.
+   * Rejects with `refusal` if the server stops.
    */
   whenFull(refusal: RaftKvError): Promise<void> {
     if (this.#isClosed) return Promise.reject(refusal);

@@ -1,5 +1,5 @@
 /**
- * Decides how long to keep the files that checkpoints have replaced. It passes these needs to
+ * Decides how long to keep the files that checkpoints have replaced. It passes the following needs to
  * storage/retention/retention-rule.ts, highest priority first:
  *
  *   - Repairs need old log files, which contain copies of values. The files are kept while a segment is damaged. A sole
@@ -28,20 +28,23 @@ import type { FileRetentionOptions, NodeContext } from "../node-parts.ts";
 const MIB = 1024 * 1024;
 
 const DEFAULT_FILE_RETENTION: FileRetentionOptions = { budgetBytes: 512 * MIB, copyMs: 10_000 };
-/** In a large store, held files may use this fraction of the data size, because snapshots and copies take longer. */
+/**
+ * Held files may take up this fraction of the store's size, if that exceeds their configured budget. A large store
+ * needs more, because sending or copying it takes longer.
+ */
 const BUDGET_FRACTION_OF_DATA = 1 / 4;
 /** A follower up to this many checkpoints behind catches up from the log, even if a snapshot would be smaller. */
 const MAX_CATCH_UP_CHECKPOINTS = 4;
 
 /**
- * Old log files kept to repair values may use only this fraction of the disk space for held files, so that lasting
- * damage does not displace the files that backups need.
+ * Old log files that are kept to repair damaged values may use only this fraction of the budget for held files.
+ * Otherwise a repair that never finishes would crowd out the files that backups need.
  */
 const REPAIR_BUDGET_FRACTION = 1 / 2;
 
 /**
- * Replaced files are kept briefly in case a tool is copying the data directory. Usually none is, so they get only these
- * fractions of the limit for held files and of the free disk space.
+ * Obsolete files are kept briefly in case an external tool is copying the data directory. That is rare, so these files
+ * get only a fraction of the budget for held files, and a fraction of the free disk space.
  */
 const COPY_BUDGET_FRACTION = 1 / 4;
 const COPY_FREE_DISK_FRACTION = 1 / 16;
@@ -63,7 +66,10 @@ export class FileRetention implements RetentionPolicy {
   readonly #options: FileRetentionOptions;
   readonly #files: ReplacedFiles;
   readonly #archives: ArchiveProgress;
-  /** The followers, backups and repairs whose log files had to be deleted, each with the first log index that it still needed. */
+  /**
+   * The consumers (followers, backups and repairs) that still needed a log file when it was deleted. Maps each
+   * consumer's name to the first log index that it needed.
+   */
   readonly #lostIndexByConsumer = new Map<string, LogIndex>();
   /** The log index up to which values have been verified by reading them back from the segment files. */
   #verifiedThroughIndex: LogIndex = 0;
@@ -155,8 +161,8 @@ export class FileRetention implements RetentionPolicy {
   }
 
   /**
-   * Returns which old log files to keep for backup archives and followers. Readers whose log position is known have
-   * priority. For the others, the newest files are kept.
+   * Returns which old log files to keep for backup archives and followers. An archive or follower has priority if its
+   * log position is known. If the position is unknown, the newest files are kept for it.
    */
   #retentionForLogReaders(): readonly RetentionRequest[] {
     const { raft } = this.#node;
@@ -179,9 +185,11 @@ export class FileRetention implements RetentionPolicy {
           ),
         );
     }
-    // Without a leader, keep the log: this member may be elected, or may not have replayed the list of archives yet.
+    // Keep the old log files while no leader is known. This member may be elected and need them for followers. It may
+    // also not have replayed the entries that register the backup archives yet.
     if (raft.leaderId === null) unknown.push(logRetentionRequest(null, 1, Infinity, "newest"));
-    // A reader needs the log without gaps, so keep nothing for one whose first needed file is already deleted.
+    // An archive or follower needs the log without gaps. Once the first file that it needs is deleted, the later files
+    // are useless to it.
     return [...known.filter((hold) => !this.#hasLostFile(hold)), ...unknown];
   }
 

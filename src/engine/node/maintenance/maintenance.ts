@@ -43,9 +43,11 @@ export class Maintenance {
   }
 
   /**
-   * Takes a snapshot now. Resolves when it is in use. It covers everything that this server had applied before the call;
-   * on the leader, everything that was acknowledged anywhere. Rejects with RaftKvError "notLeader" when the leadership is
-   * lost before that can be confirmed, and with "unavailable", "diskFull" or "overloaded".
+   * Takes a snapshot, and resolves once it has become the current snapshot. The snapshot includes every entry that this
+   * server applied before the call. On the leader, it also includes every write that any member had acknowledged.
+   *
+   * Rejects with RaftKvError "notLeader" if the leader cannot confirm its leadership, or with "unavailable", "diskFull"
+   * or "overloaded".
    */
   async takeSnapshot(): Promise<SnapshotInfo> {
     if (this.#context.raft.status().role === "leader") requireReady(await this.#reads.read());
@@ -53,7 +55,10 @@ export class Maintenance {
     return this.snapshotTaker.takeNow();
   }
 
-  /** Opens the snapshot in use; null if there is none. Close it before the node stops. */
+  /**
+   * Opens the current snapshot, or resolves to null if there is none. The caller must close the snapshot before the
+   * node stops.
+   */
   openSnapshot(): Promise<SnapshotSource | null> {
     return this.#context.storage.openSnapshot();
   }

@@ -13,8 +13,8 @@ import type { NodeContext } from "../node-parts.ts";
 const EVICT_AT_USED_FRACTION = 0.92;
 
 /**
- * A slow reader that blocks a compaction is cancelled only after the store has used this fraction of the space that was
- * left when the blocking began. So a nearly full store can still serve large responses.
+ * While a slow reader blocks a compaction, the store may use up this fraction of its remaining space before the reader
+ * is cancelled. Without this allowance, a nearly full store could not finish sending large responses.
  */
 const PINNED_FREE_SPACE_FRACTION = 1 / 4;
 
@@ -25,12 +25,12 @@ const PINNED_FREE_SPACE_FRACTION = 1 / 4;
 const PINNED_GROWTH_FRACTION = 1 / 8;
 
 /**
- * The retry delay after no slow reader could be evicted, as when the reader is an active backup. Each attempt scans all
- * readers.
+ * The delay before eviction is tried again after it found no reader to cancel, for example because the only slow reader
+ * is an active backup. Attempts are spaced out because each one scans all readers.
  */
 const EVICTION_RETRY_MS = 100;
 
-/** How long a write waits for compacted versions to be freed. A client waits 7 s in all. */
+/** How long a write waits for compacted versions to be freed. This is less than the client's timeout of 7 s. */
 const MAX_WAIT_MS = 4000;
 
 type Parts = Pick<NodeContext, "machine" | "history" | "diskSpace" | "clock" | "wake" | "onEvent">;
@@ -44,7 +44,10 @@ export class PinLimit {
   readonly #node: Parts;
   /** The pins of stores that a snapshot has replaced. */
   #replacedStorePins: Pins[] = [];
-  /** The store's size when pins began to block the freeing of compacted versions, or null if none do. */
+  /**
+   * The store's size at the moment when slow readers began to keep compacted versions from being freed. Null while no
+   * reader does so.
+   */
   #sizeWhenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
   #freeCompactedWaiter: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
   #nextEvictionMs = 0;
@@ -71,7 +74,7 @@ export class PinLimit {
     return this.#freeCompactedWaiter.freed.promise;
   }
 
-  /** Ends the waits of `freeCompacted`. */
+  /** Resolves all pending calls of `freeCompacted`. */
   stop(): void {
     this.#freeCompactedWaiter?.timer.cancel();
     this.#freeCompactedWaiter?.freed.resolve();

@@ -1,6 +1,7 @@
 /**
- * The background work on the value segments: it writes them to their files, frees what is compacted, and collects segments that are
- * mostly dead. None of it changes what the store contains, so each member does it at its own pace.
+ * Maintains the segments in the background: writes them to disk, frees compacted versions, and garbage-collects
+ * segments that hold mostly obsolete values. This work never changes the store's contents, so each member does it at
+ * its own pace.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
@@ -42,11 +43,11 @@ export class StoreMaintenance {
   }
 
   /**
-   * Runs one step of freeing, garbage collection and segment writing. It runs at the start of a turn, because the
-   * previous turn's results have been read or pinned by then.
+   * Runs one step of background work: frees compacted versions, collects garbage, and writes segments. Freeing is safe
+   * at the start of a turn, because callers have by then read or pinned the previous turn's results.
    *
    * `owesCheckpoint` means that garbage-collected segments cannot be deleted until the next checkpoint. If disk space
-   * is low, garbage collection pauses until then.
+   * is low, garbage collection waits for that checkpoint.
    */
   update(owesCheckpoint: boolean = false): void {
     const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
@@ -106,7 +107,7 @@ export class StoreMaintenance {
     );
   }
 
-  /** Retires the current store's segments and pins, before the store is replaced. */
+  /** Called before the store is replaced. Marks its segments for release once their last readers have finished. */
   retireCurrentStore(): void {
     if (this.#fullCopySegments === this.#node.machine.store.segments) this.#fullCopySegments = null;
     this.#retireSegments(this.#node.machine.store.segments);

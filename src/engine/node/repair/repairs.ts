@@ -16,7 +16,10 @@ export interface Repair {
   readonly count?: number;
 }
 
-/** This many repairs within a day, or rebuilds in total, indicate a failing disk. */
+/**
+ * The disk is considered failing after this many repairs within one day, or after the member's files have been rebuilt
+ * this many times in total.
+ */
 const FAILING_DISK_REPAIR_COUNT = 3;
 
 export class Repairs {
@@ -31,7 +34,7 @@ export class Repairs {
     this.#clock = clock;
   }
 
-  /** The number of repairs since the process started, plus all earlier rebuilds. */
+  /** The number of repairs since the process started. Rebuilds of the member's files are counted across restarts. */
   get total(): number {
     return REPAIR_KINDS.reduce((sum, kind) => sum + this.countOf(kind), 0);
   }

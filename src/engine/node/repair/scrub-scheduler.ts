@@ -35,7 +35,10 @@ export class ScrubScheduler {
   readonly #node: NodeContext;
   readonly #scrubber: FileScrubber | undefined;
   readonly #passes: ScrubPass[];
-  /** Wakes the node while a damaged file waits for a checkpoint, because a member without peers may have no other turns. */
+  /**
+   * Requests turns periodically until a new checkpoint has replaced a damaged file. In an idle single-member cluster,
+   * nothing else might trigger a turn.
+   */
   #wakeTimer: Timer | null = null;
   #isStopped = false;
 

@@ -1,7 +1,7 @@
 /**
- * Fetches copies of damaged values from other members, and serves their requests for copies (rule G6). This needs no
- * leader or log entry, and works while either side is blocked in the middle of an entry. Segment garbage collection
- * then writes the copies to disk (kv/store/segment-set.ts).
+ * Fetches intact copies of damaged values from other members, and answers their requests for copies (rule G6). The
+ * exchange needs no leader and no log entry, so it works even while a damaged value blocks a member from applying the
+ * log. Segment garbage collection later writes the copies to disk (kv/store/segment-set.ts).
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import {
@@ -21,18 +21,22 @@ import type { NodeContext } from "../node-parts.ts";
 import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
 import { readValueForRepair } from "../../kv/store/value-copy.ts";
 
-/** The limits of one request. A single value may be larger. */
+/** The limits of one request for copies of values. A value larger than BATCH_BYTES is requested on its own. */
 const MAX_BATCH_VALUES = 128;
 const BATCH_BYTES = 1024 * 1024;
 
-/** The delay between requests for a value, which grows once the value is overdue or lost. */
+/**
+ * The delay between requests for a copy of a damaged value. The longer delays below apply once the repair is overdue,
+ * or the value is known to be lost.
+ */
 const RETRY_MS = 100;
 const OVERDUE_RETRY_MS = 500;
 const LOST_VALUE_RETRY_MS = 5000;
 const REPAIR_OVERDUE_AFTER_MS = 5000;
 /**
- * A lagging member may get a copy of the damaged value by applying more entries. Stop waiting for that if it applies
- * nothing for this long: it then needs a snapshot, which the damage may block.
+ * A lagging peer may not have the requested value yet, so the repair waits for it to catch up. The wait ends if the
+ * peer applies nothing for this long. Such a peer probably needs a snapshot, and the damaged value may prevent sending
+ * one.
  */
 const PEER_PROGRESS_TIMEOUT_MS = 10_000;
 
@@ -79,7 +83,7 @@ export class ValueRepair {
     this.attachToStore();
   }
 
-  /** Attaches the repair callbacks to the current store, if it has been replaced. */
+  /** Registers the repair callbacks on the current store, unless they are already registered there. */
   attachToStore(): void {
     const { machine, wake, onEvent } = this.#node;
     if (this.#segments === machine.store.segments) return;
@@ -113,7 +117,10 @@ export class ValueRepair {
     });
   }
 
-  /** Resolves when no damage is known. Rejects with RaftKvError "unavailable" if that takes seconds. */
+  /**
+   * Resolves when all known damage to the segments is repaired. Rejects with RaftKvError "unavailable" if a value has
+   * no intact copy, or after REPAIR_OVERDUE_AFTER_MS.
+   */
   async untilRepaired(): Promise<void> {
     const { machine, clock } = this.#node;
     for (let waitedMs = 0; !this.#isStopped; waitedMs += RETRY_MS) {
@@ -140,7 +147,10 @@ export class ValueRepair {
     return { kind: "fetchValuesReply", ...copies, revision, compactedRevision, appliedIndex };
   }
 
-  /** Reads a value again, because the disk may have failed only for a while. Then looks in the member's other files. */
+  /**
+   * Looks for an intact copy of a damaged value on this member. It first rereads the value, in case the disk error was
+   * transient, and then searches the other files.
+   */
   #findLocalCopy({ id, value }: DamagedValue): CopyLookup {
     const remains = this.#node.machine.store.segments.readUnverified(id);
     if (remains !== null && isIntactCopy(value, remains)) return remains;
@@ -256,13 +266,13 @@ export class ValueRepair {
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
     if (ahead.length === 0) return;
-    // Stop this node, so that it can be rebuilt from a majority that has applied the entry. Do not wait for a copy from
-    // a member that is down, because it may never return.
+    // Stop this node, so that it is rebuilt from peers that have applied the blocked entry. If those peers are a
+    // majority, do not wait for an unreachable member that might have a copy: it may never return.
     const voters = votersOf(raft.status().configuration);
     if (isLost || (isOverdue && hasMajority(voters, new Set(ahead)))) fail(damaged);
   }
 
-  /** Returns whether a member's reply without the value is conclusive, so that waiting and asking again cannot help. */
+  /** Returns whether a peer that has replied without the value is not worth asking again. */
   #isReplyConclusive(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.value.modRevision)

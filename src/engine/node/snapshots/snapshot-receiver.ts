@@ -1,5 +1,5 @@
 /**
- * Receives snapshots from leaders, while the server continues:
+ * Receives a snapshot from the leader in the background:
  *
  *   1. Append each chunk to a file.
  *   2. When the file is complete: make it durable, check it, and read the state.
@@ -56,8 +56,8 @@ export class SnapshotReceiver {
   }
 
   /**
-   * Resolves when the chunk is written; for the last one, when the snapshot is installed and durable. Rejects with
-   * RaftKvError "unavailable" when the server stops, and with "overloaded" or "diskFull".
+   * Writes a chunk, and resolves to the reply. The reply to the last chunk waits until the snapshot is installed and
+   * durable. Rejects with RaftKvError "overloaded" or "diskFull", or with "unavailable" if the server stops.
    */
   handle(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
     if (this.#waitingChunks >= MAX_WAITING_CHUNKS) {
@@ -181,7 +181,10 @@ export class SnapshotReceiver {
     done(await this.#submitToRaft(request));
   }
 
-  /** Drops a damaged snapshot, and asks for it again from the start. Also drops one for which there is no disk space. */
+  /**
+   * Discards an incoming snapshot that is damaged or does not fit on the disk. For a damaged snapshot, the reply asks
+   * the leader to start again at offset 0.
+   */
   async #handleError({ leaderId }: SnapshotChunk, error: unknown): Promise<SnapshotChunkReply> {
     const { clock, onEvent, fail } = this.#node;
     const code = error instanceof RaftKvError ? error.code : null;
@@ -213,7 +216,10 @@ export class SnapshotReceiver {
     return this.#hasEntry(file.info.position);
   }
 
-  /** Returns whether the entry is committed on this server, or in its log. Then it does not need the snapshot. */
+  /**
+   * Returns whether this server has committed the given entry or has it in its log. If so, a snapshot that ends at that
+   * entry is unnecessary.
+   */
   #hasEntry({ index, term }: SnapshotPosition): boolean {
     const { raft } = this.#node;
     return index <= raft.status().commitIndex || raft.termAt(index) === term;

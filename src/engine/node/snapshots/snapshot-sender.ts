@@ -1,12 +1,14 @@
 /**
- * Sends snapshots to followers, for the InstallSnapshot requests of the core. The file goes out in chunks, one at a time,
- * and the follower says where the next chunk begins. So a broken transfer resumes, even after a new request of the core,
- * as long as the snapshot is the same. A transfer that has begun waits for a silent follower, and keeps its snapshot meanwhile,
- * because the core's next request may name a newer one.
+ * Sends a snapshot to a follower when the Raft core issues an InstallSnapshot request. One chunk is in flight at a
+ * time, and each reply gives the offset of the next chunk. An interrupted transfer of the same snapshot can therefore
+ * resume.
  *
- * The core gets one reply for the whole transfer: when the follower has installed the snapshot, or knows a later term. It
- * gets none if this server does not lead any more, has a newer snapshot, or the follower makes no progress. Then the core
- * sends another request.
+ * If the follower stops responding, the transfer keeps its snapshot open and waits. Giving up could lose the progress,
+ * because the core's next request may be for a newer snapshot.
+ *
+ * The core receives one reply per transfer, when the follower has installed the snapshot or reports a later term. A
+ * transfer ends without a reply if leadership is lost, the snapshot is superseded, or the follower makes no progress.
+ * The core then retries if necessary.
  */
 import { assert } from "../../../base/assert.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
@@ -53,7 +55,10 @@ export class SnapshotSender {
     this.#node = node;
   }
 
-  /** Begins a transfer. Calls `settle` once, later: with the core's reply, or with null if there is none. */
+  /**
+   * Starts a snapshot transfer. When it ends, `settle` receives the reply for the Raft core, or null if the transfer
+   * was abandoned.
+   */
   send(to: MemberId, request: InstallSnapshot, settle: (reply: InstallSnapshotReply | null) => void): void {
     const previous = this.#transfers.get(to)?.done;
     const transfer: Transfer = { to, request, done: Promise.resolve() };
@@ -73,7 +78,7 @@ export class SnapshotSender {
     try {
       return await this.#transfer(transfer);
     } catch (error) {
-      // This server's own state does not depend on the snapshot file: the server continues if it cannot be read.
+      // An unreadable snapshot is not fatal, because this server's state in memory does not depend on the file.
       if (error instanceof RaftKvError) {
         this.#node.onEvent({ kind: "snapshotUnreadable", to: transfer.to, why: describeError(error) });
       } else {
@@ -92,9 +97,9 @@ export class SnapshotSender {
     try {
       if (source !== null && isRequestedSnapshot(source, request))
         return await this.#sendChunks(transfer, source);
-      // The storage has not yet activated the snapshot that the Raft core asks for. Normally the core just retries. On
-      // a full disk the activation cannot finish, and leadership cannot move until a follower has caught up. So send
-      // the snapshot that is waiting for activation.
+      // The requested snapshot is not the storage's current one yet. Normally the core retries until it is. But a full
+      // disk blocks the switch to the new snapshot, and this leader cannot transfer leadership until a follower has
+      // caught up. To avoid that deadlock, send the new snapshot before the switch.
       return this.#node.diskSpace.isFull ? await this.#sendPreparedSnapshot(transfer) : null;
     } finally {
       await source?.close();
@@ -200,7 +205,7 @@ function isRequestedSnapshot({ info: { position } }: SnapshotSource, { snapshot 
   return position.index === snapshot.index && position.term === snapshot.term;
 }
 
-/** Returns the size of the chunk after one of `bytes` that took `ms`. */
+/** Returns the size of the next chunk, given the previous chunk's size (`bytes`) and transfer time (`ms`). */
 function nextChunkBytes(bytes: number, ms: number): number {
   return Math.max(MIN_CHUNK_BYTES, Math.floor(bytes * Math.min(2, TARGET_CHUNK_DURATION_MS / ms)));
 }

@@ -31,8 +31,8 @@ export function isStaggeredSnapshotDue(
   if (thresholdFraction < 1 - MAX_STAGGER_FRACTION) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
-  // Each voter has a slot in a repeating range of log indexes. Round the range's length down to a power of two, so that
-  // all members get the same length although their entry counts differ slightly.
+  // Voters take turns to snapshot, in a cycle of `roundEntries` log indexes. Round that length down to a power of two,
+  // so that all members agree on it although their entry counts differ slightly.
   const roundEntries = 2 ** Math.floor(Math.log2((MAX_STAGGER_FRACTION * newEntries) / thresholdFraction));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);

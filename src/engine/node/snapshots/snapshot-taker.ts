@@ -1,12 +1,12 @@
 /**
- * Takes snapshots of this server's own state, while the server continues (Raft §7):
+ * Takes snapshots of this server's state in the background (Raft §7):
  *
- *   1. Freeze the state machine: changes from now on do not affect the snapshot.
- *   2. Make its value segments durable. Write the rest to a file, one section per turn of the event loop, and sync that.
- *   3. Let the core compact its log. This causes the write "compact", with which the storage puts the snapshot to use.
+ *   1. Freeze the state machine, so that later changes do not affect the snapshot.
+ *   2. Sync the segments. Write the rest of the state to a file, one section per turn, and sync that file.
+ *   3. Let the Raft core compact its log. When the storage persists the compaction, it switches to the new snapshot.
  *
- * After a crash before the end of step 3, the older snapshot and the whole log are still in use (rules S1, S2). The new snapshot
- * is given up when the disk is full, and when a snapshot from the leader replaces the state meanwhile (rule S4).
+ * A crash before the end of step 3 leaves the previous snapshot and the whole log in place (rules S1, S2). The new
+ * snapshot is abandoned if the disk fills up, or if a snapshot from the leader replaces the state (rule S4).
  */
 import { assert } from "../../../base/assert.ts";
 import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
@@ -33,8 +33,9 @@ const RETRY_AFTER_MS = 5000;
 const ENTRY_OVERHEAD_BYTES = 64;
 
 /**
- * A snapshot's cost grows with its file size, so one is due when the log has grown by half that size. After IDLE_MS without a
- * new entry, an eighth is enough: the shorter log saves memory, and time at the next start.
+ * A snapshot is due when the log has grown by this fraction of the last snapshot file's size, because larger snapshots
+ * cost more. After IDLE_MS without a new entry, the lower fraction applies: a shorter log saves memory and speeds up
+ * the next start.
  */
 const LOG_GROWTH_FRACTION = 1 / 2;
 const IDLE_LOG_GROWTH_FRACTION = 1 / 8;
@@ -45,9 +46,10 @@ const RECLAIM_INTERVAL_MS = 1000;
 const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
- * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size, unless
- * `keepsWhenQuiet` is set. A small store counts as one segment. Nearly idle means that the log grew by less than
- * MAX_QUIET_GROWTH_FRACTION of a segment in QUIET_PERIOD_MS.
+ * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size, or of one segment
+ * if the store is smaller. `keepsWhenQuiet` disables this.
+ *
+ * A server is nearly idle if its log grew by less than MAX_QUIET_GROWTH_FRACTION of a segment in QUIET_PERIOD_MS.
  */
 const MAX_IDLE_LOG_FRACTION = 1 / 8;
 const MAX_QUIET_GROWTH_FRACTION = 1 / 256;
@@ -71,8 +73,8 @@ export class SnapshotTaker {
   /** The state that is being written, or null if there is none or the snapshot was abandoned. */
   #frozenState: FrozenState | null = null;
   /**
-   * The wait for the new snapshot's activation. `done` is called once storage has replaced the snapshot `before` with
-   * one that covers `index`.
+   * Set while a newly written snapshot waits to become the storage's current one. `done` is called once the storage has
+   * replaced the old snapshot (`before`) with one that covers `index`.
    */
   #activationWaiter: {
     readonly index: LogIndex;
@@ -158,7 +160,7 @@ export class SnapshotTaker {
     );
   }
 
-  /** Called when the storage has persisted something, perhaps the snapshot. */
+  /** Called after each durable write. Resolves the waiters if the write has made a new snapshot the current one. */
   persisted(): void {
     const info = this.#node.storage.snapshotInfo;
     if (info === null) return;
@@ -175,9 +177,12 @@ export class SnapshotTaker {
   }
 
   /**
-   * Resolves to a snapshot in use that covers everything applied before the call. Rejects with RaftKvError "unavailable"
-   * when the server stops, has applied nothing yet, or does not know its cluster; "diskFull"; and "overloaded" when too
-   * many callers wait.
+   * Resolves to a snapshot that covers everything applied before the call, and takes a new one if necessary. Rejects
+   * with a RaftKvError:
+   *
+   *   - "unavailable" if the server is stopping, has applied nothing yet, or does not know the cluster's members
+   *   - "diskFull" if the disk is full
+   *   - "overloaded" if too many callers are waiting
    */
   async takeNow(): Promise<SnapshotInfo> {
     const { wake, storage, diskSpace, machine } = this.#node;
@@ -197,7 +202,7 @@ export class SnapshotTaker {
     });
   }
 
-  /** Rejects waiting callers when the disk is full, because activating a snapshot needs a write that may never finish. */
+  /** Called when the disk fills up. Rejects the callers that wait for a snapshot, because it may never be completed. */
   diskFull(): void {
     this.#rejectCallers(diskFullError());
   }
@@ -226,7 +231,10 @@ export class SnapshotTaker {
     while (this.#snapshotInProgress !== null) await this.#snapshotInProgress;
   }
 
-  /** Returns whether the log has grown enough for a snapshot. `share` is the required growth relative to the state. */
+  /**
+   * Returns whether the log has grown enough for a snapshot. `share` is the required growth, as a fraction of the
+   * snapshot's size.
+   */
   #isDue(status: RaftStatus, share: number): boolean {
     const { snapshots, machine, storage } = this.#node;
     const { appliedIndex } = machine;
@@ -268,7 +276,10 @@ export class SnapshotTaker {
     return this.needsCheckpointAfterGc || storage.snapshotFile?.hasKeys === true;
   }
 
-  /** Returns whether to drop the log because disk space is low. Repeats periodically, as followers may still need the log. */
+  /**
+   * Returns whether to take a checkpoint and discard the log because disk space is low. Entries that followers still
+   * need survive this, so it is repeated periodically even without new entries.
+   */
   #mustDropLog({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isLowOnSpace || !this.#takesCheckpoints) return false;
@@ -411,13 +422,11 @@ export class SnapshotTaker {
   }
 
   /**
-   * Returns the index up to which the log may be discarded after a snapshot. Two ranges are kept, even on a full disk
-   * (unlike the files of maintenance/file-retention.ts):
+   * Returns the index up to which the log may be discarded after a snapshot. Two ranges are kept, even on a full disk:
    *
-   *   - The last `keepEntries` entries before the snapshot, up to half of `snapshots.bytes`, for followers that
-   *     reconnect soon.
-   *   - The entries that reachable followers lack, up to `snapshots.bytes`, or up to the size of a format 4 snapshot if
-   *     that is more.
+   *   - For followers that reconnect soon: the last `keepEntries` entries, limited to half of `snapshots.bytes`.
+   *   - For reachable followers: the entries that they lack, limited to `snapshots.bytes`. If the cluster still takes
+   *     full snapshots instead of checkpoints, this limit is at least the snapshot's size.
    */
   #lastDiscardableIndex(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;
@@ -442,8 +451,8 @@ export class SnapshotTaker {
 }
 
 /**
- * Returns whether a failed snapshot can be retried. Only the old snapshot format 4 reads values, and so can hit a
- * damaged one.
+ * Returns whether a failed snapshot can be retried. A damaged value can fail only a snapshot in the old format 4,
+ * because checkpoints do not read values.
  */
 function isRetryableError(error: unknown): error is RaftKvError {
   return isDiskFull(error) || error instanceof DamagedValue;

@@ -1,8 +1,10 @@
 /**
- * Recovers a member from a copy of its directory that a tool such as cp or rsync took while it ran (rule P20).
+ * Recovers a member from a copy of its data directory that a tool such as cp or rsync made while the member was running
+ * (rule P20).
  *
- * A tool lists the directory, and then reads the files one by one. The listed files have every write from before the copy began, they only
- * grow, and they stay for a while after they were replaced (retention/retention-rule.ts). But the state file and the marks may be older or newer.
+ * Such a tool lists the directory, and then reads the files one by one. The copy contains every write from before the
+ * listing, because data files are append-only and obsolete ones are kept for a while (retention/retention-rule.ts). But
+ * the state file and the end mark, which records the log's last entry, may be older or newer than the copied data.
  */
 import type { HardState } from "../../raft/hard-state.ts";
 import { isLessUpToDate } from "../../raft/snapshot-position.ts";
@@ -38,8 +40,8 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerFiles): Pro
   const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
-  // Both `cp -a` and chown change file attributes. Copying does not damage the state file, so a damaged one means that
-  // these are the original files.
+  // Changed file attributes are ambiguous: they can come from `cp -a`, or from a chown of the original files. Copying
+  // does not damage the state file, so if it is damaged, treat the files as the originals.
   if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null
@@ -47,8 +49,8 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerFiles): Pro
 }
 
 /**
- * Finds a consistent set of files in the copy, without changing it. Resolves to null if more is missing than concurrent
- * writes explain, which counts as damage.
+ * Finds a consistent set of files in a copied data directory, without changing anything. Resolves to null if the copy
+ * is damaged, meaning that it lacks more data than writes during the copying can explain.
  */
 export async function findCandidateInCopy(
   fs: FileSystem,
@@ -59,15 +61,18 @@ export async function findCandidateInCopy(
   for await (const found of recoveryCandidates(fs, directory, copy.state)) {
     if (isLessUpToDate(found.last, copy.endMark) && !mayLogEndBeforeEndMark(fs, directory, copy, found))
       continue;
-    // A gap after the end mark's index is harmless: the file after the gap was created later, and is not part of this
-    // copy.
+    // A gap in the log is harmless if it lies beyond the last entry that the end mark file records. The log file after
+    // the gap was created later, so the copy is complete without it.
     if (found.firstKnownMissingIndex > copy.endMark.index) return found;
     if (copy.isOriginalDirectory && (best === null || isLessUpToDate(best.last, found.last))) best = found;
   }
   return best;
 }
 
-/** Returns whether the log may end before its end mark merely because the log was copied first. */
+/**
+ * Returns whether the order of copying can explain a log that is shorter than its end mark file says. That happens if
+ * the member appended entries after the log was copied, but before the end mark was.
+ */
 function mayLogEndBeforeEndMark(
   fs: FileSystem,
   directory: string,
@@ -89,8 +94,9 @@ function mayLogEndBeforeEndMark(
 }
 
 /**
- * Makes a recovery candidate the member's state. The end mark is written last, so that the files are still recognized
- * as a copy after a crash. The caller holds the lock.
+ * Makes a recovered set of files the member's current state. The end mark file is rewritten last, because its old
+ * contents identify the directory as a copy; after a crash, the recovery then runs again. The caller must hold the data
+ * directory's lock.
  */
 export async function adoptCandidate(
   fs: FileSystem,
