@@ -1,12 +1,12 @@
 /**
- * Looks for damage in the files of a running member other than its segments, and knows which of them are still damaged (rule P13). The
- * member's memory has their content, so each can be replaced:
+ * Scans a running member's files, except its segments, for damage, and tracks the damaged files until they are replaced
+ * (rule P13). Each can be replaced from the member's memory:
  *
  *   state file, checkpoint    The next checkpoint replaces both.
- *   log file                  It gets no more entries, and goes with the first checkpoint that covers it.
+ *   log file                  It gets no more entries, and is deleted once a checkpoint covers it.
  *   commit hint, users file   They are rewritten at once.
  *
- * A missing file counts as deleted, not as damaged, and ends the member (running-storage.ts). So does a foreign state file.
+ * The member exits if a file is missing (running-storage.ts), or if its state file belongs to another member.
  */
 import type { LogIndex } from "../raft/entry.ts";
 import type { FileSystem } from "./fs/file-system.ts";
@@ -29,7 +29,7 @@ interface DamagedFile {
   readonly path: string;
 }
 
-/** A file that its owner can check and write as a whole. */
+/** A file that is checked as a whole, and rewritten from memory if it is damaged. */
 export interface RewritableFile {
   readonly path: string;
   readonly isDamaged: () => Promise<boolean>;
@@ -54,7 +54,7 @@ export interface ScrubbedFiles {
 }
 
 export class FileScrubber {
-  /** Called once for each damaged file, when a copy of it has been kept. */
+  /** Called once for each damaged file, after a copy of the file has been set aside. */
   onDamage: (file: DamagedFile) => void = () => {};
   readonly #files: ScrubbedFiles;
   readonly #rewritableFiles: RewritableFile[] = [];
@@ -80,7 +80,10 @@ export class FileScrubber {
     this.#rewritableFiles.push(file);
   }
 
-  /** Checks the next chunk. Resolves to whether the pass is over. Rejects with RaftKvError "diskFull". One call at a time. */
+  /**
+   * Checks the next chunk, and resolves to whether the scan of all files is complete. Rejects with RaftKvError
+   * "diskFull" if the disk is full. Calls must not overlap.
+   */
   async step(): Promise<boolean> {
     const pass = this.#currentScan ?? this.#checkAll();
     this.#currentScan = null;
@@ -101,7 +104,7 @@ export class FileScrubber {
       : Math.max(...needed.map(({ requiredCompactionIndex }) => requiredCompactionIndex()));
   }
 
-  /** Returns the damaged files that are no longer in use, each once. */
+  /** Returns the damaged files that have been replaced, and stops tracking them. */
   takeRepairedFiles(): readonly DamagedFile[] {
     const replaced = this.#damagedFiles.filter(({ isReplaced }) => isReplaced());
     this.#damagedFiles = this.#damagedFiles.filter((each) => !replaced.includes(each));

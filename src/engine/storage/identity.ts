@@ -10,15 +10,18 @@ export interface ServerIdentity {
   readonly serverId: MemberId;
   /** A number that grows each time the member rejoins with new files. Absent means 0. */
   readonly incarnation?: number;
-  /** The members when the server was created. Empty if it is to be added to a cluster, whose log names them. */
+  /**
+   * The cluster's members when this server was created. Empty for a server that joins an existing cluster, because it
+   * learns the members from the log.
+   */
   readonly members: Configuration;
   /** The index of the log entry that set `members`; absent for the initial configuration. */
   readonly membersFrom?: LogIndex;
   /** The server's cluster ids before each --force-new-cluster (forced-cluster.ts), oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
   /**
-   * Set if --auto-rejoin has bootstrapped an empty one-member cluster. That may have been a mistake caused by lost
-   * files, so the server gives up this cluster if an existing one contacts it as its member
+   * Set if --auto-rejoin bootstrapped this cluster, empty and with one member. The server may really belong to another
+   * cluster, and merely have lost its files. If that other cluster contacts it, the server abandons the new cluster
    * (server/lifecycle/facts/callers.ts).
    */
   readonly yieldsToClaims?: true;

@@ -1,17 +1,21 @@
 /**
- * The ids by which etcd's API names a cluster and its members. Raft, the log and the files use server ids (0, 1, 2, …).
+ * Computes the cluster id and member ids that etcd's API shows. Raft, the log and the files use server ids (0, 1, 2, …)
+ * instead. There are three kinds of member id:
  *
- *   a cluster of release 0.1 or 0.2    small ids: the server id plus one, because clients take 0 for "no member"
- *   a later cluster                    long ids: 64 bits of a hash of the cluster id and the server id
- *   kept from before                   those of etcd after a conversion, and the survivor's after --force-new-cluster
+ *   small       In clusters of release 0.1 or 0.2: the server id plus one, because clients take 0 for "no member".
+ *   long        In later clusters: 64 bits of a hash of the cluster id and the server id.
+ *   inherited   The id that the member had before a conversion from etcd, or before --force-new-cluster.
  *
- * All of them follow from a server's identity. So a server knows them before it has any entry, and they never change (rule B1).
- * Requests may name a member by its small id in every cluster.
+ * All ids are derived from `ServerIdentity`, so a server knows them before it has any log entry, and they never change
+ * (rule B1). Every cluster also accepts small ids in requests.
  */
 import { createHash } from "node:crypto";
 import type { MemberId } from "../raft/entry.ts";
 
-/** The ids that a cluster has inherited, in hexadecimal as etcdctl prints them. All members store the same. */
+/**
+ * The 64-bit ids that a cluster has inherited from its predecessor, in hexadecimal as etcdctl prints them. All other
+ * ids are computed by hashing. Every member stores the same values.
+ */
 export interface LongIds {
   /** The inherited etcd cluster id; "" if it is derived from `clusterId`. */
   readonly keptCluster: string;
@@ -27,7 +31,10 @@ export interface ClusterIds {
 
 export const NEW_LONG_IDS: LongIds = { keptCluster: "", keptMembers: [] };
 
-/** Setting this bit gives an id 16 hexadecimal digits, so it is never a small id or a substring of another id. */
+/**
+ * Set in every hashed member id, so that the id has all 16 hexadecimal digits. It then cannot equal a `legacyMemberId`,
+ * or be a substring of another id.
+ */
 const LONG_ID_BIT = 1n << 60n;
 
 export function legacyMemberId(id: MemberId): bigint {

@@ -25,7 +25,10 @@ export function clusterVersionAt(raisedAt: VersionRaiseIndexes = [], index: LogI
   return FIRST_VERSION + raisedAt.filter((at) => at <= index).length;
 }
 
-/** Returns `before`, extended if the entry or snapshot at `index` raises the cluster version. */
+/**
+ * Records that the entry or snapshot at `index` has cluster version `version`. Returns `before` with `index` appended
+ * once for each version gained.
+ */
 export function withVersionRaise(
   version: number,
   index: LogIndex,
@@ -36,8 +39,8 @@ export function withVersionRaise(
 }
 
 /**
- * Returns the log indexes of the cluster version's raises after `entries` are appended. Returns `raisedAt` itself if
- * nothing changes.
+ * Returns `raisedAt` as it will be after `entries` are written to the log. The entries may raise the cluster version,
+ * or overwrite an entry that raised it. Returns the same array if nothing changes.
  */
 export function versionRaisesAfter(
   raisedAt: VersionRaiseIndexes | undefined,

@@ -8,14 +8,17 @@ export interface ReadFault {
   readonly kind:
     /** The bytes were read, and fail their check. */
     | "damaged"
-    /** The system has returned an error. The file may be replaced from a verified copy, but never counts as empty. */
+    /**
+     * The operating system returned an error. The file may be replaced from a verified copy, but must never be treated
+     * as empty.
+     */
     | "unreadable"
     /** The file is valid, but of another cluster, member or format. It is never changed. */
     | "foreign";
   readonly error: RaftKvError;
 }
 
-/** Resolves to the outcome of `read`, which checks what it reads. Rejects only for a bug. */
+/** Runs `read`, which must read and verify a file, and classifies the outcome. Rejects only for a bug. */
 export function tryRead<T>(read: () => Promise<T>): Promise<FileReadOutcome<T>> {
   return read().then((value) => ({ kind: "intact", value }), classifyReadError);
 }

@@ -50,8 +50,8 @@ export class NoFilesError extends RaftKvError {
 }
 
 /**
- * Another member was started with --force-new-cluster, which excludes this one. server/lifecycle/next-step.ts appends
- * advice for the operator to the message.
+ * This member is no longer part of the cluster, because another member was started with --force-new-cluster.
+ * server/lifecycle/next-step.ts appends advice for the operator to the message.
  */
 export class LeftBehindError extends RaftKvError {
   constructor(message: string) {
@@ -69,7 +69,7 @@ export class NewerFormatError extends RaftKvError {
   }
 }
 
-/** Returns the error for a file of the format `found`. */
+/** Returns the error for a file that has format `found`, when this release reads format `known`. */
 export function wrongFormatError(path: string, found: number, known: number): RaftKvError {
   const what = describeFormat(found, known);
   return found > known ? new NewerFormatError(`${path}: ${what}`) : unusableFileError(path, what);

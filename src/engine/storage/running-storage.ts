@@ -71,14 +71,17 @@ export interface StorageParts {
   readonly lock: FileLock;
 }
 
-/** The storage of a running server. The order of its writes is at the top of server-storage.ts. */
+/**
+ * The storage of a running server. The comment at the top of server-storage.ts explains the order in which it writes
+ * its files.
+ */
 export class RunningStorage implements Storage {
   readonly fileScrubber: FileScrubber;
   readonly #parts: Omit<StorageParts, "snapshot">;
   readonly #scrubber: Scrubber;
   readonly #readBackVerifier: ReadBackVerifier;
   #snapshot: (Snapshot & { readonly name: string }) | null;
-  /** The last snapshot of this server's own state that was finished, until it is in use. */
+  /** A snapshot of this server's own state that is fully written, but not yet recorded in the state file. */
   #preparedSnapshot: FinishedSnapshot | null = null;
   /** The snapshot most recently received, or being received, from a leader. */
   #incomingSnapshot: IncomingSnapshotFile | null = null;
@@ -176,8 +179,8 @@ export class RunningStorage implements Storage {
     syncsEndMark: boolean = true,
   ): Promise<void> {
     const { commitFiles, endMark } = this.#parts;
-    // Do not record a commit index beyond the synced log, which can happen at a stop on a full disk. The next start
-    // would report those entries as lost.
+    // The commit index can be ahead of the synced log, for example when the server stops on a full disk. Do not record
+    // it then, because the next start would report the missing entries as lost.
     if (!isLessUpToDate(endMark.end, position)) await commitFiles.save(position, coversServed);
     if (syncsEndMark) await (coversServed ? endMark.recordCleanStop() : endMark.sync());
   }
@@ -354,7 +357,8 @@ export class RunningStorage implements Storage {
     );
     const raisedAt = withVersionRaise(version, snapshot.index);
     this.#incomingSnapshot = null;
-    // A snapshot that conflicts with the log may be behind the log's end, so move the end mark back first.
+    // The snapshot may end before the conflicting log that it replaces. Move the recorded end of the log back first, so
+    // that a restart does not report lost entries.
     if (isLessUpToDate(snapshot, { index: log.lastIndex, term: log.lastTerm }))
       await this.#parts.endMark.moveBackTo(snapshot);
     const received = { ...snapshotOf(content, segmentNumbers), path, release };
@@ -364,7 +368,10 @@ export class RunningStorage implements Storage {
     this.#parts.spareCopies.clearCachedMisses();
   }
 
-  /** Renames a finished snapshot, lets `save` record it in the state file, and hands the previous one to the retention rule. */
+  /**
+   * Makes a finished snapshot the current one: gives it its final name, and calls `save` to record it in the state
+   * file. The previous snapshot goes to `replacedFiles`, which decides when to delete it.
+   */
   async #activateSnapshot(
     finished: FinishedSnapshot | null,
     position: SnapshotPosition,
@@ -397,9 +404,9 @@ export class RunningStorage implements Storage {
   }
 
   /**
-   * Throws if a file that a restart needs has been deleted or moved. The sync of the log checks the file that it appends to:
-   * a write may be acknowledged in the first 5 ms after `rm -rf raft_state`, but none after that. The other files are checked
-   * in turn, one with every sixteenth write, because a check takes 1.7 µs.
+   * Throws if a file that a restart needs was deleted or moved. A check takes 1.7 µs, so only every sixteenth call
+   * checks a file, in rotation. The open log file is also checked when it is synced, so writes stop being acknowledged
+   * within 5 ms of an `rm -rf raft_state`.
    */
   #checkNextFileExists(): void {
     this.#persistCount += 1;

@@ -14,7 +14,7 @@ export type DamagedCopyPrefix = "damaged" | "damaged-running";
 export interface ServerFiles {
   readonly stateDir: string;
   readonly serverId: MemberId;
-  /** The path of the state file. A server exists only while this file does. */
+  /** The path of the state file. Its presence determines whether the server counts as created. */
   readonly stateFile: string;
   readonly stateFileTemporary: string;
   /** The directory with the log, snapshots, segments and lock. */
@@ -73,7 +73,7 @@ export function snapshotNamesNewestFirst(names: readonly string[]): readonly str
     .toSorted((a, b) => (snapshotIndexOf(b) ?? 0) - (snapshotIndexOf(a) ?? 0));
 }
 
-/** Returns the name under which a file is kept after the rebuild with this number (rebuild/damaged-files.ts). */
+/** Returns the file name for a numbered copy of the damaged file `name` (rebuild/damaged-files.ts). */
 export function damagedCopyName(number: number, name: string, series: DamagedCopyPrefix): string {
   return `${series}-${number}-${name}`;
 }
@@ -90,7 +90,10 @@ export function damagedCopyNumber(name: string, series: DamagedCopyPrefix): numb
  */
 export const DAMAGE_MARKER_FILE = "damage-found";
 
-/** An empty marker file: the cluster has a later incarnation of the member, so the next start rejoins. */
+/**
+ * An empty file that marks this directory as belonging to an earlier incarnation of the member. At its next start, the
+ * member rejoins the cluster instead of using these files.
+ */
 export const RETIRED_MARKER_FILE = "retired";
 
 /**
@@ -141,7 +144,10 @@ export function receivedSnapshotName(index: LogIndex): string {
 /** The file with the last known addresses of the other members (server/peer-hint.ts). */
 export const PEER_HINT_FILE = "peer-hint";
 
-/** The member's history of events and metrics (api/journal/record-file.ts). These files have no data of clients, and outlast a rejoin. */
+/**
+ * The files that record the member's past events and metrics (api/journal/record-file.ts). They contain no client data,
+ * and are kept across a rejoin.
+ */
 export const EVENTS_FILE = "events.jsonl";
 export const METRIC_SERIES_FILE = "series.jsonl";
 
@@ -153,7 +159,7 @@ export function isEventOrMetricsFile(name: string): boolean {
 export const CORRUPT_MARKER_FILE = "corrupt";
 export const DIVERGED_MARKER_FILE = "other-history";
 
-/** Returns whether a name in the server's directory is that of a log, snapshot or value file, finished or not, or CORRUPT_MARKER_FILE. */
+/** Returns whether `name` is a log, snapshot or segment file, even an unfinished one. CORRUPT_MARKER_FILE also counts. */
 export function isServerData(name: string): boolean {
   return (
     isLogFile(name) ||
@@ -164,7 +170,6 @@ export function isServerData(name: string): boolean {
   );
 }
 
-/** Returns whether a name in the server's directory is that of a log file. */
 export function isLogFile(name: string): boolean {
   return LOG_FILE_NAME.test(name);
 }

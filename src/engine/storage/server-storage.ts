@@ -10,25 +10,26 @@
  *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/store/value-segment.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
- *   <stateDir>/server_<i>/reserve             disk space for the way out of a full disk (reserve.ts)
- *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
+ *   <stateDir>/server_<i>/reserve             space that is released when the disk is full (reserve.ts)
+ *   <stateDir>/server_<i>/commit-hint         a recent commit index (commit-files.ts)
  *   <stateDir>/server_<i>/synced-end          how far the log was synced (end-mark.ts)
  *   <stateDir>/server_<i>/state-copy.json     a copy of the state file, which may lag
- *   <stateDir>/server_<i>/set-aside-<n>/      files that are no longer used, and not proven to be replaced (set-aside.ts)
+ *   <stateDir>/server_<i>/set-aside-<n>/      unused files that may hold the only copy of some data (set-aside.ts)
  *
  * server-files.ts names the marker files and the other small files.
  *
  * One rule makes every change safe: a log, snapshot or segment file counts only while the state file names it. So a file is
- * complete and durable before it is named, and it is deleted after it is named no longer. The state file itself is
+ * complete and durable before it is named, and it is deleted only after its name is removed. The state file itself is
  * replaced as a whole.
  *
  * Order of writes:
  *   create     the directories, the snapshot if there is one, the state file
- *   persist    term and vote, then the changes of the log in order, one sync, and the mark. Nothing is acknowledged before that.
+ *   persist    term and vote, then the changes of the log in order, one sync, and synced-end. Only then is a write acknowledged.
  *     append, truncate    see disk-log.ts
- *     compact             sync the log, rename the snapshot, name it and the remaining log, retire the one before it
- *     and the old log files (retention/)
- *     install             rename the snapshot, name it and no log, delete the whole log, retire the snapshot before it
+ *     compact             sync the log, rename the snapshot, record it and the remaining log in the state file,
+ *                         and pass the previous snapshot and the old log files to retention/
+ *     install             rename the snapshot, record it and an empty log in the state file, delete the whole log,
+ *                         and pass the previous snapshot to retention/
  *   checkpoint sync the value segments and the directory, write and sync the snapshot file, then "compact"
  *   force      see forced-cluster.ts
  *   erase      the marker files, the state file, then everything else
@@ -44,7 +45,7 @@
  *   a named file is missing, except for values     refuse
  *   a values file is missing or damaged            open, and mark its segment: the running member repairs the values
  *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
- *   a log that ends before the snapshot or the mark   refuse: it has lost its end
+ *   a log that ends before the snapshot or synced-end   refuse: it has lost its end
  *   a file that cannot be opened or read           refuse, with the error of the system
  *   a term that is later than currentTerm          refuse: the state file is older than the rest
  *   a log that goes on in unreferenced files       refuse: the state file is an older copy
@@ -53,8 +54,8 @@
  *   a lock held by another process                 refuse
  *   files with other names                         leave them alone
  *
- * A refusal names the file and changes no data. It need not end the start: server/files.ts repairs damage with rebuild/, and opens
- * the files again. Before the first attempt, it uses copies/ to make a copy of a running member consistent.
+ * A refusal names the file and changes no data. Startup may still succeed: server/files.ts repairs damage with rebuild/, and opens
+ * the files again. Before the first attempt, copies/ repairs a directory that was copied while its member ran.
  */
 import { assert } from "../../base/assert.ts";
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
@@ -169,8 +170,9 @@ export async function createServerStorage(
 }
 
 /**
- * Opens a server's files, and keeps their lock until the storage is closed. Rejects with RaftKvError "failedPrecondition"
- * or "corruption" as the table above says.
+ * Opens a server's files, and holds their lock until the storage is closed. Rejects with RaftKvError "corruption" for
+ * damaged files, and with "failedPrecondition" if the files are locked, absent, or from another server, cluster or
+ * format.
  */
 export async function openServerStorage(
   plainFs: FileSystem,
@@ -203,8 +205,8 @@ export async function openServerStorage(
       replacedFiles,
     );
     const { identity, hardState } = state;
-    // Startup does not wait on a full disk. It deletes the old files that were kept for followers and backups, and
-    // fails if that is not enough.
+    // During startup, a write does not wait for free disk space. It frees the reserve and the old files kept for
+    // followers and backups, and fails if that is not enough.
     const { whenFull } = options;
     let isOpen = false;
     const drawOrWait: DiskFullHandler = async (error) => {
@@ -248,8 +250,8 @@ export async function openServerStorage(
       EndMark.open(retryingFs, directory, identity.clusterId, found.last),
     );
     await copyState(state);
-    // Sync even if nothing has changed: the previous process may have been killed right after deleting its clean-stop
-    // marker, which must not reappear after a power loss.
+    // Sync even if nothing has changed. The previous process may have deleted the file that records a clean stop, and
+    // been killed before its own sync. That file must not reappear after a power loss.
     await closeOnError(log, () => closeOnError(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
     const parts = {
@@ -294,8 +296,8 @@ async function truncateSegmentFiles(
   segments: readonly OpenSegment[],
 ): Promise<void> {
   for (const { number, segment, values } of segments) {
-    // Deletions grow only the keys file, so this check misses them. Their few surplus bytes stay until the segment is
-    // garbage-collected.
+    // This also skips a segment in which only the keys file has grown, because only deletions were appended. Those few
+    // extra bytes stay until the segment is garbage-collected.
     if (values.file.size <= segment.values.size) continue;
     // Do not cut a damaged segment: its file may not be the one that the checkpoint describes.
     if (segment.damage !== null) continue;
@@ -307,8 +309,8 @@ async function truncateSegmentFiles(
 }
 
 /**
- * Deletes the files of a server. Files that no server has created stay, and so does a directory that contains any.
- * Rejects with RaftKvError "failedPrecondition" while the server is running.
+ * Deletes the files of a server. Unknown files are kept, along with the directory that contains them. Rejects with
+ * RaftKvError "failedPrecondition" while the server is running.
  */
 export async function eraseServer(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<void> {
   const files = serverFiles(stateDir, serverId);
@@ -379,7 +381,7 @@ async function removeMarkerFiles(
   if (marks.length > 0) await fs.syncDirectory(directory);
 }
 
-/** Deletes the state file, durably. From then on there is no server. */
+/** Deletes the state file durably. From then on the server counts as erased, even if its other files remain. */
 async function removeState(fs: FileSystem, files: ServerFiles): Promise<void> {
   if ((await fs.listDirectory(files.stateDir)) === null) return;
   await removeFile(fs, files.stateFileTemporary, "noData");

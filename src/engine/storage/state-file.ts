@@ -22,8 +22,8 @@
  * The checksum is there because a wrong digit in a term or vote is still JSON, and would let a server vote twice. A file
  * with a right checksum and format is what a raftkv wrote, so its shape is not checked again.
  *
- * `server_<i>/state-copy.json` is written after the state file, and never synced. It may lag, so it proves no vote. It shows that a state
- * file is an older copy, and names the files of a member whose state file is damaged.
+ * `server_<i>/state-copy.json` is written after the state file, and never synced. It may therefore lack the latest
+ * vote. It is used to detect an outdated state file, and to find a member's files if the state file is damaged.
  */
 import { crc32 } from "node:zlib";
 
@@ -54,7 +54,10 @@ export interface ServerState {
   readonly log: readonly string[];
   /** The log indexes at which the cluster version was raised; absent at the first version. */
   readonly raisedAt?: VersionRaiseIndexes | undefined;
-  /** The numbers of the snapshot's segments, in its order. Absent if the keys are in the snapshot file itself. */
+  /**
+   * The file numbers of the snapshot's segments, in the order in which the snapshot lists them. Absent if the keys are
+   * in the snapshot file itself.
+   */
   readonly segments?: readonly number[] | undefined;
 }
 
@@ -83,12 +86,12 @@ export class StateFile {
     return this.#current;
   }
 
-  /** Whether the file, or its copy, may differ from `current`. */
+  /** Whether a save is in progress, so that the file on disk may differ from `current`. */
   get isSaving(): boolean {
     return this.#isSaving;
   }
 
-  /** Replaces these parts of the content. They are durable when this resolves. */
+  /** Rewrites the state file with `changes` applied, and resolves when it is durable. */
   async save(changes: Partial<ServerState>, syncNamed?: SyncReferencedFiles): Promise<void> {
     const next = { ...this.#current, ...changes };
     this.#isSaving = true;
@@ -99,7 +102,7 @@ export class StateFile {
   }
 }
 
-/** Writes the copy of the state file, if the disk allows it. */
+/** Writes the copy of the state file, and ignores disk errors. */
 export async function writeStateCopy(fs: FileSystem, directory: string, state: ServerState): Promise<void> {
   await fs.writeFile(`${directory}/${STATE_COPY_FILE}`, encodeStateFile(state)).catch(nullIfExpected);
 }
@@ -111,7 +114,10 @@ export async function readStateCopy(fs: FileSystem, directory: string): Promise<
   return copy.kind === "intact" ? copy.value : null;
 }
 
-/** Returns whether `copy` has an incarnation, a term or a vote that `state` has forgotten. */
+/**
+ * Returns whether the state file is outdated: its `copy` has a later incarnation or term, or a vote that the state file
+ * lacks.
+ */
 export function isOlderThanCopy({ identity, hardState }: ServerState, copy: ServerState | null): boolean {
   if (copy?.identity.clusterId !== identity.clusterId || copy.identity.serverId !== identity.serverId)
     return false;
@@ -208,7 +214,10 @@ function parseObject(path: string, bytes: Uint8Array): StateFileFields {
   }
 }
 
-/** Returns whether the checksum proves that only the number of the format is damaged. */
+/**
+ * Returns whether the checksum would match with a supported number in `format`. If so, that field is damaged, and the
+ * file is not from another release.
+ */
 function isOnlyFormatFieldDamaged(fields: object, checksum: string): boolean {
   for (let format = BASE_FILE_FORMAT; format <= NEWEST_FORMAT; format++)
     if (checksum === checksumOf({ ...fields, format })) return true;

@@ -1,6 +1,7 @@
 /**
- * Tells the files that a member has written from a copy of them (rule P20). The mark of the log's end records their origin: stamps of the mark
- * itself, of its directory, and of the lock file, which no member ever writes to.
+ * Distinguishes the files that a member wrote from a copy of them (rule P20). The end mark, the file that records where
+ * the log ends, stores a fingerprint of file metadata. The fingerprint covers the end mark itself, the directory, and
+ * the lock file, to which no member ever writes.
  *
  *   what has happened                                      what differs                   verdict
  *   mv, a reboot, a snapshot of the volume, damage         nothing                        original
@@ -32,8 +33,9 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
 }
 
 /**
- * Classifies the files by comparing their fingerprint with `recorded`, from the end mark. Release 0.4 recorded none:
- * its mark counts as copied unless it was modified well after its creation.
+ * Detects copied files by comparing the directory's fingerprint with `recorded`, the one stored in the end mark file.
+ * Release 0.4 stored no fingerprint. Its files count as a copy if the end mark was last modified before, or just after,
+ * its creation time.
  */
 export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
   if (recorded === undefined) {

@@ -1,9 +1,10 @@
 /**
- * Finds a checkpoint, its segments and the log after it in a directory whose state file is from another moment than the other files.
+ * Finds recovery candidates in a directory whose state file is older or newer than the other files. A candidate
+ * consists of a checkpoint, its segments and the log after it.
  *
- * Each such recovery candidate is a state that the member has had: a checkpoint has only committed entries, it names
- * its segments by their checksums, and
- * each log file names the entry before it (Log Matching, Raft §5.3). The caller decides whether that state is recent enough.
+ * Every candidate is a state that the member really had. A checkpoint has only committed entries and identifies its
+ * segments by checksum, and each log file names the entry before it (Log Matching, Raft §5.3). The caller decides
+ * whether a candidate is recent enough.
  */
 import { crc32 } from "node:zlib";
 import { isCorruptionError } from "../../../base/errors.ts";
@@ -44,7 +45,10 @@ export interface RecoveryCandidate {
   readonly logEndOffset: number;
   /** Whether a partial record follows the last entry. */
   readonly hasTornWrite: boolean;
-  /** Whether the last log file ends inside a record, at a size that it never had while it was written. */
+  /**
+   * Whether the last log file was cut off: it ends inside a record, and the member's own writes cannot have produced
+   * its size.
+   */
   readonly isTruncated: boolean;
   /**
    * Whether the last log file has entries after a run of NULs. That happens if the member appends while a copy tool
@@ -60,7 +64,7 @@ interface Directory {
   readonly path: string;
   readonly names: readonly string[];
   readonly state: ServerState;
-  /** Whether a damaged log file ends a candidate's log, instead of ruling the candidate out. */
+  /** If true, a candidate's log ends at the first damage. If false, a candidate with a damaged log file is rejected. */
   readonly stopsAtDamage: boolean;
 }
 
@@ -95,8 +99,8 @@ export async function* recoveryCandidates(
 }
 
 /**
- * Resolves to the first candidate with all entries that the directory's files show to exist, or to null. Rejects if a
- * file is unreadable or belongs to another member.
+ * Resolves to the first candidate that is not known to lack log entries, or to null. Rejects if a file is unreadable or
+ * belongs to another member.
  */
 export async function findCompleteCandidate(
   fs: FileSystem,
@@ -115,8 +119,8 @@ async function buildCandidate(directory: Directory, name: string | null): Promis
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   const { names: log, entries, ...chain } = await readLogChainAfter(directory, base);
-  // A member keeps the log file that contains its checkpoint's last entry, unless that entry ends the file. So a
-  // candidate without it is incomplete.
+  // A candidate without log files may be incomplete: a member keeps the log file that contains the checkpoint's last
+  // entry, unless that entry is the last in the file.
   const lacksLog = state.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
   if (log.length === 0 && (name === state.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList
@@ -148,14 +152,17 @@ async function findForcedClusterCheckpoint(
   return clusterId === state.identity.clusterId ? null : name;
 }
 
-/** Returns the last entry that existed when a log file or a checkpoint was begun; 0 for other files. */
+/**
+ * Returns the log index that the member must have reached to create the log file or checkpoint `name`. Returns 0 for
+ * other files.
+ */
 function lastIndexImpliedBy(name: string): LogIndex {
   return isLogFile(name) ? fileNumberOf(name) - 1 : (snapshotIndexOf(name) ?? 0);
 }
 
 /**
- * Resolves to the log files that follow the entry `base` without a gap. Rejects for a damaged record, unless it was
- * merely copied while it was being written.
+ * Reads the log files that follow the entry `base` without a gap. Rejects if a record is damaged. A record that was
+ * copied while the member was still writing it does not count as damaged.
  */
 async function readLogChainAfter(directory: Directory, base: SnapshotPosition): Promise<LogChain> {
   const { fs, path, names, state, stopsAtDamage } = directory;
@@ -202,8 +209,8 @@ async function readLogChainAfter(directory: Directory, base: SnapshotPosition): 
 }
 
 /**
- * Returns whether the record at `offset` was not yet written when it was copied. NULs that start at a sector boundary
- * inside the record indicate a lost block instead.
+ * Returns whether the record at `offset` was copied before it was fully written, so that it ends in NULs. Returns false
+ * if the NULs start at a sector boundary inside the record, because that indicates a lost disk block.
  */
 function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
   const nul = bytes.indexOf(0, offset);
@@ -214,7 +221,10 @@ function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
   return bytes.subarray(nul, nul - (nul % SECTOR_BYTES) + SECTOR_BYTES).every((byte) => byte === 0);
 }
 
-/** Resolves to the numbers of the segments; null if one is missing. A keys file has the checksums of its values, so it identifies both files. */
+/**
+ * Resolves to the file number of each segment, or to null if a segment is missing. Only the checksums of the keys files
+ * are compared, because a keys file contains the checksums of its values.
+ */
 async function findSegments(
   { fs, path, names, state }: Directory,
   segments: readonly SegmentInfo[],

@@ -8,8 +8,8 @@ import { removeFile } from "./removal.ts";
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
 /**
- * A large file that is written under a temporary name, while the server goes on with its work. The caller renames it when
- * it is finished. One call at a time. After a rejection, only `abandon` may be called.
+ * A large file that is written in the background under a temporary name. The caller renames it after `finish`. Calls
+ * must not overlap. After a call has failed, only `abandon` may be called.
  */
 export class DraftFile {
   readonly path: string;

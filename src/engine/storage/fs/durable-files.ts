@@ -7,14 +7,14 @@ import { renameOver, removeFile } from "./removal.ts";
 /** The errors for a directory that this process may not open. */
 const PERMISSION_ERRORS: ReadonlySet<unknown> = new Set(["EACCES", "EPERM"]);
 
-/** Returns where replaceFile writes the new content first. After a crash, a file with this name means nothing. */
+/** Returns the path to which `replaceFile` writes before its rename. A file that a crash leaves there can be ignored. */
 export function temporaryPath(path: string): string {
   return `${path}.tmp`;
 }
 
 /**
- * Syncs the files that a file's new content refers to. Runs in parallel with the sync of that content, which saves one
- * wait for the disk.
+ * A callback of `replaceFile` that syncs the other files to which the new content refers. It runs in parallel with the
+ * sync of the new content, which saves one wait for the disk.
  */
 export type SyncReferencedFiles = () => Promise<unknown>;
 

@@ -60,8 +60,10 @@ export interface FileSystem {
   syncDirectory(path: string): Promise<void>;
   /**
    * Opens a file for reading, or resolves to null if it does not exist. An open file stays readable after it is
-   * removed. With `staysOnDisk`, the caller promises not to move or remove the file. It can then be reopened on demand,
-   * so any number of such files can be open.
+   * removed.
+   *
+   * With `staysOnDisk`, the caller promises not to move or remove the file. Its descriptor can then be closed and
+   * reopened on demand, so the descriptor limit does not restrict the number of such files.
    */
   openRead(path: string, staysOnDisk?: boolean): Promise<ReadFile | null>;
   /**
@@ -70,8 +72,8 @@ export interface FileSystem {
    */
   openAppend(path: string, paddingBytes?: number): Promise<AppendFile>;
   /**
-   * Takes a lock, which ends with this process at the latest. Resolves to null if it is taken, by this process or another.
-   * Creates a file at `path`, which must not be opened.
+   * Creates and locks a file at `path`. Resolves to null if any process, including this one, already holds the lock.
+   * The lock is released when the process exits. Other code must not open the lock file.
    */
   lock(path: string): Promise<FileLock | null>;
 }
@@ -94,7 +96,7 @@ export function toBufferList(data: AppendData): readonly Uint8Array[] {
   return data instanceof Uint8Array ? [data] : data;
 }
 
-/** A file that is open for appending. One call at a time, but `append` may run beside `sync`. */
+/** A file that is open for appending. Calls must not overlap, except that `append` and `overwrite` may run during a `sync`. */
 export interface AppendFile {
   /** The size of the appended data in bytes, without the preallocated padding. */
   readonly size: number;
@@ -104,8 +106,8 @@ export interface AppendFile {
    */
   append(data: AppendData): Promise<void>;
   /**
-   * Writes NULs after the end, which later appends overwrite. Readers see them, and `truncate` removes them. Writes fewer, or none, if
-   * the disk is full.
+   * Preallocates space by writing NULs after the data. Later appends overwrite this padding, readers see it, and
+   * `truncate` removes it. On a full disk, the padding may be shorter than requested.
    */
   pad(byteLength: number): Promise<void>;
   /**

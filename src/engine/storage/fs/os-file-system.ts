@@ -36,14 +36,14 @@ export interface FileMeter {
   synced(durationMs: number): void;
 }
 
-/** How often to retry when the lock file is replaced while we lock it. */
+/** The limit on attempts to lock a file that keeps being replaced. */
 const MAX_LOCK_ATTEMPTS = 10;
 
 /** Errors that may be over a moment later: no free space, quota exceeded, no free descriptor in this process or system. */
 const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
 
 /**
- * How often syncs check that the path still leads to the file. A check takes 3 µs: with one for every sync, that was 3 % of a
+ * The minimum time between checks that an open file is still at its path. A check in every sync would cost 3 % of a
  * busy follower's CPU time.
  */
 const PATH_CHECK_INTERVAL_MS = 5;
@@ -74,7 +74,7 @@ export class OsFileSystem implements FileSystem {
   /** `meterOf` returns the recorder of write and sync durations for a file that is opened for appending. */
   constructor(meterOf: (path: string) => FileMeter | null = () => null) {
     this.#meterForPath = meterOf;
-    // The files have keys and values. Other users of the machine must not read them, nor the logs of the servers.
+    // Other users of the machine must not be able to read the data files or the server logs.
     restrictUmask();
   }
 
@@ -168,8 +168,8 @@ export class OsFileSystem implements FileSystem {
   }
 
   /**
-   * Bun has no file locks, so this begins an exclusive SQLite transaction. The kernel releases its lock when the process
-   * ends. eraseServer removes the lock file while it holds the lock, so check that `path` still leads to the locked file.
+   * Uses an exclusive SQLite transaction, because Bun has no file locks. The kernel releases the lock at process exit.
+   * Retries if the locked file is no longer at `path`, because `eraseServer` may have deleted it meanwhile.
    */
   async lock(path: string): Promise<FileLock | null> {
     for (let attempts = 0; attempts < MAX_LOCK_ATTEMPTS; attempts++) {

@@ -1,7 +1,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "./file-system.ts";
 
-/** The path of a member's directory no longer leads to it. No file at that path may be used. */
+/** A member's directory was deleted, moved or replaced while the member ran. Any files now at that path must not be used. */
 export class ReplacedDirectoryError extends RaftKvError {
   constructor(path: string) {
     super(

@@ -1,7 +1,8 @@
 /**
- * The only module that removes, shortens or replaces the files of a member (rule P15). `tests/architecture.test.ts` enforces that. Each
- * caller names its evidence that no acknowledged data goes with the bytes. Files without such evidence are set aside
- * (rebuild/set-aside.ts). A member calls this with a file system that is pinned to its directory (pinned-file-system.ts).
+ * The only module that may remove, truncate or replace a member's files (rule P15, enforced by
+ * `tests/architecture.test.ts`). Each caller must pass the reason why no acknowledged data is lost. If no reason
+ * applies, the file is set aside instead (rebuild/set-aside.ts). Members pass a file system that fails if their
+ * directory was replaced (pinned-file-system.ts).
  */
 import { basename } from "node:path";
 import { assert } from "../../../base/assert.ts";
@@ -9,15 +10,15 @@ import type { AppendFile, FileSystem } from "./file-system.ts";
 
 export type SafeRemovalReason =
   /**
-   * The file holds no data: it is a marker, lock, reserve or temporary file. This also covers bytes that were read and
-   * contain no record.
+   * The removed bytes hold no data. Either they were read and contain no record, or the file is only a marker, a lock,
+   * a reserve of disk space or a temporary file.
    */
   | "noData"
   /** The caller has just written the file, and the state file has never referred to it. */
   | "neverUsed"
   /** The bytes are a torn write, or entries that a leader has replaced. */
   | "uncommitted"
-  /** The state file durably names a checkpoint and a log that have the data. */
+  /** The data is also in the checkpoint and log files that the durable state file refers to. */
   | "covered"
   /** A durable copy of the data has passed its checksums. */
   | "verifiedCopy"

@@ -8,7 +8,7 @@ export interface DescriptorSyscalls {
   close(descriptor: number): void;
 }
 
-/** The files that are open, oldest first. */
+/** Limits the number of open descriptors by closing the files that were opened first. */
 export class OpenFiles {
   readonly #maxOpen: number;
   readonly #syscalls: DescriptorSyscalls;
@@ -56,7 +56,7 @@ export class ReopenedFile {
   #descriptor = -1;
   #isClosed = false;
 
-  /** Opens the file. Throws the error of the system. */
+  /** Opens the file, and throws the system call's error if that fails. */
   constructor(path: string, openFiles: OpenFiles) {
     this.path = path;
     this.#openFiles = openFiles;
@@ -64,8 +64,8 @@ export class ReopenedFile {
   }
 
   /**
-   * Returns a descriptor, which is valid only until another file is used, so not for asynchronous reads. Throws if open
-   * fails.
+   * Returns the descriptor, and reopens the file if necessary, which may throw. Use the descriptor only for synchronous
+   * reads, because opening another file may close it.
    */
   get fd(): number {
     if (this.#descriptor >= 0) return this.#descriptor;

@@ -1,6 +1,6 @@
 /**
- * A file that holds disk space for the time when the disk is full (rule I8). A write that finds no space shortens it, and is repeated.
- * Its content means nothing, so it is never read. node/maintenance/disk-policy.ts decides its size.
+ * A file that reserves disk space (rule I8). When a write fails on a full disk, the reserve file is shortened and the
+ * write is retried. The file's content is never read. node/maintenance/disk-policy.ts decides its size.
  */
 import { isDiskFull, nullIfExpected, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
@@ -10,13 +10,13 @@ import { truncateOpenFile, removeFile } from "./removal.ts";
 /** The name must not change, because earlier releases delete this file by name when they erase a member. */
 const RESERVE_FILE_NAME = "reserve";
 const MIB = 1024 * 1024;
-/**
- * The reserve file shrinks by only a fraction of `unitBytes` at a time, because another program may take whatever space
- * is free.
- */
+/** The reserve frees only a fraction of `unitBytes` at a time, because another program may take any space that is left free. */
 const SHRINK_STEPS_PER_UNIT = 4;
 const RANDOM_FILL_BYTES = 256 * 1024;
-/** The growth per `resize` is limited, because a write that needs the reserve must wait for it. */
+/**
+ * The most that one `resize` adds. This keeps a resize short, because a write that needs reserved space must wait until
+ * the resize ends.
+ */
 const MAX_GROWTH_BYTES = 4 * MIB;
 /**
  * A reserve above this size is synced as it grows. The kernel would otherwise flush all of it at once, and delay the
@@ -34,8 +34,9 @@ export class DiskReserve {
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
   readonly unitBytes: number;
   /**
-   * The file operations that have failed on a full disk and are being retried. The reserve does not grow meanwhile.
-   * Otherwise an operation that lacks inodes, not space, would drain the refilled reserve for ever.
+   * The file operations that have failed on a full disk and are being retried. The reserve does not grow while there
+   * are any. An operation may keep failing because the disk is out of inodes, and the reserve would then be refilled
+   * and drained in an endless loop.
    */
   readonly callsAwaitingSpace = new Set<object>();
   readonly #fs: FileSystem;
@@ -87,7 +88,7 @@ export class DiskReserve {
     return this.#releaseCount > before;
   }
 
-  /** Returns a view of `fs` whose writes find the disk full only when the reserve is used up. */
+  /** Wraps `fs` so that a write on a full disk takes space from the reserve. The write fails only when the reserve is used up. */
   wrapFileSystem(fs: FileSystem): FileSystem {
     const drawOrFail = async (error: RaftKvError): Promise<void> => {
       if (!(await this.releaseSpace(error))) throw error;

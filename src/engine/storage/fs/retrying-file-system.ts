@@ -1,7 +1,7 @@
 import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 
-/** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
+/** Handles a file operation's "diskFull" error. Resolves when the operation should be retried, or rejects to give up. */
 export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
 
 /** The reserve file (reserve.ts), which frees disk space for calls that have failed on a full disk. */
@@ -15,9 +15,9 @@ interface SpaceReserve {
 type RetryCall = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
 
 /**
- * Returns a view of `fs` in which no call fails with "diskFull". A call that finds no free disk space, or no free file
- * descriptor, is undone and repeated until it succeeds. So the storage of a running server need not know: its writes take
- * longer while the disk is full, and are not acknowledged before they are done.
+ * Wraps `fs` so that a call that fails with "diskFull" is undone and retried, until it succeeds or `whenFull` rejects.
+ * "diskFull" also covers a lack of file descriptors. The rest of storage therefore need not handle a full disk: its
+ * writes just take longer.
  */
 export function retryingFileSystem(
   fs: FileSystem,

@@ -1,6 +1,7 @@
 /**
- * Converts the entries of format 1. Whether a write repeats an earlier one follows from the log before it, so every server
- * that has an entry converts it to the same bytes, wherever its snapshot is and whether the entry is committed or not.
+ * Converts log entries of format 1 to the current format. Duplicate writes become no-ops. Whether a write is a
+ * duplicate depends only on the preceding log, not on a server's snapshot or commit index, so all servers convert an
+ * entry to the same bytes.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { encodeText } from "../../../base/text.ts";

@@ -5,7 +5,7 @@
  *   <crc> {"index":1,"term":1,"synced":0,"kind":"put","key":"k","value":"v"}
  *   <crc> {"sealed":true,"nextIndex":2}        once the next file is durable
  *
- * `synced`: the log was durable up to that index. A torn write is told from corruption as in log-file.ts.
+ * `synced`: the log was durable up to that index. A torn write is distinguished from corruption as in log-file.ts.
  */
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
@@ -58,7 +58,7 @@ const ENTRY_KINDS: ReadonlySet<string> = new Set(["noop", "configuration", "put"
 /** The header is synced before any entry is appended, so a file above this size once had a complete header. */
 const MAX_HEADER_BYTES = 512;
 
-/** Returns whether the file is what a crash leaves while its header is written. */
+/** Returns whether a crash interrupted the write of the file's header. */
 export function hasIncompleteHeader(bytes: Buffer): boolean {
   return bytes.length <= MAX_HEADER_BYTES && !bytes.includes(NEWLINE);
 }

@@ -3,9 +3,10 @@
  *
  *   1. Write the snapshot and the log under their new names, beside the old files.
  *   2. Replace the state file.
- *   3. The start goes on as always, and deletes the files that the state file does not name: the old ones.
+ *   3. Continue with normal startup, which deletes the old files because the state file does not list them.
  *
- * Before step 2 the old release can still run with the directory, and the next conversion begins anew.
+ * If the conversion is interrupted before step 2, the old release can still use the directory, and the next conversion
+ * starts over.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { encodeStateSections } from "../../kv/state/kv-state.ts";
@@ -96,8 +97,8 @@ async function writeLog(
   if (entries.length === 0) return [];
   const { index, term } = snapshot?.info.position ?? LOG_ORIGIN;
   const records = new LogRecords();
-  // The file is synced before it is used. Mark every entry as following a sync, so that damage is never mistaken for a
-  // torn write.
+  // The whole file is synced before it is used, so it cannot contain a torn write. `followsSync` tells recovery that
+  // the preceding entries were durable, so that damage to them is reported as corruption.
   for (const entry of entries) records.add({ entry, followsSync: true });
   const name = logFileName(index + 1);
   const path = `${directory}/${name}`;

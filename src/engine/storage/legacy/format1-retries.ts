@@ -1,6 +1,6 @@
 /**
- * Decides which writes in a log of format 1 take effect, by the rules of the release that wrote it. They differ from those
- * of kv/retries/sessions.ts, and must never change.
+ * Detects duplicate writes in a log of format 1, exactly as the release that wrote the log did. These rules differ from
+ * those in kv/retries/sessions.ts, and must never change.
  */
 import { FifoMap } from "../../kv/retries/fifo-map.ts";
 import type { Format1Ids } from "./format1-log-file.ts";
@@ -8,13 +8,16 @@ import type { Format1Ids } from "./format1-log-file.ts";
 interface Session {
   /** The lowest call number that the frontend may still retry. */
   readonly lowestPendingCall: number;
-  /** Calls below this number are forgotten. It advances towards `pending` by at most MAX_CALLS_FORGOTTEN_AT_ONCE per call. */
+  /**
+   * Calls below this number are forgotten. Each call moves it towards `lowestPendingCall`, by at most
+   * MAX_CALLS_FORGOTTEN_AT_ONCE.
+   */
   readonly lowestRetainedCall: number;
-  /** The highest call number that was evicted from the full table of applied calls while the frontend could still retry it. */
+  /** The highest call number that was evicted from `calls` for lack of capacity, although the frontend could still retry it. */
   highestEvictedCall: number;
   /**
-   * The number of the session's first call; 0 if no session had expired by then. Earlier calls may have been applied in
-   * an expired session, so their retries are refused.
+   * The number of the call that opened this session. Retries of earlier calls are refused, because an expired session
+   * may have applied them. 0 if no session had expired when this one was opened.
    */
   readonly firstCallNumber: number;
 }
@@ -22,7 +25,7 @@ interface Session {
 const MAX_CALLS_FORGOTTEN_AT_ONCE = 256;
 
 export class Format1Retries {
-  /** Fingerprints by "clientId/requestId". */
+  /** The fingerprint of each applied request's keys and values, by "clientId/requestId". */
   readonly requests: FifoMap<string>;
   /** The set of applied calls. Key and value are both "routerId/routerCall". */
   readonly calls: FifoMap<string>;
@@ -37,7 +40,7 @@ export class Format1Retries {
     this.#hasExpiredSessions = expiredSessions > 0;
   }
 
-  /** Returns whether the next write of the log takes effect, and remembers it. */
+  /** Records the log's next write. Returns false if the write must be skipped as a possible duplicate. */
   admit(ids: Format1Ids, fingerprint: string): boolean {
     if (ids.routerId !== undefined && !this.#admitCall(ids)) return false;
     if (ids.clientId === undefined) return true;

@@ -21,7 +21,10 @@ import { readRequiredFile, requireKnownTerm } from "../recovery/log-recovery.ts"
 export interface Format1Server {
   readonly state: Format1State;
   readonly snapshot: SnapshotContent | null;
-  /** The entries after the snapshot, committed or not. Earlier ones cannot be converted, because their effect is unknown. */
+  /**
+   * The entries after the snapshot, committed or not. Earlier entries cannot be converted, because it is no longer
+   * known which of them were duplicates.
+   */
   readonly entries: readonly Entry[];
   /** Log messages that describe the changes which startup makes to the files. */
   readonly repairs: readonly string[];
@@ -32,7 +35,7 @@ interface LogFile extends Format1LogFile {
   readonly entries: readonly Format1Entry[];
 }
 
-/** Resolves to null unless the server has a state file of format 1. */
+/** Reads the server's state file. Resolves to null if the file is missing or is not in format 1. */
 export async function readFormat1State(
   fs: FileSystem,
   { stateFile }: ServerFiles,
@@ -41,7 +44,10 @@ export async function readFormat1State(
   return bytes === null ? null : decodeFormat1State(stateFile, bytes);
 }
 
-/** Reads and converts the files in memory. Resolves to null unless they have format 1. Rejects like `readServer`. */
+/**
+ * Reads the server's files and converts them in memory. Resolves to null if they are not in format 1. Rejects with the
+ * same errors as `readServer`.
+ */
 export async function readFormat1Server(
   fs: FileSystem,
   files: ServerFiles,
@@ -125,8 +131,8 @@ function entriesAfter(
   }
   const entries = logFiles.flatMap((logFile) => logFile.entries);
   const isInstalled = isSamePosition(snapshot, installingSnapshot);
-  // Installing a snapshot empties the old log, begins the new one, and deletes the old one. A crash in between leaves a
-  // harmless gap.
+  // To install a snapshot, format 1 emptied the old log file, created a new one, and then deleted the old one. A crash
+  // before the deletion leaves a harmless gap between the two files.
   if (isInstalled && entries.length === 0 && isSamePosition(snapshot, last.last)) return [];
   requireNoGap(logFiles);
   const reaches = (position: SnapshotPosition): boolean =>

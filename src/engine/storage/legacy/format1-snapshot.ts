@@ -10,8 +10,8 @@
  *   ,["<crc>",{"end":{"sections":5,"checksum":"<CRC-32 of all lines before this one>"}}]
  *   ]
  *
- * It is converted to sections of format 4, with every key at revision 1. Routed calls and sessions only decide what the log
- * after it means: the frontends that they belong to have stopped.
+ * It is converted to sections of format 4, with every key at revision 1. Routed calls and sessions are not converted,
+ * because their frontends have stopped. They are read only to detect duplicate writes in the log after the snapshot.
  */
 import { crc32 } from "node:zlib";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";

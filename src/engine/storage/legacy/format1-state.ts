@@ -1,6 +1,6 @@
 /**
- * The state file of format 1. It names no files: every log and snapshot file in the server's directory counts. Its
- * checksum is the CRC-32 of the other fields as compact JSON.
+ * The state file of format 1. It does not list the log and snapshot files, which are found by listing the server's
+ * directory. Its checksum is the CRC-32 of the other fields as compact JSON.
  */
 import { crc32 } from "node:zlib";
 import { jsonOrNull } from "../../../base/json-bytes.ts";
@@ -34,7 +34,7 @@ interface Format1StateFields extends MemberFields {
   readonly membersFrom?: LogIndex;
   readonly currentTerm: Term;
   readonly votedFor: MemberId | null;
-  /** The server does not vote before it has an entry of a later term. */
+  /** The server does not vote until its log has an entry with a term higher than this. */
   readonly abstainsThrough?: Term;
   /** The server does not vote before it has this entry. */
   readonly abstainsTo?: LogIndex;

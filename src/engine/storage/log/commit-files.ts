@@ -1,10 +1,11 @@
 /**
- * Two small files tell a start how much of the log is committed (rule P12). Each is one text record with the cluster and the position
- * of a committed entry. One that is missing or damaged, or whose entry is not in the log, is ignored: the leader then supplies the commit index.
+ * Two small files tell a starting server how much of its log is committed (rule P12). Each holds the cluster id and the
+ * position of a committed entry. A file is ignored if it is damaged or if its entry is not in the log. The leader then
+ * supplies the commit index.
  *
- *   the commit hint   Overwritten while the server runs, and never synced. It may be old, but what it says stays true.
- *   the stop mark     Written by a clean stop. It also says that the server has never served a later state. That holds only
- *                     until the server runs again, so every start deletes it durably.
+ *   the commit hint   Overwritten while the server runs, and never synced. It is a lower bound of the commit index.
+ *   the stop mark     Written by a clean stop. It also guarantees that the server has never served a later state.
+ *                     The guarantee ends when the server runs again, so startup deletes this file durably.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -28,8 +29,8 @@ export class CommitFiles {
   readonly #directory: string;
   readonly #clusterId: string;
   /**
-   * The position last known to be in the commit hint file; null during a write. The file is checked for damage only
-   * while this is set, because a power loss may have torn it.
+   * The position last read from or written to the commit hint file. It is null during a write, and if startup found no
+   * valid hint. The file may be torn in both cases, so it is then not checked for damage.
    */
   #hintPosition: SnapshotPosition | null = null;
   #pendingRewrite: Promise<boolean> | null = null;
@@ -63,8 +64,8 @@ export class CommitFiles {
   }
 
   /**
-   * Reads the commit index from the stop mark or the commit hint, and deletes the stop mark. The caller must sync the
-   * directory before the server serves.
+   * Reads the commit index from the clean-stop file, or else from the commit hint, and deletes the clean-stop file. The
+   * caller must sync the directory before serving requests, to make the deletion durable.
    */
   async consumeAtStart(terms: TermRuns): Promise<Pick<RecoveredStorage, "committed">> {
     const marked = await this.#read(CLEAN_STOP_FILE, terms);
@@ -91,7 +92,10 @@ export class CommitFiles {
     return isWritten;
   }
 
-  /** Writes the hint or the stop mark. Resolves to false on a disk error, which the next log write will report. */
+  /**
+   * Writes a committed position to the file `name`. Resolves to false on a disk error, and leaves it to the next log
+   * write to report the failing disk.
+   */
   async #write(name: string, { index, term }: SnapshotPosition): Promise<boolean> {
     const record = encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, index, term }));
     try {

@@ -1,19 +1,18 @@
 /**
  * The log of a running server, in files of bounded size (log-file.ts).
  *
- * The state file names the log files that make up the log. Any other log file is ignored, and the next start
- * deletes it. So a change of the log files takes effect when the state file is replaced, all at once:
+ * The state file lists the files that make up the log. Any other log file is ignored, and deleted at the next start.
+ * The set of log files therefore changes atomically when the state file is replaced. The operations are:
  *
- *   append     The entries go to the end of the last log file, in one write for each MiB. They are durable after the next sync.
- *   pad        After a small append, NULs are written ahead. An fsync of bytes that replace them changes neither the size of the file
- *              nor its blocks, which halves its cost. The padding ends where the log file is full, so only the last one has any.
- *   roll       When the last log file is full or damaged: sync it, create the next one and make it durable, list it.
- *   truncate   Unlist the log files that begin at the entry or after it, and delete them. Then cut the last one.
- *   compact    Unlist the log files that a snapshot covers completely, and hand them to the retention rule
- *              (retention/replaced-files.ts).
- *   replace    Unlist all log files, because a received snapshot replaces the log, and delete all.
+ *   append     Add entries to the last file, with one write for each MiB. They are durable after the next sync.
+ *   pad        After a small append, preallocate space with NULs. Later appends then change no file metadata, which
+ *              halves the cost of an fsync. Padding stops at the size limit, so only the last file has any.
+ *   roll       When the last file is full or damaged, sync it, create the next one durably, and add that to the list.
+ *   truncate   Take the files that contain only removed entries off the list, and delete them. Then cut the last file.
+ *   compact    Take the files that a snapshot covers off the list. retention/replaced-files.ts deletes them later.
+ *   replace    Empty the list and delete all files, because a received snapshot replaces the log.
  *
- * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
+ * An empty log may have no files. Its next entry is the one after the snapshot, or entry 1.
  */
 import { assert, defined } from "../../../base/assert.ts";
 import { binarySearchFirst } from "../../../base/bisect.ts";
@@ -33,12 +32,15 @@ import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 /**
- * Log files are preallocated with NULs, which makes later fsyncs cheaper. Each padding doubles the file, but adds at
- * most this much, because a commit waits for it. It is skipped unless several appends fit into it.
+ * The most NUL padding that is added to a log file at once. Padding makes later fsyncs cheaper, but the current commit
+ * must wait until it is written. Below this limit, each padding doubles the file's size.
  */
 const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_APPENDS_PER_PADDING = 8;
-/** Both a disk block and a full log file are a multiple of this size, so a log file may legitimately end at any such multiple. */
+/**
+ * The disk's block size and the size limit of a log file are both multiples of this. A file size that is a multiple of
+ * it is therefore no sign of truncation.
+ */
 const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */
 const TARGET_WRITE_BYTES = 1024 * 1024;
@@ -64,8 +66,8 @@ export interface LogContent {
 export interface DiskLogDependencies {
   readonly fs: FileSystem;
   /**
-   * The file system for reading entries. Unlike `fs`, it fails at once without a free file descriptor, because waiting
-   * for one would be reported as a full disk.
+   * The file system for reading entries. It fails at once when file descriptors run out, whereas `fs` would wait and
+   * report a full disk.
    */
   readonly readingFs?: FileSystem;
   readonly directory: string;
@@ -134,7 +136,7 @@ export class DiskLog {
     });
   }
 
-  /** The index of the last entry; that of the entry before the log if it is empty. */
+  /** The index of the last entry. If the log is empty, this is the index just before the log's start. */
   get lastIndex(): LogIndex {
     return this.#logFiles.at(-1)?.terms.lastIndex ?? this.#base.index;
   }
@@ -153,7 +155,7 @@ export class DiskLog {
     return this.#logFiles.at(-1)?.terms.lastTerm ?? this.#base.term;
   }
 
-  /** Returns the position of the entry before `index`, which the log must have. */
+  /** Returns the index and term of the entry before `index`. The entry at `index` must be in the log. */
   positionBefore(index: LogIndex): SnapshotPosition {
     const logFile = this.#logFiles.findLast(({ firstIndex }) => firstIndex <= index);
     const term = logFile?.terms.termAt(index - 1);
@@ -274,7 +276,10 @@ export class DiskLog {
     await this.#file?.close();
   }
 
-  /** Writes the open log file back if an operator has deleted it, because closing it could drop the last copy of its entries. */
+  /**
+   * Recreates the open log file if an operator has deleted it. The open descriptor may be the only remaining way to
+   * read its entries.
+   */
   async #restoreDeletedFile(): Promise<void> {
     const [last, bytes] = [this.logFiles.at(-1), await this.#file?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
@@ -297,7 +302,10 @@ export class DiskLog {
     );
   }
 
-  /** Appends the entries from position `at` on until the log file or the write is full. Returns the next position. */
+  /**
+   * Appends entries in one write, starting with `entries[at]`, until the write or the log file reaches its size limit.
+   * Returns the array index of the first entry that was not written.
+   */
   async #appendFrom(entries: readonly Entry[], at: number): Promise<number> {
     const file = defined(this.#file, "the last log file is open");
     const last = defined(this.#logFiles.at(-1), "there is a log file");
@@ -331,7 +339,8 @@ export class DiskLog {
   /** Begins a new log file after the last entry. */
   async #startNewLogFile(): Promise<void> {
     if (this.#file !== null && this.#file.size < this.#maxLogFileBytes) {
-      // Only a damaged file is rolled before it is full. Cut its padding, which only the last file may have.
+      // The file is not full, so it is being closed early because of damage. Remove its padding, because only the last
+      // log file may have padding.
       await truncateOpenFile(this.#file, this.#file.size, "noData");
       this.#dirty = true;
     }

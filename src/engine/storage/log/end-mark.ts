@@ -1,13 +1,15 @@
 /**
- * The file `synced-end` says how far the log was synced, so that a start can tell a lost end from a torn write (rule P17). It is one text record,
- * padded with spaces, that stays within a sector:
+ * The end mark, a file named `synced-end`, records how far the log was synced. Recovery uses it to distinguish lost
+ * entries from a torn write (rule P17). If the mark says 812, an incomplete entry 813 is a torn write and is cut off,
+ * but a log that ends at 810 has lost two synced entries.
+ *
+ * The mark is one text record, padded with spaces, that fits in a sector:
  *
  *   <crc> {"cluster":<CRC-32 of its id>,"index":812,"term":7,"bootId":"…","origin":"…"}
  *
- * The mark is overwritten after each sync of the log, before the entries are acknowledged. It is synced about once a second, and before
- * entries leave the end of the log. So it is never ahead, and lags only after a power loss, which changes the boot id. A clean stop
- * syncs a mark without a boot id. For example, if the mark says 812, an incomplete entry 813 is a torn write and is cut
- * off, but a log that ends at 810 has lost two synced entries.
+ * It is overwritten after each sync of the log, before the entries are acknowledged. It is synced about once a second,
+ * and before the log is truncated. So the mark is never ahead of the log. It can lag only after a power loss, which
+ * recovery detects by the changed boot id. A clean stop syncs a mark with an empty boot id.
  */
 import { dirname } from "node:path";
 import { crc32 } from "node:zlib";

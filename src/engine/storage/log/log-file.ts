@@ -1,20 +1,20 @@
 /**
- * A log file has a line of text with its header (text-record.ts), then the entries from `firstIndex` on,
- * each in a record (log-record.ts).
+ * A log file starts with a header, which is one line of text (text-record.ts). One record for each entry follows
+ * (log-record.ts).
  *
  *   <crc> {"format":4,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
  *
- * NULs may follow the last record: see `pad` in disk-log.ts. They are ignored.
+ * NULs after the last record are padding (see `pad` in disk-log.ts), and are ignored.
  *
- * This file decides whether a record that cannot be read is a torn write or corruption:
+ * This module decides whether an unreadable record is a torn write or corruption:
  *   torn write   The power failed during the last write, which was not acknowledged. Recovery cuts it off.
  *   corruption   The record was complete once and has changed. Recovery refuses the log.
  *
- * It is a torn write only if it looks as a power loss leaves it, and no later record proves that it was durable. A power
- * loss leaves either a file that ends within the record, or a sector that was never written and reads as NULs. Our records
- * never contain a NUL, and one flipped bit does not make a sector of them.
+ * A record counts as torn only if a power loss can explain it, and no later record proves that it was durable. A power
+ * loss leaves either a file that ends within the record, or an unwritten sector that reads as NULs. Records never
+ * contain a NUL, so a flipped bit cannot produce such a sector.
  *
- * Synced records that the disk loses at the very end look the same. A mark outside the file tells them apart (end-mark.ts).
+ * If the disk loses the last synced records, the file also looks torn. end-mark.ts detects that case.
  */
 import type { Entry, LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
@@ -175,7 +175,8 @@ function readHeader(path: string, bytes: Buffer): ParsedHeader {
   const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
   if (json === null) throw corruptFileError(path, 0, "the log file's header is damaged");
   const header: LogFileHeader = JSON.parse(json);
-  // A misdirected write can put the first line of a mark or a snapshot here, with a valid checksum.
+  // A misdirected disk write can put another file's first line here, such as a snapshot's header. Its checksum would be
+  // valid.
   if (header.format === undefined || "position" in header)
     throw corruptFileError(path, 0, "this is not the header of a log file");
   if (header.format !== BASE_FILE_FORMAT) throw wrongFormatError(path, header.format, BASE_FILE_FORMAT);
@@ -230,19 +231,23 @@ function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index
 }
 
 /**
- * Returns whether the record at `offset` lacks only its final END byte, in the middle of a sector. That is corruption,
+ * Returns whether the record at `offset` lacks only its terminator byte, and the data ends in the middle of a sector. That is corruption,
  * because writes tear only at sector boundaries.
  */
 function lacksOnlyTerminator(bytes: Buffer, offset: number): boolean {
   return bytes.length % SECTOR_BYTES !== 0 && decodeLogRecord(bytes, offset, bytes.length) !== null;
 }
 
-/** Returns whether a good record after `offset` proves that everything before it was durable. */
+/**
+ * Returns whether an intact record after `offset` was written right after a sync, which proves that all earlier records
+ * were durable.
+ */
 function hasLaterSyncProof(bytes: Buffer, offset: number): boolean {
   for (let start = offset; start < bytes.length;) {
     const end = bytes.indexOf(RECORD_TERMINATOR, start);
     if (end === -1) break;
-    // A zeroed sector may have erased the previous record's END, so the next record may start right after the NULs.
+    // A zeroed sector may have erased the previous record's terminator, so the next record may start right after the
+    // NULs.
     const lastNul = bytes.subarray(start, end).lastIndexOf(NUL);
     if (decodeLogRecord(bytes, start + lastNul + 1, end)?.followsSync === true) return true;
     start = end + 1;
@@ -251,8 +256,8 @@ function hasLaterSyncProof(bytes: Buffer, offset: number): boolean {
 }
 
 /**
- * Returns whether a sector between `start` and `end` consists of NULs. If it contains `start`, only the part from there
- * on counts: it may also hold records that were written before.
+ * Returns whether any sector that overlaps the range from `start` to `end` is all NULs. Bytes before `start` are
+ * ignored, because the first sector may also hold earlier records.
  */
 export function containsZeroedSector(bytes: Buffer, start: number, end: number): boolean {
   for (let from = start; from < end;) {

@@ -1,4 +1,4 @@
-/** Reads log files in slices, and checks each record. It serves followers, the backup agent, the scrubber and a start. */
+/** Reads log files in slices, and verifies each record. Used for replication, backups, scrubbing and recovery at startup. */
 import { isCorruptionError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
@@ -19,8 +19,9 @@ import { decodeLogRecord, RECORD_TERMINATOR } from "./log-record.ts";
 const SLICE_BYTES = 256 * 1024;
 
 /**
- * Reads entries that are written to the log file. Resolves to null if it is gone, or if one of them is damaged or unreadable. Rejects with
- * RaftKvError "diskFull" if there is no free file descriptor.
+ * Reads entries from a log file, starting at index `from`. They must already be written. Resolves to null if the file
+ * is missing, or if an entry is damaged or unreadable. Rejects with RaftKvError "diskFull" if there is no free file
+ * descriptor.
  */
 export async function readEntries(
   fs: FileSystem,
@@ -102,7 +103,10 @@ async function scan(
   }
 }
 
-/** Decodes records until one is incomplete or damaged, or `accepts` returns false for it. Returns where that one starts. */
+/**
+ * Decodes records, and stops at the first one that is incomplete, damaged or refused by `accepts`. Returns the offset
+ * at which it stopped.
+ */
 function decodeRecords(bytes: Buffer, accepts: (entry: Entry, offset: number) => boolean): number {
   for (let start = 0; ;) {
     const end = bytes.indexOf(RECORD_TERMINATOR, start);

@@ -1,17 +1,16 @@
 /**
  * A log record contains one entry:
  *
- *   checksum   4 bytes, little-endian: the CRC-32 of the whole record, with zeros in this place
- *   position   a varint: twice the entry's index; plus 1 if everything before this record was durable when it was written
- *   entry      the message LogEntry of raft.proto, as in AppendEntries
- *   end        the byte END
+ *   checksum     4 bytes, little-endian: the CRC-32 of the whole record, with zeros in this place
+ *   position     a varint: twice the entry's index, plus 1 if `followsSync` is set
+ *   entry        the message LogEntry of raft.proto, as in AppendEntries
+ *   terminator   the byte RECORD_TERMINATOR
  *
- * The first record after each sync has the 1. It proves that no record before it can be a torn write.
+ * `followsSync` is set in the first record after each sync. It proves that no earlier record is a torn write.
  *
- * Neither END nor NUL occurs in a record before its end. So after any damage the next record can be found, and a sector
- * of NULs is one that was never written. Both bytes are rare in what people store, and never in UTF-8 text except for NUL
- * itself. Where they occur, they are replaced by two bytes (byte stuffing, as in RFC 1662): ESCAPE, and the byte with one bit
- * changed.
+ * The terminator and NUL never occur inside a record. So the next record can be found after any damage, and a sector of
+ * NULs is known to be unwritten. Where the data contains these bytes, each is replaced by ESCAPE and the byte with one
+ * bit flipped (byte stuffing, as in RFC 1662). That is rare in typical values, and UTF-8 never contains the terminator.
  */
 import { crc32 } from "node:zlib";
 
@@ -152,7 +151,7 @@ export class LogRecords {
   }
 }
 
-/** Returns the content of the record from `start` to its END at `end`; null if it is damaged. */
+/** Decodes the record that begins at `start` and has its terminator at `end`. Returns null if it is damaged. */
 export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogRecord | null {
   const content =
     end - start <= MAX_SHORT_RECORD_BYTES

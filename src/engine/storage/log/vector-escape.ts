@@ -4,7 +4,10 @@
  */
 import { VECTOR_ESCAPE_WASM } from "./vector-escape-wasm.ts";
 
-/** The memory is one page of 64 KiB: a block of input, then its output, which is up to twice as long. */
+/**
+ * The input is processed in blocks of this size. A block and its output, which is up to twice as long, must fit in one
+ * WebAssembly page of 64 KiB.
+ */
 const BLOCK_BYTES = 16 * 1024;
 const VECTOR_BYTES = 16;
 const OUTPUT_OFFSET = BLOCK_BYTES + VECTOR_BYTES;
@@ -30,7 +33,10 @@ class VectorEscape {
     this.#memory = Buffer.from(this.#exports.memory.buffer);
   }
 
-  /** Escapes `source` into `target` at `at`, where twice its length must be free. Returns the end offset. */
+  /**
+   * Escapes `source` into `target` at offset `at`, and returns the end offset. `target` needs room for twice the length
+   * of `source`.
+   */
   escape(source: Buffer, target: Buffer, at: number): number {
     let size = at;
     for (let start = 0; start < source.length; start += BLOCK_BYTES) {
@@ -46,7 +52,7 @@ class VectorEscape {
     return size;
   }
 
-  /** Unescapes `source` into `target`, which must be as long. Returns the length of the result. */
+  /** Unescapes `source` into `target`, and returns the length of the result. `target` must be at least as long as `source`. */
   unescape(source: Buffer, target: Buffer): number {
     let size = 0;
     for (let start = 0; start < source.length;) {
@@ -65,7 +71,7 @@ class VectorEscape {
     return size;
   }
 
-  /** Copies a block of input into the memory. Returns its length. */
+  /** Copies a block of input into the WebAssembly memory, and returns the block's length. */
   #load(source: Buffer, start: number, end: number): number {
     const length = source.copy(this.#memory, 0, start, end);
     for (let n = 0; n < VECTOR_BYTES; n++) this.#memory[length + n] = PADDING_BYTE;

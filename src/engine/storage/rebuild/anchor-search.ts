@@ -1,9 +1,9 @@
 /**
  * Locates values in a values file whose keys file is damaged or missing (rule G12).
  *
- * Searching every offset for a value's own CRC-32 is unsafe: in 128 MiB, other bytes match it once in 32 searches. So
- * the search is for anchors: values that any keys file lists next to the wanted one. They give a few offsets, at which
- * the wanted value's checksum decides.
+ * Searching every offset for a value's own CRC-32 is unsafe: in 128 MiB, one search in 32 finds a false match. So the
+ * search looks for anchors, which are the values that some keys file lists next to the wanted value. The anchors yield
+ * a few candidate offsets, and the wanted value's checksum is tested only there.
  *
  * Example: a keys file lists A (100 bytes) right before the wanted B. A scan finds A's checksum at offset 4000, so B's
  * checksum is tested at offset 4100.
@@ -116,7 +116,10 @@ export class AnchorSearch {
     }
   }
 
-  /** Tests whether a value is at an offset. If so, tests its wanted neighbours too, which saves a scan. */
+  /**
+   * Tests whether the value `first` is at `firstOffset`. A match also gives the offsets of any wanted values next to
+   * it, so those are tested without another scan.
+   */
   async #tryOffset(
     file: ReadFile,
     first: ValueIdentity,

@@ -12,8 +12,9 @@ import { readSourceChunks, readAvailableBytes, STATE_FILE, type FileSource } fro
 import { decodeKeyRecords } from "./key-records.ts";
 
 /**
- * Resolves to the damaged values of the first segment that has any; empty if the checkpoint is intact. Rejects with RaftKvError for other
- * damage, and if a running member has replaced a file meanwhile. `verifiedSegments` gets the intact segments, which the next attempt skips.
+ * Resolves to the damaged values of the first segment that has any, or to an empty list if the checkpoint is intact.
+ * Rejects with RaftKvError if anything other than a value is damaged, or if a file is replaced during the check. Intact
+ * segments are added to `verifiedSegments`, so that a retry can skip them.
  */
 export async function findDamagedValues(
   source: FileSource,

@@ -27,7 +27,7 @@ import { removeFile } from "../fs/removal.ts";
  */
 const MAX_BIT_REPAIR_FILE_BYTES = 8 * 1024;
 
-/** Ends a running member that cannot go on with its files. The process starts again, and rebuilds its files. */
+/** Thrown when a running member can no longer use its files. The process then restarts and rebuilds them. */
 export class NeedsRebuildError extends RaftKvError {
   /** The message that is logged before the restart. */
   readonly summary: string;
@@ -38,7 +38,10 @@ export class NeedsRebuildError extends RaftKvError {
   }
 }
 
-/** Stops a member whose files are outdated, because its cluster has a later incarnation of it. */
+/**
+ * Stops a member that runs on outdated files: since these were last used, the member has rejoined its cluster with
+ * other files.
+ */
 export class RetiredFilesError extends RaftKvError {
   constructor(id: MemberId) {
     super(
@@ -49,13 +52,16 @@ export class RetiredFilesError extends RaftKvError {
 }
 
 export interface StorageDamage {
-  /** Why a start refuses the files. */
+  /** The error that prevents the member from starting with these files. */
   readonly error: RaftKvError;
   /** The path of the first damaged file. */
   readonly path: string;
 }
 
-/** Reads all files that a start reads. Resolves to null if they are intact, or are refused for another reason than damage. */
+/**
+ * Looks for damage in the files that a member needs at startup. Resolves to null if they are intact, or are unusable
+ * for a reason other than damage.
+ */
 export async function findDamage(
   fs: FileSystem,
   files: ServerFiles,
@@ -63,8 +69,8 @@ export async function findDamage(
 ): Promise<StorageDamage | null> {
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARKER_FILE || isFormat1Data(name)) === true) return null;
-  // Verify the values only if a damaged value has stopped the member. Otherwise the member repairs values while it
-  // runs.
+  // Verify the values only if the member has stopped because of a damaged value. Normally that is not needed, because a
+  // running member repairs damaged values itself.
   const isMarked = isMarkedDamaged(fs, files);
   const found = await tryRead(async () =>
     closeSegments(
@@ -81,7 +87,10 @@ export async function findDamage(
     : null;
 }
 
-/** Marks the files as those of an earlier incarnation. Not synced, because the next start can detect that again. */
+/**
+ * Marks the files as belonging to an earlier incarnation of the member. The marker file is not synced, because the next
+ * start can detect the outdated files again.
+ */
 export function markRetired(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
   return fs.writeFile(`${directory}/${RETIRED_MARKER_FILE}`, new Uint8Array());
 }
@@ -124,7 +133,10 @@ export async function hasDamagedStateFile(
   }
 }
 
-/** Corrects a single flipped bit in the state file, and resolves to whether it did. No peer could supply the term and vote. */
+/**
+ * Corrects a single flipped bit in the state file, and resolves to whether it did. The file cannot be repaired from
+ * peers, because they do not store this member's term and vote.
+ */
 export async function repairStateFileBitFlip(fs: FileSystem, files: ServerFiles): Promise<boolean> {
   const bytes = (await hasDamagedStateFile(fs, files)) ? await fs.readFile(files.stateFile) : null;
   const corrected = bytes === null ? null : undoSingleBitFlip(bytes);
@@ -132,7 +144,10 @@ export async function repairStateFileBitFlip(fs: FileSystem, files: ServerFiles)
   return corrected !== null;
 }
 
-/** Returns the state file that differs from the damaged `bytes` in one bit, as its checksum proves; null if there is none. */
+/**
+ * Searches for a single bit flip that turns `bytes` into a state file with a valid checksum. Returns the corrected
+ * bytes, or null.
+ */
 function undoSingleBitFlip(bytes: Uint8Array): Uint8Array | null {
   if (bytes.length > MAX_BIT_REPAIR_FILE_BYTES) return null;
   const trial = Buffer.from(bytes);

@@ -37,8 +37,8 @@ export function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promi
 }
 
 /**
- * Saves a copy of a damaged file under the next rebuild number, and resolves to its path. On a full disk the copy is
- * empty or missing.
+ * Saves a numbered copy of the damaged file that caused a rebuild, and resolves to the copy's path. On a full disk the
+ * copy is empty or missing.
  */
 export async function keepDamagedFile(
   fs: FileSystem,

@@ -1,4 +1,7 @@
-/** Reads the files of a member for a rebuild. That needs only its disk, so a member that is damaged itself can help another one. */
+/**
+ * Reads a member's files for a rebuild. The files are read straight from disk, so a member that is too damaged to start
+ * can still supply them to its peers.
+ */
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isServerData, type ServerFiles, STATE_COPY_FILE } from "../server-files.ts";
@@ -14,7 +17,10 @@ export const COPIED_LOG_END_FILE = "copy-end";
 /** A chunk of this size takes two seconds on a 1 Mbit/s link. */
 const CHUNK_BYTES = 256 * 1024;
 
-/** Resolves to the bytes of a file from `offset` on: one chunk, or fewer at its end. A missing file is empty. Rejects with RaftKvError. */
+/**
+ * Reads one chunk of a member's file, starting at `offset`. A short chunk marks the end of the file, and a missing file
+ * reads as empty. Rejects with RaftKvError.
+ */
 export type FileSource = (name: string, offset: number) => Promise<Uint8Array>;
 
 export function localSource(fs: FileSystem, { stateFile, directory }: ServerFiles): FileSource {
@@ -44,7 +50,10 @@ export async function readAvailableBytes(
   return Buffer.concat(chunks, Math.min(size, maxBytes));
 }
 
-/** Resolves to the later one of the state file and its copy; null if neither is intact, or the source fails. */
+/**
+ * Reads the state file and its copy, and resolves to whichever is newer. Resolves to null if neither is intact, or if
+ * `source` fails.
+ */
 export async function readLatestState(source: FileSource): Promise<ServerState | null> {
   const readBoth = async (): Promise<ServerState | null> => {
     const state = await readState(source, STATE_FILE);

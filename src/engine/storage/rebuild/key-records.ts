@@ -6,7 +6,10 @@ export interface SegmentKeyRecord extends ValueIdentity {
   readonly offset: number;
 }
 
-/** Yields the records of a keys file, one batch per chunk. They are not verified, and are garbage after a damaged one. */
+/**
+ * Yields the records of a keys file, one batch per chunk. Nothing is verified, so the records that follow any damage
+ * may be garbage.
+ */
 export async function* decodeKeyRecords(
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<readonly SegmentKeyRecord[]> {

@@ -1,4 +1,7 @@
-/** The repairs that a stopped member makes without other members. Each resolves to whether it has changed a file. The caller holds the lock. */
+/**
+ * The repairs that a stopped member makes without data from other members. Each resolves to whether it changed a file.
+ * The caller must hold the lock of the member's directory.
+ */
 import { defined } from "../../../base/assert.ts";
 import { votersOf } from "../../raft/configuration.ts";
 import { hardStateAfterLostLogTail } from "../../raft/hard-state.ts";
@@ -33,13 +36,16 @@ export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Prom
 }
 
 /**
- * Truncates a log that has lost its end, so that the member can start. It abstains until it has the lost entries again.
- * The file keeps its name, so an intact copy can be put back. This needs a known end and at least three voters: with
- * fewer, no leader might ever be elected.
+ * Cuts off the damaged end of the log, so that the member can start. The file keeps its name, so an intact copy can be
+ * put back.
  *
- * `hasIntactPeer` means that the other member of a cluster of two is a voter with intact files. That peer has every
- * committed entry, and every leader needs its vote, so this member need not abstain. That does not hold if this log
- * names more voters, which can commit without the peer.
+ * If acknowledged entries are lost, the member abstains until it has them again. The repair is therefore refused if the
+ * last acknowledged entry is unknown. It is also refused with fewer than three voters, who could not elect a leader
+ * while one abstains.
+ *
+ * The exception is a cluster of two whose other voter has intact files (`hasIntactPeer`). That peer has every committed
+ * entry, and every leader needs its vote, so this member need not abstain. `hasIntactPeer` is ignored if the log lists
+ * three or more voters, because they can commit without the peer.
  */
 export async function truncateDamagedLogTail(
   fs: FileSystem,

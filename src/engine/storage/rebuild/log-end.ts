@@ -1,4 +1,4 @@
-/** Finds out where the log of another member ends, also if its files are damaged. */
+/** Finds the end of another member's log, even if that member's files are damaged. */
 import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { logFileName, STATE_COPY_FILE } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";

@@ -1,13 +1,15 @@
 /**
- * Puts a damaged log together again from what is readable in the log files of all members (rule P14).
+ * Reconstructs a damaged log from the readable parts of all members' log files (rule P14).
  *
- * An entry of another member belongs to this member's log if
- *   - the same file has a later entry of this log, with the same index and term (Log Matching, Raft §5.3), or
+ * A peer's entry belongs to this member's log if
+ *   - the peer's file and this log share a later entry, with equal index and term (Log Matching, Raft §5.3), or
  *   - this log has a later entry of the same term, because one leader has then appended both.
  *
  * For example, entry 41 is damaged here, and entry 42 has term 7. A peer's entry 41 is accepted if it has term 7, or if
- * its file also has entry 42 of term 7. A misdirected write can put intact records of replaced entries into a file.
- * `withoutMisplacedEntries` keeps them out of that proof.
+ * the peer's file also has entry 42 of term 7.
+ *
+ * A misdirected disk write can put valid but obsolete records into a file, which would break these rules.
+ * `withoutMisplacedEntries` filters such records out first.
  */
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -18,7 +20,7 @@ import { decodeTextRecord } from "../text-record.ts";
 /** The entries and terms that are known of one member's log. There may be gaps. */
 export interface KnownEntries {
   readonly entries: Map<LogIndex, Entry>;
-  /** The term of each entry, and of the entry before the file if the header is intact. */
+  /** The term of each entry. If the log file's header is intact, this includes the entry just before the file's first. */
   readonly terms: Map<LogIndex, Term>;
 }
 
@@ -63,7 +65,7 @@ export function readFragment(name: string, file: Buffer): LogFragment {
     (end = bytes.indexOf(RECORD_TERMINATOR, start)) !== -1;
     start = end + 1
   ) {
-    // Skip zeroed bytes, which may have erased the previous record's END.
+    // Skip zeroed bytes, which may have erased the previous record's terminator.
     start += bytes.subarray(start, end).lastIndexOf(0) + 1;
     const entry = decodeLogRecord(bytes, start, end)?.entry;
     if (entry === undefined || entry.index < fragment.firstIndex) continue;

@@ -16,14 +16,15 @@ import { encodeStateFile, readStateCopy } from "../state-file.ts";
 import { hasDamagedStateFile } from "./damage.ts";
 
 /**
- * A member that has lost its state file skips this many terms, so that it cannot vote twice in one term. The file's
- * unsynced copy lacks only the last writes before a power loss, and no cluster holds this many elections in that time.
+ * A member that has lost its state file advances its term by this much, so that it cannot vote twice in one term. It
+ * takes the old term from an unsynced copy of the file, which may lack the last updates before a power loss. No cluster
+ * holds this many elections in so short a time.
  */
 const SKIPPED_TERMS = 1000;
 
 /**
- * Writes a new state file. Resolves to false if the files do not show what the member has acknowledged. `highestTerm`
- * is the highest term among all other voters.
+ * Writes a new state file to replace a lost one. Resolves to false if the remaining files do not show which entries the
+ * member has acknowledged. `highestTerm` is the highest term among all other voters.
  */
 export async function replaceLostState(
   fs: FileSystem,
@@ -50,8 +51,8 @@ export async function replaceLostState(
     await adoptCandidate(fs, files, found, hardState);
     return true;
   }
-  // The log or the checkpoint is damaged too. Restore only the state file, and keep the end mark, which tells the next
-  // repair where the log ended.
+  // The log or the checkpoint is damaged too. Restore only the state file. Leave the recorded end of the log
+  // (end-mark.ts) unchanged, because the next repair needs it.
   if (!synced.isExact || !(await hasDamagedStateFile(fs, files))) return false;
   await replaceFile(fs, files.stateFile, encodeStateFile({ ...copy, hardState }));
   return true;

@@ -1,15 +1,16 @@
 /**
- * Rebuilds the damaged files of a stopped member, so that it forgets nothing (rule P14). This is protocol-aware recovery (Alagappan et al.,
- * FAST 2018). It needs the member's state file and must know where its log ended, but needs no leader and no majority:
+ * Rebuilds the damaged files of a stopped member without losing a vote or an entry (rule P14). This is protocol-aware
+ * recovery (Alagappan et al., FAST 2018). It needs the member's state file and its last log index, but no leader and no
+ * majority:
  *
- *   1. Put the log together, backwards from its end, from the log files of all members (log-fragment.ts).
- *   2. Find a snapshot that reaches that log: its own, or that of any member. A snapshot has only committed entries, so it may
- *      replace a log that is shorter or contradicts it, as one from a leader does. If all are damaged, repair one (snapshot-copy.ts).
- *   3. Write the files of that snapshot that are missing or damaged here (segment-copy.ts), and the entries after it.
- *   4. Replace the state file. If another member's snapshot takes the place of the files, set them aside.
+ *   1. Reconstruct the log, backwards from its end, from the log files of all members (log-fragment.ts).
+ *   2. Find a snapshot, on any member, that leaves no gap before that log. A snapshot has only committed entries, so it
+ *      may also replace a shorter or conflicting log. If all snapshots are damaged, repair one (snapshot-copy.ts).
+ *   3. Write the snapshot's files that are missing or damaged here (segment-copy.ts), and the entries after it.
+ *   4. Replace the state file. If the snapshot came from a peer, set the old files aside.
  *
- * The member then has every entry that it has acknowledged, and votes at once. Step 3 replaces a file only by one that has all its
- * content, so after a crash before step 4 the next start has at least as much to work with.
+ * The member then has every entry that it has acknowledged, and can vote at once. A crash before step 4 loses nothing,
+ * because step 3 replaces a file only with one that has all its content.
  */
 import { FIRST_VERSION } from "../../kv/cluster-version.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../../kv/store/value-segment.ts";
@@ -55,7 +56,7 @@ import { EndMark } from "../log/end-mark.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../identity.ts";
 
-/** A member whose files can supply data for the rebuild, because its state file or that file's copy is readable. */
+/** A member whose files can supply data for the rebuild. Its state file, or the copy of its state file, must be readable. */
 interface Donor {
   readonly source: FileSource;
   readonly state: ServerState;
@@ -67,7 +68,7 @@ interface RebuildContext {
   readonly localMember: Donor;
   /** The members whose files can be read, beginning with this one. */
   readonly donors: readonly Donor[];
-  /** Whether the member may keep a damaged values file of its own. */
+  /** Whether the rebuild may keep a damaged local values file when no member has an intact copy. */
   readonly allowsDamagedValues: boolean;
 }
 
@@ -102,8 +103,8 @@ export async function rebuildFiles(
     ...positionAsFragment(syncedLogEnd?.isExact === true ? syncedLogEnd : null),
   ];
   const suffix = reconstructLogSuffix(lastIndex, [...withoutMisplacedEntries(log), ...anchors], fragments);
-  // If a damaged value has stopped the member, it would do so again. In that case, first try to rebuild with intact
-  // values only.
+  // If the member stopped because of a damaged value, keeping that value would stop it again. In that case, first try
+  // to rebuild with intact values only.
   const rebuild = { fs, files, localMember: own, donors, allowsDamagedValues: !isMarkedDamaged(fs, files) };
   for (const donor of donors)
     if (await rebuildFrom(rebuild, donor, await readDonorSnapshot(donor), suffix)) return true;
@@ -125,7 +126,8 @@ export async function resetFilesForRejoin(
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
   await removeFile(fs, `${files.directory}/${RETIRED_MARKER_FILE}`, "noData");
   await beginSetAside(fs, files, state);
-  // Delete the state file's copy: it may have a later term, from an election that the earlier incarnation did not win.
+  // Delete the copy of the old state file. Its term may be higher than the new one, if the member campaigned without
+  // success before it rejoined.
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
@@ -152,7 +154,10 @@ async function readLogFragments({ source, state }: Donor): Promise<readonly LogF
   return fragments;
 }
 
-/** Returns a fragment with only a position. The snapshot and the end mark each give a term, even if no log file has the entry. */
+/**
+ * Wraps a position as a log fragment without entries. The log's reconstruction can then use a term that is known only
+ * from the snapshot or from the recorded end of the log.
+ */
 function positionAsFragment(position: SnapshotPosition | null): readonly KnownEntries[] {
   if (position === null) return [];
   const terms = new Map([[position.index, position.term]]);
@@ -177,15 +182,18 @@ async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogS
       (each) => each !== donor && donorSnapshotIndex(each) === donorSnapshotIndex(donor),
     );
     const copies = (await Promise.all(alike.map(readDonorSnapshot))).filter((copy) => copy !== null);
-    // Clone the donor, so that the repaired snapshot counts as a peer's: it is not on this disk, and may list other
-    // segments.
+    // `rebuildFrom` assumes that the snapshot and segments of `localMember` are already on this disk. That is not true
+    // of a repaired snapshot, so pass a clone of the donor, which is treated as a peer.
     for (const mended of snapshotRepairCandidates(bytes, copies))
       if (await rebuildFrom(rebuild, { ...donor }, mended, suffix)) return true;
   }
   return false;
 }
 
-/** Rebuilds the files from `bytes`, the donor's snapshot (steps 2 to 4 above). Resolves to whether that was possible. */
+/**
+ * Rebuilds the member's files from the donor's snapshot, given as `bytes`, and the log entries in `suffix`. Resolves to
+ * whether that was possible.
+ */
 async function rebuildFrom(
   rebuild: RebuildContext,
   donor: Donor,
@@ -217,7 +225,7 @@ async function rebuildFrom(
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
   if (donor !== localMember) await beginSetAside(fs, files, state);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
-  // Reset the end mark, because the snapshot may have replaced the entry that it names.
+  // Record the new end of the log, because the snapshot may have replaced the entry that was last before.
   await (await EndMark.open(fs, files.directory, identity.clusterId, entries.at(-1) ?? position)).close();
   return true;
 }
@@ -268,8 +276,8 @@ async function gatherSegments(
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.donors.map((each) => () => readSegmentFile(each, at, info, part));
         const bytes = await findOrMergeIntactCopy(info[part], readers);
-        // Keep this member's own damaged values file, because single values can be repaired once it runs. A peer's file
-        // is accepted only if it is intact.
+        // No intact copy exists. A damaged local values file can still be kept, because the running member repairs
+        // values one by one. A damaged file is never taken from a peer.
         if (bytes === null && donor === localMember && part === "values" && rebuild.allowsDamagedValues)
           continue;
         if (bytes === null) return null;
@@ -286,8 +294,8 @@ async function gatherSegments(
 }
 
 /**
- * Reads a file of the donor's segment at position `at`. Members that have applied the same entries usually have the
- * same segments in the same order.
+ * Reads the keys or values file of the segment at index `at` in the donor's list. Segments are matched by index,
+ * because members that have applied the same entries usually have the same segments in the same order.
  */
 async function readSegmentFile(
   { source, state }: Donor,
@@ -310,7 +318,8 @@ async function writeLog(
   if (entries.length === 0) return [];
   const firstIndex: LogIndex = index + 1;
   const records = new LogRecords();
-  // The file is durable as a whole, so damage in it is never a torn write.
+  // The whole file is synced before it is used. `followsSync` keeps recovery from mistaking later damage for a torn
+  // write.
   for (const entry of entries) records.add({ entry, followsSync: true });
   const header = encodeLogFileHeader(rebuild.localMember.state.identity, firstIndex, term);
   await writeAtomically(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));

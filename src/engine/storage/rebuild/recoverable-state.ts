@@ -95,7 +95,7 @@ export async function readRecoverableState(
       name,
       bytes.subarray(0, sizeWithoutTornWrite(path, bytes, clusterId ?? "", id)),
     );
-    // If the end mark shows that later entries were synced, the file's tail is no torn write, so read it too.
+    // If the log was synced beyond the last readable entry, the rest of the file is not a torn write, so read it too.
     fragments.set(name, untorn.lastIndex < (synced?.index ?? 0) ? readFragment(name, bytes) : untorn);
   }
   if ((snapshot.clusterId ?? clusterId) !== clusterId)

@@ -1,10 +1,10 @@
-/** Finds the content of a segment's file among the copies that the members have. The checkpoint's checksum decides. */
+/** Recovers a segment file from the members' copies of it. The result is verified against the checksum in the checkpoint. */
 import { crc32 } from "node:zlib";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 
 /** Copies that differ in more ranges than this are not combined: each range doubles the work and the chance of a false match. */
 const MAX_DIFF_RANGES = 6;
-/** Differences closer than this count as one range, and so do those in one run of zeros, such as a lost block. */
+/** When two copies of a file are compared, differences that are closer together than this are merged into one range. */
 const DIFF_MERGE_DISTANCE_BYTES = 8;
 
 /** A byte range in which two copies differ. */
@@ -17,7 +17,10 @@ export function matchesSizeAndChecksum(bytes: Buffer, { size, checksum }: SizeAn
   return bytes.length === size && crc32(bytes) === checksum;
 }
 
-/** Resolves to the first copy that is intact, or to a combination of two that are damaged in different places; null if there is none. */
+/**
+ * Resolves to the first intact copy of a file. If all are damaged, tries to merge two copies that are damaged in
+ * different places. Resolves to null if that fails too.
+ */
 export async function findOrMergeIntactCopy(
   sum: SizeAndChecksum,
   readers: readonly (() => Promise<Buffer>)[],
@@ -38,7 +41,10 @@ export async function findOrMergeIntactCopy(
   return null;
 }
 
-/** Returns whether the difference at `at` extends the preceding range. */
+/**
+ * Returns whether the differing byte at `at` belongs to the preceding range. It does if it is close to the range, or if
+ * one copy has only zeros in between, as in a lost block.
+ */
 function extendsRange({ end }: DiffRange, at: number, base: Buffer, other: Buffer): boolean {
   if (at < end + DIFF_MERGE_DISTANCE_BYTES) return true;
   return [base, other].some((copy) => copy.subarray(end - 1, at + 1).every((byte) => byte === 0));

@@ -1,13 +1,14 @@
 /**
- * Keeps files that a member no longer uses, but cannot prove to be replaced (rule P15). Each `server_<i>/set-aside-<number>/` is laid out as a
- * state directory, so `raftkv inspect` and `raftkv salvage` read it. The member takes copies of values from it (spare-copies.ts).
+ * Keeps files that a member no longer uses, but that may hold the only copy of some data (rule P15). Each
+ * `server_<i>/set-aside-<number>/` has the layout of a state directory, so `raftkv inspect` and `raftkv salvage` can
+ * read it. The member also repairs damaged values from these files (spare-copies.ts).
  *
- * A member gives up the files that its state file names in three steps:
- *   1. Create the directory, with a copy of the state file, and the next state file as `next-state`.
+ * A member sets its current files aside in three steps:
+ *   1. Create the directory. Copy the current state file into it, and save the new one there as `next-state`.
  *   2. Replace the state file.
- *   3. Move the files that are no longer named into the directory, and delete `next-state`.
+ *   3. Move the files that the new state file does not list into the directory, and delete `next-state`.
  *
- * A start that finds its own state file as `next-state` repeats step 3.
+ * If the state file equals `next-state` at startup, step 3 was interrupted, and is repeated.
  */
 import { basename } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
@@ -35,7 +36,10 @@ export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<
   return numbers.toSorted((a, b) => a - b).map((number) => setAsideFilesAt(files, number));
 }
 
-/** Creates the set-aside directory, with copies of the current and the next state file (step 1 above). */
+/**
+ * Creates the set-aside directory, with copies of the current and the next state file. The caller then replaces the
+ * state file, and calls `setAside`.
+ */
 export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: ServerState): Promise<void> {
   const aside = await openDirectory(fs, files);
   const contents: readonly (readonly [string, Uint8Array | null])[] = [
@@ -52,7 +56,10 @@ export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: Se
   await fs.syncDirectory(aside.stateDir);
 }
 
-/** Resolves to whether files remain to be moved aside, because a crash came after `state` was written. */
+/**
+ * Resolves to whether the member crashed after it wrote `state` to its state file, but before it had set all the old
+ * files aside.
+ */
 export async function hasUnfinishedSetAside(
   fs: FileSystem,
   files: ServerFiles,
@@ -63,7 +70,7 @@ export async function hasUnfinishedSetAside(
   return next !== null && Buffer.compare(next, encodeStateFile(state)) === 0;
 }
 
-/** Moves the named files to a set-aside directory (step 3 above). Also works without `beginSetAside`. */
+/** Moves the named files to the directory that `beginSetAside` has prepared, or else to a new set-aside directory. */
 export async function setAside(fs: FileSystem, files: ServerFiles, names: readonly string[]): Promise<void> {
   const aside = await openDirectory(fs, files, names);
   for (const name of names.filter((each) => fs.exists(`${files.directory}/${each}`)))
@@ -96,8 +103,8 @@ export function hasOnlyGarbageFiles(fs: FileSystem, aside: ServerFiles): boolean
 }
 
 /**
- * Copies the end mark, which records how far the log was synced, to a set-aside directory. It is the evidence that
- * entries were lost which no member has.
+ * Records that synced log entries were lost and that no member has them. The record is a copy of the end mark, the file
+ * that shows how far the log was synced. It is saved in a set-aside directory.
  */
 export async function recordLostLogTail(fs: FileSystem, files: ServerFiles): Promise<void> {
   const mark = (await fs.readFile(`${files.directory}/${END_MARK_FILE}`)) ?? new Uint8Array();

@@ -9,7 +9,10 @@ export function* snapshotRepairCandidates(damaged: Buffer, copies: readonly Buff
   if (copies.length > 1) yield Buffer.concat(intactLines([damaged, ...copies]));
 }
 
-/** Takes each line from the first file that has it intact, and ends where none has. */
+/**
+ * Returns the lines of a repaired snapshot. Each is taken from the first file in which it is intact. Stops at a line
+ * that is damaged in all files.
+ */
 function intactLines(files: readonly Buffer[]): readonly Buffer[] {
   const lines: Buffer[] = [];
   for (let start = 0; ;) {

@@ -1,6 +1,7 @@
 /**
- * Finds copies of damaged values outside a member's store: in its log, and in the files that it has set aside (rule G12). That needs no state
- * file and no checkpoint, because the key, the length and the checksum identify a value. Without an intact keys file, see anchor-search.ts.
+ * Finds intact copies of damaged values in a member's log and in its set-aside files (rule G12). The search needs no
+ * state file and no checkpoint, because key, length and checksum identify a value. anchor-search.ts handles values
+ * files whose keys file is damaged.
  */
 import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
@@ -42,7 +43,10 @@ export class SpareCopies {
   readonly #queuedLookups = new Map<string, ValueIdentity>();
   #isSearching = false;
 
-  /** Set `readsOwnSegments` to search the member's own segments too, when it awaits a rebuild and has no open store. */
+  /**
+   * With `readsOwnSegments`, the member's current segments are searched too. Use it while the member awaits a rebuild
+   * and has no open store.
+   */
   constructor(fs: FileSystem, files: ServerFiles, readsOwnSegments: boolean) {
     this.#fs = fs;
     this.#files = files;
@@ -50,8 +54,8 @@ export class SpareCopies {
   }
 
   /**
-   * Returns a copy of the value, or "none", if a search has finished. Otherwise starts a background search and returns
-   * "unknown".
+   * Returns the cached search result: a copy of the value, or "none". If nothing is cached, starts a background search
+   * and returns "unknown".
    */
   lookUp(name: ValueIdentity): CopyLookup {
     const id = cacheKey(name);
@@ -69,7 +73,10 @@ export class SpareCopies {
     return this.#cachedResult(cacheKey(name)) ?? "unknown";
   }
 
-  /** Forgets which values were not found. The keys files of a received snapshot may locate them. */
+  /**
+   * Forgets which values were not found, so that they are searched for again. A newly received snapshot brings keys
+   * files that may help to locate them.
+   */
   clearCachedMisses(): void {
     this.#cachedMisses = new Set();
     this.#failedAnchors.clear();
@@ -89,7 +96,8 @@ export class SpareCopies {
     if (this.#foundCopies.values().reduce((sum, { length }) => sum + length, 0) > MAX_CACHED_COPY_BYTES)
       this.#foundCopies.clear();
     if (this.#cachedMisses.size > MAX_CACHED_MISSES) this.#cachedMisses.clear();
-    // Capture the current set, so that `clearCachedMisses` also discards the result of this search.
+    // `clearCachedMisses` replaces the set. If it runs during this search, the outdated misses go into the old set and
+    // are discarded.
     const absent = this.#cachedMisses;
     const hasReadAll =
       aside !== null &&
@@ -131,7 +139,8 @@ export class SpareCopies {
         }
       }
     }
-    // A values file that an operator has put back is set aside without its keys file, which may be in another directory.
+    // Also try the keys files of the same name in other directories. If an operator restores a single values file, it
+    // is set aside without its keys file.
     for (const path of unindexed)
       for (const keys of keysFiles.filter(({ name }) => name === keysFileNameFor(path)))
         await this.#searchSegment(keys, path, wanted).catch(failed);
@@ -222,7 +231,10 @@ function keysFileNameFor(valuesPath: string): string {
   return `${basename(valuesPath, ".values")}.keys`;
 }
 
-/** Returns an id that finds a record even if its key is damaged. The checksum alone could match very many equal values. */
+/**
+ * Returns a map key that matches a record even if the record's key bytes are damaged. It includes the revision, because
+ * many equal values may share one checksum.
+ */
 function revisionAndChecksumKey({ modRevision, valueChecksum }: ValueIdentity): string {
   return `${modRevision} ${valueChecksum}`;
 }

@@ -13,7 +13,10 @@ export class CorruptStateError extends RaftKvError {
   }
 }
 
-/** The server's history has diverged. Its files are intact, so commands and --force-new-cluster may still use them. */
+/**
+ * The server has applied different log entries than the majority. Its files are intact, so CLI commands and
+ * --force-new-cluster may still use them.
+ */
 export class OtherHistoryError extends RaftKvError {
   constructor(id: MemberId) {
     super(
@@ -34,7 +37,6 @@ export async function markCorrupt(
   await fs.syncDirectory(directory);
 }
 
-/** Throws CorruptStateError if the server's files are marked. */
 export function throwIfMarkedCorrupt(fs: FileSystem, { directory }: ServerFiles, id: MemberId): void {
   if (fs.exists(`${directory}/${CORRUPT_MARKER_FILE}`)) throw new CorruptStateError(id);
 }

@@ -6,8 +6,9 @@
  *   3. Replace the state file: it names that checkpoint and no log.
  *   4. Delete the old snapshot and the log, or set them aside if the log has lost its end or a value is damaged.
  *
- * After a crash before step 3 the server is the old member, and after it the new one. The files of the other one are left over, and
- * a start sets them aside. Every message between servers names its cluster, so old members and the new one refuse each other.
+ * Step 3 is the commit point: if the server crashes earlier, it restarts as a member of the old cluster. Startup sets
+ * any unused files aside. Every message between servers carries the cluster id, so the two clusters refuse each other's
+ * messages.
  */
 import { ClusterInfo, type Alarm } from "../../kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
@@ -75,7 +76,7 @@ export interface ForcedCluster {
   readonly lostEnd: string | null;
   /** Why the state file was not used; null if it was. */
   readonly stateDamage: string | null;
-  /** The transactions that needed a lost value, one line for each. */
+  /** One message for each transaction that was skipped during log replay, because it depends on a value that is lost. */
   readonly skippedTransactions: readonly string[];
   /** Whether the server was still catching up after it had started with an empty disk. */
   readonly wasCatchingUp: boolean;
@@ -86,8 +87,9 @@ export interface ForcedCluster {
 }
 
 /**
- * Performs --force-new-cluster on a stopped server's files. Rejects like openServerStorage and `check`, and with
- * RaftKvError "diskFull", or "invalidArgument" for too large a bump.
+ * Performs --force-new-cluster on a stopped server's files. Passes on any error of `forcing.check`, and can fail in the
+ * same ways as `openServerStorage`. Also rejects with RaftKvError "diskFull", or with "invalidArgument" if
+ * `forcing.bump` is too large.
  */
 export async function forceNewClusterOnDisk(
   fs: FileSystem,
@@ -130,7 +132,7 @@ async function rewriteAsNewCluster(
     lastEntry: last,
   };
   await check(former);
-  // Clear leftover files first, because new segments reuse their numbers.
+  // Clear leftover files first, because the new segments may need the same file names.
   await clearLeftOvers(fs, files, server.leftOvers);
   for (const mark of [
     RETIRED_MARKER_FILE,
@@ -143,8 +145,8 @@ async function rewriteAsNewCluster(
     valueFiles.spill(segments),
   );
   const state = stateForNewCluster(old, serverId, clusterId, bump);
-  // The position is one entry past the log, as after an election, so the checkpoint gets a new name even with an empty
-  // log.
+  // The checkpoint's index is one past the end of the log, as if a new leader had appended a no-op. Its file name
+  // therefore differs from the old checkpoint's even if the log is empty.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
   const { version } = state.clusterInfo;
   const header = { clusterId, position, configuration: members, version };
@@ -214,7 +216,8 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump:
   // The attributes of the lost members stay, so that no new member gets one of their ids.
   const members = new Map(old.clusterInfo.members);
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
-  // Add a no-op of term 0 to the lineage, because the former cluster may have a different entry at the skipped index.
+  // The new cluster skips one log index, at which the former cluster may have a real entry. Add a no-op of term 0 to
+  // the lineage there, so that the two clusters' lineages differ.
   const recorder = new LineageRecorder(old.lineage);
   recorder.add({ index: old.appliedIndex + 1, term: 0, payload: { kind: "noop" } });
   return {

@@ -17,21 +17,23 @@ import { hasNewerUnlistedSnapshot } from "./surviving-files.ts";
 
 export interface FormerHistory {
   /**
-   * True if the files may be discarded only when their lineage matches the running cluster's. False for files of the
-   * running cluster itself, whose majority has every committed entry unless its disks were rolled back.
+   * Whether the lineages must be shown to match before the files are discarded. False if the files belong to the
+   * running cluster and are not marked as diverged, because its majority is then presumed to have every committed
+   * entry.
    */
   readonly requiresLineageMatch: boolean;
   /**
-   * The log index up to which the lineages are compared. With `needsProof` it is the last command in the log, because
-   * that write may have been acknowledged before this member learned of its commit.
+   * The log index up to which the lineages are compared. Normally it is the last entry known to be committed. With
+   * `requiresLineageMatch` it is the last command in the log, because the leader may have acknowledged that write
+   * before this member learned of its commit.
    */
   readonly index: LogIndex;
   readonly lineageSamples: readonly LineageSample[];
 }
 
 /**
- * Reads the lineage of files that a member no longer uses. If they belong to the running cluster `clusterId`, that
- * cluster is presumed to have their writes. Rejects with RaftKvError if the directory cannot be read.
+ * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. Rejects with
+ * RaftKvError if the directory cannot be read.
  */
 export async function readFormerHistory(
   fs: FileSystem,

@@ -16,9 +16,15 @@ import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.
 import { readRequiredFile } from "./log-recovery.ts";
 
 export interface LatestState {
-  /** The chosen files. Unreadable later log files stay listed, so that the reader detects the loss. */
+  /**
+   * The state file's content, changed to list the chosen files. Later log files stay listed even if they are
+   * unreadable, so that loading the log reports the lost entries.
+   */
   readonly state: ServerState;
-  /** Why the snapshot in the state file cannot be loaded, if it is newer than the chosen files. Otherwise null. */
+  /**
+   * Set if the state file lists a snapshot that is newer than the chosen files, but cannot be loaded. Describes why it
+   * cannot.
+   */
   readonly snapshotDamage: string | null;
 }
 
@@ -28,8 +34,8 @@ interface Candidate {
 }
 
 /**
- * Chooses the set of files that is readable up to the latest entry. If no set is readable, returns the files that the
- * state file lists, so that the caller gets their read errors.
+ * Chooses the snapshot and log files that reach the latest entry. If nothing is readable, returns the files that the
+ * state file lists, so that the caller gets an error when it reads them.
  */
 export async function latestState(
   fs: FileSystem,
@@ -88,7 +94,7 @@ async function* candidates(
       if (found.state.snapshot === newest) return;
     }
   } catch (error) {
-    // A foreign or unreadable file ends the search.
+    // End the search at a file that is unreadable or belongs to another member or cluster.
     nullIfExpected(error);
   }
 }

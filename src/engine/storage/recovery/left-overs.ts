@@ -30,18 +30,21 @@ const MAX_HEADER_BYTES = 16 * 1024;
 
 export interface LeftoverFiles {
   readonly names: readonly string[];
-  /** Whether the files in use have all acknowledged data of the leftovers. Otherwise the leftovers are set aside. */
+  /** Whether all acknowledged data in the leftover files is also in the files in use. If not, the leftovers are set aside. */
   readonly areSafeToDelete: boolean;
   /**
    * The files of garbage-collected segments. They are set aside, not deleted: they are redundant only if no value of
    * the checkpoint is damaged, which takes too long to verify at startup.
    */
   readonly collected?: readonly string[];
-  /** Log files and checkpoints older than those in use. They may be held files (retention/retention-rule.ts). */
+  /**
+   * Log files and checkpoints older than those in use. The member may have kept them on purpose, for a follower, a
+   * backup or a repair (retention/retention-rule.ts).
+   */
   readonly replaced?: readonly string[];
 }
 
-/** Resolves to the names of the data files that `state` does not name. */
+/** Resolves to the data files in the directory that `state` does not list. */
 export async function unreferencedFiles(
   fs: FileSystem,
   { directory }: ServerFiles,
@@ -53,8 +56,8 @@ export async function unreferencedFiles(
 }
 
 /**
- * Classifies the files that `state` does not name. Rejects with RaftKvError: "corruption" if the files show that
- * `state` is an older copy, and "failedPrecondition" for a foreign one.
+ * Classifies the files that `state` does not list. Rejects with RaftKvError "corruption" if they show that the state
+ * file is outdated, and with "failedPrecondition" if a file belongs to another member or cluster.
  */
 export async function findLeftOvers(
   fs: FileSystem,
@@ -64,7 +67,8 @@ export async function findLeftOvers(
 ): Promise<LeftoverFiles> {
   const names = await unreferencedFiles(fs, files, state);
   if (await hasUnfinishedSetAside(fs, files, state)) return { names, areSafeToDelete: false };
-  // If the log has lost its end, segments begun after the checkpoint may have the values of the lost entries.
+  // Delete nothing if entries are missing from the end of the log. Leftover segments that were started after the
+  // checkpoint may have the values of those entries.
   let areCovered = lostEnd === null && state.hardState.hasLostEnd !== true;
   for (const name of names.filter(isLogFile)) {
     // Only the header of an old log file is read: such files can total gigabytes, and startup does not need them.
@@ -88,8 +92,8 @@ export async function findLeftOvers(
 }
 
 /**
- * Adds the replaced log files to those that are set aside. If a segment is damaged, they may have the last copies of
- * its values.
+ * Returns `leftOvers`, changed so that obsolete log files are set aside instead of deleted. Used when a segment is
+ * damaged, because those files may have the last intact copies of its values.
  */
 export function withOldLogFilesKept(leftOvers: LeftoverFiles): LeftoverFiles {
   const { collected = [], replaced = [] } = leftOvers;
@@ -147,8 +151,9 @@ async function isOfThisCluster(fs: FileSystem, path: string, { identity }: Serve
 }
 
 /**
- * Rejects if an unlisted log file continues the log in the current term, which shows that the state file is outdated.
- * Entries left by an interrupted truncation always have an earlier term.
+ * Rejects if a log file that the state file does not list continues the log in the current term, because the state file
+ * must then be outdated. An interrupted truncation also leaves unlisted files, but their entries always have an earlier
+ * term.
  */
 async function throwIfLogContinues(
   fs: FileSystem,

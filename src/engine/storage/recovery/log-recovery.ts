@@ -1,4 +1,7 @@
-/** Reads the log files that a state file names, and finds out whether the log has lost its end (rules P3, P17). Changes nothing. */
+/**
+ * Reads the log files that the state file lists, and detects whether synced entries are missing from the end (rules P3,
+ * P17). Changes no file.
+ */
 import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
 import { isCaughtUpToVote } from "../../raft/hard-state.ts";
@@ -55,14 +58,15 @@ export function lostLogTailError({ path, description }: LostLogTail): RaftKvErro
   return new FileError("corruption", path, `${description}. ${LOST_LOG_TAIL_ADVICE}`);
 }
 
-/** Selects the entries that a reader keeps in memory. All entries are checked in any case. */
+/** Selects the entries to keep in memory while the log is read. The other entries are still verified. */
 export type EntryFilter = (entry: Entry) => boolean;
 
 export const ALL_ENTRIES: EntryFilter = () => true;
 
 /**
- * Reads and verifies all log files. Rejects with RaftKvError: "corruption" for damage other than a lost end, and
- * "failedPrecondition" for a foreign file.
+ * Reads and verifies all log files. Damage at the very end of the log is reported in `lostEnd`. Rejects with
+ * RaftKvError "corruption" for any other damage, and with "failedPrecondition" for a file of another member, cluster or
+ * format.
  */
 export async function recoverLog(
   fs: FileSystem,
@@ -71,7 +75,8 @@ export async function recoverLog(
   snapshot: SnapshotPosition,
   keeps: EntryFilter,
 ): Promise<RecoveredLog> {
-  // Read the end mark before the log, which may grow meanwhile: `raftkv inspect` also reads running members.
+  // Read the synced position before the log. `raftkv inspect` also reads running members, and in the other order a
+  // concurrent append would look like lost entries.
   const synced = await readSyncedEnd(fs, directory, state);
   const name = state.log.at(-1);
   const path = name === undefined ? stateFile : `${directory}/${name}`;
@@ -95,8 +100,8 @@ export async function recoverLog(
   const lack = isShort
     ? `. It is readable up to entry ${log.last.index}, but was synced up to entry ${synced.index}`
     : "";
-  // Ignore an end mark that is behind the log's last entry: an older release, which does not update the mark, may have
-  // appended since.
+  // Do not trust a synced position that is behind the log's last entry. The later entries may have been acknowledged by
+  // an older release, which does not record that position.
   const acknowledged = synced?.isExact === true && !isLessUpToDate(synced, log.last) ? synced : null;
   const lostEnd: LostLogTail = {
     path: pathOfFileError(error) ?? path,
@@ -108,8 +113,8 @@ export async function recoverLog(
 }
 
 /**
- * Resolves to how far the log was synced. Uses the commit hint as a lower bound if the end mark is missing or outdated,
- * as after a downgrade.
+ * Resolves to the position up to which the log was synced, as recorded in the end mark file. If that file is missing or
+ * outdated, as after a downgrade, the last saved commit position serves as a lower bound.
  */
 export async function readSyncedEnd(
   fs: FileSystem,
@@ -203,7 +208,10 @@ function checkSnapshotEntry(
   throw corruptFileError(path, end, what);
 }
 
-/** Refuses a file that is newer than the state file. */
+/**
+ * Throws if the file at `path` contains a term above the state file's current term, which means that the state file is
+ * outdated.
+ */
 export function requireKnownTerm(path: string, { term }: SnapshotPosition, currentTerm: Term): void {
   if (term <= currentTerm) return;
   throw corruptFileError(
@@ -213,7 +221,7 @@ export function requireKnownTerm(path: string, { term }: SnapshotPosition, curre
   );
 }
 
-/** Reads a file that the state file names, or the state file itself. */
+/** Reads a whole file, and rejects if it is missing. */
 export async function readRequiredFile(fs: FileSystem, path: string): Promise<Buffer> {
   const bytes = await fs.readFile(path);
   if (bytes !== null) return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);

@@ -8,8 +8,9 @@ import type { RecoveredLog } from "./log-recovery.ts";
 const SLICE_BYTES = 1024 * 1024;
 
 /**
- * Reads the entries that the core needs in memory at a start: those after `commitIndex`, and at least the last one and the last
- * `windowBytes`. `found.entries` has only the membership changes. Rejects with RaftKvError.
+ * Loads the end of the log into memory for the Raft core at startup. That covers all entries after `commitIndex`, and
+ * at least the last entry and the last `windowBytes` bytes. The caller passes only the membership changes in
+ * `found.entries`. Rejects with RaftKvError.
  */
 export async function loadRecentEntries(
   log: DiskLog,

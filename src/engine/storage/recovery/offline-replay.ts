@@ -1,4 +1,7 @@
-/** Applies the log of a stopped server, which can ask no other member for a copy of a damaged value (rule B5). */
+/**
+ * Applies the log of a stopped server. Damaged values can be repaired only from local files, because peers cannot be
+ * asked (rule B5).
+ */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { DamagedValue } from "../../kv/damaged-values.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
@@ -6,9 +9,9 @@ import type { Entry } from "../../raft/entry.ts";
 import type { SpareCopies } from "../rebuild/spare-copies.ts";
 
 /**
- * Applies the next entry as a running member would, but never waits for a repair. A transaction with a less-than or
- * greater-than comparison of a lost value is skipped. Resolves to a message about that skip, or to null. Rejects with
- * DamagedValue if a file that may have the value cannot be read.
+ * Applies the next entry as a running member would, but never waits for a peer to repair a value. Normally resolves to
+ * null. If a transaction compares a lost value with less-than or greater-than, it is skipped, and the result is a
+ * message that says so. Rejects with DamagedValue if a file that may have the value cannot be read.
  */
 export async function applyOffline(
   machine: KvStateMachine,
@@ -25,7 +28,8 @@ export async function applyOffline(
   try {
     let result = machine.begin(index, decodeCommand(payload.command));
     for (; result === null; result = machine.resume()) {
-      // A standby's full copy is built by one entry, and may not fit into memory.
+      // On a standby, a single entry can build a whole new store. Write its values to disk along the way, because they
+      // may not fit into memory.
       if (machine.nextStore !== null) await spillValues();
       const { blockingDamagedValue } = machine;
       if (blockingDamagedValue === null) continue;

@@ -1,4 +1,4 @@
-/** How the first state of a restored cluster differs from its backup. Every way of restoring uses this. */
+/** Derives the initial state of a restored cluster from its backup. All restore methods share this code. */
 import { createHmac } from "node:crypto";
 import { AuthState, NO_TOKEN_KEY } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
@@ -31,9 +31,11 @@ export function restoredInitialState(
   }: Pick<ServerIdentity, "clusterId" | "members" | "longIds" | "firstVersion">,
 ): Required<InitialServerState> {
   const auth = withDerivedTokenKey(state.auth, clusterId);
-  // Drop a standby's staged data, because its backup is restored as an ordinary cluster.
+  // A standby's backup may contain a partly received copy of its source. Drop that, because the restored cluster is not
+  // a standby.
   state.store.staged.clear();
-  // Choose a cluster version that excludes releases which cannot handle the state's long ids, stamps or limits.
+  // Choose a cluster version that is high enough for every feature that the state uses, so that releases without those
+  // features are refused.
   const { limits } = state.clusterInfo;
   const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;
   const version = Math.max(
@@ -50,8 +52,9 @@ export function restoredInitialState(
 }
 
 /**
- * Derives a token key for the new cluster, the same at all members. Password revisions repeat after a restore, so an
- * old token could otherwise be valid for a different password.
+ * Derives the new cluster's key for signing auth tokens, which is the same at all members. The old key must not be
+ * reused: a token identifies a password by its revision, and revisions repeat after a restore, so an old token could
+ * match a different password.
  */
 export function withDerivedTokenKey(auth: AuthState, clusterId: string): AuthState {
   if (auth.tokenKey === null || auth.tokenKey === NO_TOKEN_KEY) return auth;

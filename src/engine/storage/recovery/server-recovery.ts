@@ -81,8 +81,8 @@ export async function withSegments(
 }
 
 /**
- * Reads all files but the segments. Rejects like `readServer`, but accepts a log that has lost its end. `revise` may
- * select other files than the state file names.
+ * Reads all of a server's files except the segments. Rejects like `readServer`, but tolerates missing entries at the
+ * end of the log. `revise` can change the state file's list of files before they are read.
  */
 export async function readWithoutSegments(
   fs: FileSystem,

@@ -130,8 +130,8 @@ export async function applyWholeLog(
     if (unsupported !== null) throw unsupported;
     await spillValues();
   }
-  // The users file may be ahead of this server's log, so the later revision wins. If the file is damaged, the log's
-  // users are used.
+  // Users and roles are also saved in a separate file, which may be ahead of this server's log. Use whichever has the
+  // higher auth revision, or the log's if the file is damaged.
   const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
   return { state: { ...machine.state, auth }, skippedTransactions: leftOut };
@@ -159,9 +159,11 @@ export interface Survivor {
 }
 
 /**
- * Finds the server of a directory whose log is the most complete (Raft §5.4.1). Rejects with RaftKvError "failedPrecondition" if there
- * is none or they belong to different clusters, and "corruption" if all of several are damaged. A server with damaged values is
- * the last choice.
+ * Finds the server in `stateDir` with the most up-to-date log (Raft §5.4.1). A server with damaged values is chosen
+ * only as a last resort.
+ *
+ * Rejects with RaftKvError "failedPrecondition" if there is no server, or if the servers belong to different clusters.
+ * Rejects with "corruption" if there are several servers and none is readable.
  */
 export async function findSurvivor(
   fs: FileSystem,

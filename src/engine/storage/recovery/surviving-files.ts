@@ -1,6 +1,7 @@
 /**
- * Reads the files of a stopped server, also if its state file does not describe them: it is damaged or outdated, or the directory was copied
- * under writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
+ * Reads the files of a stopped server, even if its state file is damaged or outdated, or the directory was copied while
+ * the server was writing. The result may lack the server's latest vote, which neither a new cluster nor a backup needs.
+ * Nothing is written, so the server cannot start from this result and vote twice.
  */
 import { expectedError, isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { termsOf } from "../../raft/persistent-state.ts";
@@ -110,7 +111,10 @@ async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<Co
   };
 }
 
-/** Reads the files that the state file's copy names. Unlike `readFromCandidate`, accepts a damaged log end and short values files. */
+/**
+ * Reads the server's files using the copy of the state file. Unlike `readFromCandidate`, tolerates damage at the end of
+ * the log, and truncated values files.
+ */
 async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<ContentWithoutSegments | null> {
   const stateFile = `${files.directory}/${STATE_COPY_FILE}`;
   const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
@@ -129,8 +133,8 @@ async function readLatest(fs: FileSystem, files: ServerFiles): Promise<ContentWi
 }
 
 /**
- * Returns whether an unlisted snapshot is ahead of the log. Ignores one at the next index, which an interrupted
- * --force-new-cluster leaves.
+ * Returns whether the directory has a snapshot that is ahead of the log, and that the state file does not list. A
+ * snapshot exactly one entry ahead is ignored, because an interrupted --force-new-cluster leaves such a file.
  */
 export function hasNewerUnlistedSnapshot(content: ContentWithoutSegments): boolean {
   return content.leftOvers.names.some(

@@ -14,15 +14,18 @@ export interface SurvivorRanking {
   readonly mayVote: boolean;
 }
 
-/** Returns whether log `a` is less complete than log `b` (Raft §5.4.1). Without both terms, the lengths decide. */
+/**
+ * Returns whether log `a` is less up to date than log `b` (Raft §5.4.1). If either term is unknown, only the indexes
+ * are compared.
+ */
 export function isLessComplete(a: LogEnd, b: LogEnd): boolean {
   if (a.term === undefined || b.term === undefined || a.term === b.term) return a.index < b.index;
   return a.term < b.term;
 }
 
 /**
- * Returns the members of one cluster with the most complete log first. Among equal logs, fewer damaged values come first, and then a
- * member that may vote. Equal members keep their order.
+ * Sorts the members of one cluster so that the most up-to-date log comes first. Ties go to the member with fewer
+ * damaged values, and then to one that may vote. The sort is stable.
  */
 export function rankSurvivors<T extends SurvivorRanking>(members: readonly T[]): readonly T[] {
   const hasTerms = members.every(({ last }) => last.term !== undefined);
@@ -34,7 +37,7 @@ export function rankSurvivors<T extends SurvivorRanking>(members: readonly T[]):
   });
 }
 
-/** Returns what the status of a running member says about its files. */
+/** Extracts the fields that `rankSurvivors` compares from a running member's status. */
 export function rankingFromStatus(status: {
   readonly lastLogIndex: number;
   readonly lastLogTerm?: number | undefined;

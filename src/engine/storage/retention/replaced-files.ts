@@ -1,6 +1,7 @@
 /**
- * The files that a checkpoint has replaced, until the retention rule lets them go. The state file does not name them, so a start reads
- * none of their entries, and their damage never stops a member. Earlier releases delete them as left-overs.
+ * Keeps the files that a checkpoint has made obsolete, until the retention policy allows their deletion. The state file
+ * does not list them, so startup does not replay them, and damage to them never stops a member. Earlier releases delete
+ * them at startup.
  */
 import { isDiskFull, nullIfExpected } from "../../../base/errors.ts";
 import type { LogIndex } from "../../raft/entry.ts";
@@ -27,8 +28,8 @@ interface OldLogFile extends ReplacedFile {
   readonly name: string;
   readonly firstIndex: LogIndex;
   /**
-   * The file's index, built lazily because most files are never read. Resolves to null if it is damaged or from another
-   * cluster.
+   * The offsets and terms of the file's entries, loaded lazily because most files are never read. Resolves to null if
+   * the file is damaged or from another cluster.
    */
   scanned?: Promise<LogFile | null> | undefined;
 }
@@ -60,10 +61,12 @@ export class ReplacedFiles {
   }
 
   /**
-   * Takes over the old log files that a start has found, so that they stay available after a restart. Resolves to their names.
+   * Starts tracking the old log files found at startup, so that they stay available after a restart. Resolves to their
+   * names.
    *
-   * A crash while a leader's snapshot is installed leaves log files whose entries may never have been committed. So the files count only
-   * if the last one has `base`, the entry before the log (Log Matching, Raft §5.3).
+   * The files are accepted only if the newest one contains `base`, the entry just before the current log. That proves
+   * that they belong to this log (Log Matching, Raft §5.3). A crash during a snapshot's installation can leave other
+   * log files, whose entries may never have been committed.
    */
   async adopt(replaced: readonly string[], base: SnapshotPosition): Promise<readonly string[]> {
     const names = replaced.filter(isLogFile);
@@ -110,7 +113,7 @@ export class ReplacedFiles {
     return this.#pendingSweep;
   }
 
-  /** Implements Storage.readLog for the entries before the log. */
+  /** Implements Storage.readLog for entries that were compacted out of the log, but are still in held files. */
   async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
     const file = this.#files.find(({ lastIndex }) => lastIndex >= from);
     if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;

@@ -1,12 +1,11 @@
 /**
- * Decides how long to keep the files that a checkpoint has replaced. A file stays while a consumer needs it, within one
- * disk budget for all consumers. Requests are served in order, and a file that several consumers need counts once.
+ * Decides how long to keep the files that a checkpoint has replaced. A file stays while a consumer, such as a follower
+ * or an archive, needs it. All consumers share one disk budget. Their requests are served in order, and a file that
+ * several consumers need counts once.
  *
  * Example: the budget is 48 MiB, and there are four old log files of 16 MiB, A to D. An archive needs C and D, and gets
- * them.
- * A follower needs all four, which do not fit. B is of no use to it without A, so its request is dropped. A running
- * rsync
- * needs D. So A and B are deleted.
+ * them. A follower needs all four, which do not fit. B is of no use to the follower without A, so its request is
+ * dropped. A running rsync needs D. So A and B are deleted.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 
@@ -23,8 +22,8 @@ export interface ReplacedFile {
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
 export interface RetentionRequest {
   /**
-   * The consumer's name, for the warning that files it needs were deleted. Null means no warning, for a consumer that
-   * is only assumed to exist, such as a running rsync.
+   * The name to show in a warning if files are deleted that this consumer needs. Null suppresses the warning. It is
+   * used for a consumer that may not exist, such as an rsync that might be copying the directory.
    */
   readonly consumerName: string | null;
   readonly kinds: readonly ReplacedFile["kind"][];

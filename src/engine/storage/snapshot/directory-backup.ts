@@ -1,4 +1,7 @@
-/** Makes a backup (backup-file.ts) from the files of a stopped server, with its whole log. Writes nothing to its directory. */
+/**
+ * Makes a backup (backup-file.ts) from the files of a stopped server. The backup includes the writes of all its log
+ * entries. The server's directory is not changed.
+ */
 import { crc32 } from "node:zlib";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import type { FrozenSegment } from "../../kv/store/frozen-store.ts";
@@ -27,7 +30,7 @@ export interface DirectoryBackup extends AsyncDisposable {
 
 /**
  * Opens a stopped server's files for a backup. Rejects like readStoppedServer, and with RaftKvError
- * "failedPrecondition" if the server runs or has no entry.
+ * "failedPrecondition" if the server is running or has no data yet.
  */
 export async function openDirectoryBackup(
   fs: FileSystem,
@@ -101,7 +104,10 @@ async function* encodeBackupChunks(
   }
 }
 
-/** Yields a segment's keys or values: from its file if the checkpoint has it, or from memory if the log's replay created it. */
+/**
+ * Yields the keys or the values of a segment in chunks. A segment of the checkpoint is read from its file. A segment
+ * created by replaying the log exists only in memory.
+ */
 async function* segmentChunks(
   fs: FileSystem,
   { files, segments }: StoppedServer,

@@ -24,8 +24,9 @@ interface ExpectedFile extends StreamedFile {
 }
 
 /**
- * Splits the snapshot that a leader sends (snapshot-stream.ts) into its files. It skips segments that this server has already. So a
- * follower that has fallen behind again during a long transfer gets only what is new.
+ * Receives a leader's snapshot stream (snapshot-stream.ts), and splits it into files. Segments that this server already
+ * has are skipped. If a follower falls behind again during a long transfer, the next transfer therefore carries only
+ * the new segments.
  */
 export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly info: SnapshotInfo;

@@ -8,8 +8,8 @@
  *   …
  *   <crc> {"end":{"sections":5,"checksum":"<CRC-32 of all lines before this one>"}}
  *
- * A snapshot is complete and durable before the state file names it. So there are no torn writes to tell from corruption:
- * any damage means that the whole file is refused. The last line shows that lines are missing, repeated or swapped.
+ * A snapshot is complete and durable before the state file names it. It therefore cannot have a torn write, and any
+ * damage makes the whole file invalid. The checksum in the last line detects missing, repeated or swapped lines.
  */
 import { crc32 } from "node:zlib";
 
@@ -61,7 +61,10 @@ export type SnapshotPart =
   | { readonly kind: "header"; readonly header: SnapshotHeader }
   | { readonly kind: "section"; readonly section: string };
 
-/** Limits a line, so that a file without newlines cannot exhaust the memory. The largest configurable key and value fit. */
+/**
+ * The maximum length of a line, so that a file without newlines cannot exhaust the memory. It is enough for the largest
+ * key and value that can be configured.
+ */
 const MAX_LINE_BYTES = 64 * 1024 * 1024;
 const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;
@@ -89,14 +92,14 @@ export function encodeSnapshotTrailer(sections: number, checksum: number): Buffe
 }
 
 /**
- * Reads and checks a whole snapshot file, but not its segments. Rejects with RaftKvError "corruption" with the byte offset of the damage,
- * "failedPrecondition" if the file does not exist or has another format, and "io".
+ * Reads and verifies a snapshot file, but not its segments. Rejects with a RaftKvError: "corruption" for damage, with
+ * its byte offset; "failedPrecondition" for a missing file or another format; "io" for a read error.
  */
 export function readSnapshotFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
   return loadSnapshot(path, readFileInChunks(fs, path));
 }
 
-/** Yields the content of a file. Throws RaftKvError "failedPrecondition" if it does not exist, and "io". */
+/** Yields the content of a file. Throws RaftKvError "failedPrecondition" if it does not exist, or "io" if a read fails. */
 export async function* readFileInChunks(fs: FileSystem, path: string): AsyncGenerator<Uint8Array> {
   const file = await fs.openRead(path);
   if (file === null) throw unusableFileError(path, "there is no such file");

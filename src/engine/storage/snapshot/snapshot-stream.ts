@@ -45,7 +45,10 @@ export function snapshotInfoOf(
   return { position, totalBytes, checksum: checksumText(checksum) };
 }
 
-/** Reads the files of a snapshot in a row. A file that is read from its beginning is checked before its last bytes are returned. */
+/**
+ * Presents the files of a snapshot as one byte stream. If a file is read sequentially from its start, its checksum is
+ * verified before its last bytes are returned.
+ */
 export class SnapshotStream implements SnapshotSource {
   readonly info: SnapshotInfo;
   readonly #fs: FileSystem;
@@ -63,8 +66,8 @@ export class SnapshotStream implements SnapshotSource {
   #lastRead: Promise<unknown> = Promise.resolve();
 
   /**
-   * `first` is the snapshot file, already open because a newer snapshot may replace it. The other `files` are held
-   * until `release`.
+   * `first` is the snapshot file. The caller opens it in advance, because a newer snapshot may replace it at any time.
+   * The segment files in `files` are protected from deletion until the stream calls `release`.
    */
   constructor(
     fs: FileSystem,
