@@ -1,4 +1,7 @@
-/** A time budget is a call's deadline together with its abort signal. The waits in this file end at either. */
+/**
+ * Time budgets, which combine a call's deadline and its abort signal. Every wait in this file ends when the deadline
+ * passes or the signal aborts.
+ */
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
 import { MAX_TIMER_MS } from "../base/time.ts";
 
@@ -52,7 +55,10 @@ export function onAbort(signal: AbortSignal | undefined, listener: () => void): 
   return () => void all.delete(listener);
 }
 
-/** Returns a controller that aborts when any of the signals does. Abort it after use, to remove its listeners from them. */
+/**
+ * Returns a controller that aborts when any of `signals` does. The caller must abort the controller after use, which
+ * unsubscribes it from `signals`.
+ */
 export function linkedAbortController(...signals: readonly (AbortSignal | undefined)[]): AbortController {
   const controller = new AbortController();
   for (const signal of signals)

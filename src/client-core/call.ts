@@ -1,4 +1,7 @@
-/** The retry loop of a call: send it, log in or change the member if that may help, and send it again. */
+/**
+ * The retry loop of a call. After a failed attempt, it logs in again or switches to another member if that may help,
+ * and resends the request.
+ */
 import type { Authenticate, Login } from "./login.ts";
 import { isPermissionDenied, hasErrorName, type ErrorClass } from "./classify.ts";
 
@@ -17,7 +20,10 @@ export interface CallSteps<Response, Failure extends FailedAttempt = FailedAttem
   /** Resolves when the next attempt may be sent. Returns null if it can be sent synchronously. */
   prepare?(): Promise<void> | null;
   send(): Promise<{ readonly response: Response } | Failure>;
-  /** Waits for a login until this call's deadline, without cancelling it: other calls may share the login. */
+  /**
+   * Waits for a login, but only until this call's deadline. The login is not cancelled at the deadline, because other
+   * calls may be waiting for it.
+   */
   limitLoginWait?(login: Promise<boolean>): Promise<boolean | undefined>;
   /**
    * Prepares a retry after a failure that a delay or another member may fix. Without this method, a call is resent only
@@ -44,8 +50,8 @@ export async function callWithRetries<Response, Failure extends FailedAttempt>(
       const renewal = login?.renew(error, token, steps.authenticate);
       const isRenewed =
         renewal !== undefined && (await (steps.limitLoginWait?.(renewal) ?? renewal)) !== false;
-      // etcd also reports "oldToken" to a client with only a certificate, if a user or role changes during the call. A
-      // retry cures that.
+      // "oldToken" is retried even without a new login. If a user or role changes during a call, etcd returns this
+      // error even to a client that uses a certificate and has no token.
       if (!isRenewed && !hasErrorName(error, "oldToken")) throw error;
     } else if (remedy === null || remedy === "login" || steps.retry === undefined) throw error;
     else steps.retry(outcome);

@@ -14,15 +14,15 @@ const RESOLVER_SCHEME = "raftkv";
 const RESOLVE_OPTION = "raftkv.resolve";
 
 const DEFAULT_CHANNEL_OPTIONS: Grpc.ChannelOptions = {
-  // The default window of 64 KiB allows only 1 MB/s at a round trip of 50 ms. A much larger one would delay lease
-  // renewals on a slow link, because they can queue behind a whole window.
+  // The default flow-control window of 64 KiB allows only 1 MB/s at a round-trip time of 50 ms. The window must not be
+  // huge either: on a slow link, a lease renewal can queue behind a whole window of data.
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
   "grpc.max_receive_message_length": -1,
   "grpc.enable_http_proxy": 0,
   // grpc-js must not retry: only `FailoverConnection` knows which calls are safe to repeat.
   "grpc.enable_retries": 0,
   "grpc.enable_channelz": 0,
-  // A shared connection would outlive its channel.
+  // Do not share connections between channels, because a shared connection would stay open after this channel closes.
   "grpc.use_local_subchannel_pool": 1,
 };
 
@@ -33,11 +33,14 @@ export interface Channel {
   /** The first error of a TLS socket. It is saved here because grpc-js keeps only its message. */
   readonly tlsError: Error | null;
   /**
-   * A hint to check the TLS settings, if the server accepted the connection and sent nothing. etcd does that if only
-   * one side uses TLS.
+   * A hint to check the TLS settings. It is set if the server accepted the connection but sent nothing, which is how
+   * etcd behaves when only one of client and server uses TLS.
    */
   readonly tlsAdvice?: string | undefined;
-  /** Forbids reconnecting, because a different server may listen at the address by then. */
+  /**
+   * Prevents grpc-js from reconnecting if the connection breaks, because a new connection could reach a different
+   * server at the same address.
+   */
   forbidReconnect(): void;
   /** Destroys all sockets, in whatever state they are. */
   close(): void;
@@ -48,7 +51,10 @@ export interface ChannelSettings {
   readonly lookUp: (host: string) => Promise<readonly string[]>;
   /** Makes the TLS handshake, and rejects if the server's certificate is not accepted. null means plaintext. */
   readonly tlsHandshake: ((plain: Socket) => Promise<Socket>) | null;
-  /** How often this address was dialed before. Each round prefers another IP address of the host. */
+  /**
+   * How many times this address has been dialed before. If the host has several IP addresses, this number selects the
+   * one to try first.
+   */
   readonly dialRound: number;
   readonly options?: Grpc.ChannelOptions;
 }
@@ -113,8 +119,8 @@ export class SocketChannel implements Channel {
     this.#isClosed = true;
     this.#mayConnect = false;
     this.client.close();
-    // The cleanup is deferred: grpc-js may be about to connect, and Node.js ignores a signal that was aborted before
-    // the connect.
+    // Defer the cleanup, because grpc-js may be about to call `net.connect`. Node.js ignores a signal that is already
+    // aborted at that call, so the abort must come afterwards.
     setImmediate(() => {
       for (const socket of this.#sockets) socket.destroy();
       for (const each of this.#connectAborts) each.abort();
@@ -142,8 +148,8 @@ export class SocketChannel implements Channel {
       const socket = await this.#settings.tlsHandshake(plain);
       this.#sockets.delete(plain);
       this.#sockets.add(socket);
-      // Errors after the handshake also count as TLS errors, because a TLS 1.3 server refuses a client certificate only
-      // then.
+      // In TLS 1.3, the server rejects a client certificate only after the client has finished its handshake. Later
+      // socket errors are therefore recorded as TLS errors too.
       return socket.on("error", (error) => (this.tlsError ??= error));
     } catch (error) {
       this.tlsError ??= error as Error;
@@ -153,8 +159,9 @@ export class SocketChannel implements Channel {
 }
 
 /**
- * Rotates the IP addresses by `round`, because the first one may accept connections but have no leader. They are sorted
- * first, so that round-robin DNS cannot cancel the rotation.
+ * Rotates a host's IP addresses by `round`, so that each redial starts with a different one. Otherwise the client could
+ * keep reaching a member that has no leader. The addresses are sorted first, because round-robin DNS could undo the
+ * rotation.
  */
 function rotateIps(ips: readonly string[], round: number): readonly string[] {
   if (round === 0) return ips;
@@ -163,7 +170,10 @@ function rotateIps(ips: readonly string[], round: number): readonly string[] {
   return [...sorted.slice(first), ...sorted.slice(0, first)];
 }
 
-/** Wraps a socket so that its `bytesRead` stays correct. Bun's HTTP/2 would otherwise read from the native handle, uncounted. */
+/**
+ * Wraps a socket so that its `bytesRead` stays correct. Without the wrapper, Bun's HTTP/2 client reads directly from
+ * the native handle, which bypasses the counter.
+ */
 function withByteCount(socket: Socket): Socket {
   if (process.versions["bun"] === undefined || socket.destroyed) return socket;
   const stream = new Duplex({

@@ -17,9 +17,11 @@ export interface ErrorStatus {
 export interface ErrorClass {
   readonly code: KvErrorCode;
   /**
-   * Whether a failed write took effect. "none" and "unknown" describe this attempt alone.
-   * "noneEver": the state machine refused the write, so no earlier attempt took effect either.
-   * "unknownEver": the cluster has lost the result, so no retry can find it out.
+   * Whether a failed write took effect:
+   * - "none": this attempt did not, but an earlier attempt may have.
+   * - "noneEver": no attempt did, because the state machine refused the write.
+   * - "unknown": this attempt may have.
+   * - "unknownEver": the cluster has lost the result, so even a retry cannot tell.
    */
   readonly effect: "none" | "noneEver" | "unknown" | "unknownEver";
   /** What may make a retry succeed, or null if a retry is pointless. */
@@ -64,7 +66,10 @@ const CODE_BY_REFUSAL_STATUS: Readonly<Record<number, KvErrorCode>> = {
   [STATUS.unimplemented]: "unsupported",
 };
 
-/** Classifies a failed attempt. `isRaftKv` changes only the `effect`, and false is the safe choice for an unknown server. */
+/**
+ * Classifies a failed attempt. Some errors prove that a write had no effect only if they come from RaftKV rather than
+ * etcd. Pass false for `isRaftKv` if the kind of server is unknown.
+ */
 export function classify(errorStatus: ErrorStatus, isRaftKv: boolean = false): ErrorClass {
   const [code, effect, remedy] =
     CLASS_BY_ERROR_NAME.get(errorStatus.name) ??
@@ -74,26 +79,33 @@ export function classify(errorStatus: ErrorStatus, isRaftKv: boolean = false): E
 }
 
 function classifyByStatusCode({ status, reason }: ErrorStatus, isRaftKv: boolean): ErrorClassTuple {
-  // From RaftKV, the text "context deadline exceeded" means that the write was never proposed. etcd and its proxy also
-  // send that text for proposed writes.
+  // The reason "notProposed" is derived from the message "context deadline exceeded". RaftKV sends that message only
+  // for writes that it never proposed. etcd and its proxy also send it for proposed writes, which may still commit.
   if (reason === "notProposed" && isRaftKv) return ["unavailable", "none", "otherMember"];
   const refusal = CODE_BY_REFUSAL_STATUS[status];
   if (refusal !== undefined) return [refusal, reason === "verdict" ? "noneEver" : "none", null];
   if (status === STATUS.dataLoss) return ["dataLoss", "unknown", null];
   if (status !== STATUS.resourceExhausted) return ["unavailable", "unknown", "otherMember"];
-  // etcd applies the write that exceeds its quota, and then reports this error.
+  // The server is out of space. RaftKV refuses the write, but etcd may apply a write that exceeds its quota and still
+  // report the error.
   if (reason !== null) return ["noSpace", isRaftKv ? "none" : "unknown", null];
   // RESOURCE_EXHAUSTED can mean an oversized request, an oversized response or a reset connection, so the write's
   // effect is unknown.
   return ["invalidArgument", "unknown", null];
 }
 
-/** Returns whether the server refuses the client's certificate, or the lack of one. A login does not help then. */
+/**
+ * Returns whether the server refused the call because the client certificate is missing or not accepted. Logging in
+ * cannot fix that.
+ */
 export function isCertificateRefusal(errorStatus: ErrorStatus): boolean {
   return errorStatus.status === STATUS.unauthenticated && classify(errorStatus).remedy === null;
 }
 
-/** Returns why a call got no result: the deadline passed, the connection broke, or a member reported an outage. null: any other error. */
+/**
+ * Returns the kind of outage that made a call fail, or null if the error is not an outage. "cluster" means that a
+ * member was reached, but reported that it cannot serve the call.
+ */
 export function classifyOutage({ status, reason }: ErrorStatus): "timeout" | "connection" | "cluster" | null {
   if (status === STATUS.cancelled || status === STATUS.deadlineExceeded || reason === "notProposed")
     return "timeout";
@@ -120,8 +132,8 @@ export function errorStatusOf(error: GrpcError | ServiceError): ErrorStatus {
 }
 
 /**
- * Finds the gRPC status in an error's chain of causes. Returns null if there is none, or if an earlier attempt may have
- * taken effect.
+ * Finds the gRPC status in an error's chain of causes, or returns null. Also returns null for an "unknownOutcome"
+ * error: its status describes only the last attempt, and an earlier attempt may have taken effect.
  */
 export function findErrorStatus(error: unknown): ErrorStatus | null {
   if (!(error instanceof Error) || ("code" in error && error.code === "unknownOutcome")) return null;

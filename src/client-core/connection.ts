@@ -34,13 +34,13 @@ import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
 
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
 /**
- * After a rate limit has refused a call, a retry needs `factor` times that attempt's duration before the deadline,
- * within these bounds. Otherwise the next refusal, which the server sends when a third of the timeout or 2 s remains,
- * could arrive after the deadline and leave the outcome unknown.
+ * The time that must remain to retry a rate-limited call: `factor` times the last attempt's duration, clamped to these
+ * bounds. A server holds such a call, and refuses it only when a third of its timeout or 2 s remains. With a smaller
+ * margin, that refusal could arrive after the deadline, and the client would not know whether the call took effect.
  */
 const OVERLOAD_RETRY_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
-/** The interval between polls that check whether a replaced cluster has come back. */
+/** The backoff for polling whether the original cluster is back, after another cluster has replaced it. */
 const OLD_CLUSTER_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
 const OLD_CLUSTER_TIMEOUT_MS = 5000;
 
@@ -70,7 +70,7 @@ interface CallState {
   lastError: KvError | null;
   /** The time that must remain before the deadline for another attempt to be sent. */
   minTimeLeftMs: number;
-  /** The addresses at which another cluster has answered. */
+  /** The addresses that answered this call with an unexpected cluster id. */
   readonly foreignAddresses: string[];
 }
 
@@ -90,17 +90,17 @@ export class FailoverConnection {
   #onWritesDrained = (): void => {};
   #lastSeenRevision = 0;
   /**
-   * The cluster id in the first response. Revisions, leases and locks mean nothing in another cluster, so the client
-   * stays with this cluster, or with its standby after a takeover.
+   * The expected cluster id, taken from the first response. Other clusters are refused, because revisions, leases and
+   * locks are not valid there. The exception is a standby that has taken over from this cluster.
    */
   #clusterId: bigint | undefined;
   #verifiedEndpoint: Endpoint | null = null;
   readonly #replacementDetector: ClusterReplacementDetector;
   #replacedController = new AbortController();
   #successor: FailoverConnection | null = null;
-  /** The client's first connection. Whenever the cluster is replaced, as by a restore, a `#successor` is chained to it. */
+  /** The head of the `#successor` chain, which gains a connection each time that the cluster is replaced. */
   #originalConnection: FailoverConnection = this;
-  /** Makes a successor connection log in before its first call, which would otherwise run as the certificate's user. */
+  /** Whether to log in before the next call. Without a token, the call would run as the client certificate's user. */
   #needsLogin = false;
 
   constructor(settings: FailoverSettings) {
@@ -188,7 +188,7 @@ export class FailoverConnection {
     this.#needsLogin = false;
   }
 
-  /** Rejects with KvError if the addresses belong to different RaftKV clusters, which would split the clients. */
+  /** Rejects with KvError if the configured addresses belong to more than one RaftKV cluster. */
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
     if (addresses.length === 1) return;
@@ -276,7 +276,8 @@ export class FailoverConnection {
         retry: (failure) => this.#prepareRetry(call, failure, write),
       });
     } catch (error) {
-      // An authentication error has no cluster id, so it may be from another cluster. Try another address next time.
+      // The refusal has no cluster id, so this endpoint may be in the wrong cluster. The next call tries another
+      // address.
       if (
         hasCode(error, "unauthenticated") &&
         call.endpoint !== null &&
@@ -308,7 +309,7 @@ export class FailoverConnection {
     } while (call.endpoint === null);
   }
 
-  /** Waits until the deadline and then throws, so that a rate limit also slows down a program that retries at once. */
+  /** Throws, but only at the deadline. The wait slows down a rate-limited program that retries without a pause. */
   async #failAtDeadline({ budget, lastError }: CallState): Promise<void> {
     const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(timeLeftMs(budget), stop);
@@ -321,7 +322,7 @@ export class FailoverConnection {
     const { budget, foreignAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      // Give up when an address reports another cluster twice. After a restore, the other addresses may never answer.
+      // The cluster was replaced. Give up at an address's second such answer, because the others may never respond.
       if (this.#successor !== null && foreignAddresses.includes(endpoint.address)) throw error;
       foreignAddresses.push(endpoint.address);
     }
@@ -339,7 +340,7 @@ export class FailoverConnection {
     if (this.#login === null) return headers;
     const { token, pending } = this.#login;
     if (token !== null) return { ...headers, token };
-    // etcd refuses a login that carries an expired token, so a CLI command's token is left out during a login.
+    // Omit any token that the CLI has supplied while logging in, because etcd refuses a login with an expired token.
     const { token: _, ...others } = headers;
     return pending === null ? headers : others;
   }
@@ -430,8 +431,8 @@ export class FailoverConnection {
   }
 
   /**
-   * Polls for the original cluster, in case its supposed replacement is an unrelated cluster that answered during an
-   * outage. Without polling, an idle program would never notice that the original is back.
+   * Polls until the original cluster answers again. The cluster that seemed to replace it may be an unrelated one that
+   * used its address during an outage. An idle program makes no other calls that would reveal this.
    */
   async #pollForOldCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
@@ -442,7 +443,7 @@ export class FailoverConnection {
     }
   }
 
-  /** Closes the connections to replacement clusters, because this cluster is back. Their users return to this connection. */
+  /** Closes all successor connections, because this connection's cluster is back and serves the calls again. */
   #closeSuccessor(): void {
     const successor = this.#successor;
     if (successor === null) return;

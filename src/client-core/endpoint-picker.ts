@@ -1,16 +1,18 @@
 /**
- * Chooses the address that a client connects to, and holds the endpoint there. Concurrent calls share one attempt to connect.
+ * Chooses the address that a client connects to, and keeps the resulting Endpoint. Concurrent calls share one
+ * connection attempt.
  *
- * Example with the addresses A, B and C, all silent: `openNext` gives each of them 1 s in the first round, 2 s in the second, and so on
- * up to 16 s. `connectFirst` with a timeout of 6 s gives each of them 2 s, and then reports three failures.
+ * For example, suppose that none of three addresses responds. `openNext` waits 1 s for each address in the first round,
+ * 2 s in the second, and so on up to 16 s. `connectFirst` with a timeout of 6 s waits 2 s for each address, and then
+ * reports three failures.
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { sleep } from "./budget.ts";
 import { Endpoint, type DialSettings } from "./endpoint.ts";
 
 /**
- * The timeout of a call that checks whether a server is alive. It grows each time that all addresses have failed to
- * answer, so that a slow link gets through.
+ * The timeout of the probe that checks whether a server is alive. It grows after each round in which no address has
+ * answered, so that a client on a slow link eventually connects.
  */
 export const PROBE_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 16_000 };
 /** Without this pause, thousands of waiting calls would each dial as soon as the previous dial has failed. */
@@ -19,7 +21,7 @@ const MIN_DIAL_INTERVAL_MS = 50;
 /** Why an address has not accepted a connection. */
 export interface DialFailure {
   readonly address: string;
-  /** The timeout that passed without an answer; null if the connection failed before it. */
+  /** The timeout that expired, or null if the connection failed without timing out. */
   readonly timeoutMs: number | null;
   readonly tlsError: Error | null;
 }
@@ -31,7 +33,7 @@ export class EndpointPicker {
   #endpoint: Endpoint | null = null;
   #pendingDial: Promise<Endpoint> | null = null;
   #dialCount = 0;
-  /** The number of dials since the last answer that hung instead of failing at once. It lengthens the probe timeout. */
+  /** How many dials have timed out since the cluster last answered. The probe timeout grows with this count. */
   #unansweredDialCount = 0;
   #lastDialAtMs = Infinity;
 

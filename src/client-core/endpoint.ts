@@ -1,6 +1,6 @@
 /**
- * One connection to a member or a frontend. It never reconnects, because a different server may listen at the address
- * by then.
+ * One connection to a member or a frontend. An Endpoint never reconnects, because a new connection could reach a
+ * different server at the same address.
  */
 import type * as Grpc from "@grpc/grpc-js";
 import { STATUS } from "../net/grpc/status.ts";
@@ -21,9 +21,15 @@ const IDLE_PROBE_AFTER_MS = 2000;
 export type Headers = Readonly<Record<string, string>>;
 
 export interface DialSettings {
-  /** The grpc-js library. It is passed in, because members import this module and must not load the library. */
+  /**
+   * The grpc-js library. It is injected rather than imported, so that server processes can use this module without
+   * loading grpc-js.
+   */
   readonly grpc: typeof Grpc;
-  /** Opens a channel. `round` counts earlier dials of the address: each round prefers another IP address of the host. */
+  /**
+   * Opens a channel. `round` is the number of earlier dials of this address, and selects which of the host's IP
+   * addresses to try first.
+   */
   readonly dial: (address: string, round: number) => Channel;
   /** Returns the metadata of every call. */
   readonly metadataFor: (address: string) => Headers;
@@ -45,11 +51,11 @@ export class Endpoint {
   readonly address: string;
   isRaftKv = false;
   /**
-   * An id shared by all endpoints that deduplicate each other's retried writes. undefined if this endpoint does not
-   * deduplicate.
+   * Identifies the servers that share this endpoint's record of recent writes. A write can safely be retried at any
+   * endpoint with the same scope. It is undefined if this endpoint does not deduplicate retries.
    */
   retryScope: string | undefined;
-  /** If the endpoint's cluster is a standby that has taken over: the id of its former source, in hexadecimal. */
+  /** The hexadecimal id of the cluster that this endpoint's cluster has taken over from as a standby, if any. */
   sourceClusterId: string | undefined;
   /** The user that the client's certificate names. */
   user = "";
@@ -113,8 +119,8 @@ export class Endpoint {
   }
 
   /**
-   * Fetches `retryScope` again. A linearizable read comes first, because a member that is starting, or a frontend that
-   * has no members, learns its scope only from such a read. Never rejects.
+   * Fetches `retryScope` again, and never rejects. A starting member, or a frontend without members, does not know its
+   * scope until it has served a linearizable read. Such a read is therefore sent first.
    */
   refreshRetryScope(): Promise<void> {
     const ask = async (): Promise<void> => {
@@ -127,8 +133,8 @@ export class Endpoint {
         return this.abandon();
       const attempt = await this.send(RPCS.whoAmI, {}, budget);
       if ("response" in attempt) this.retryScope = attempt.response.retryScope;
-      // The answer is cached only briefly, because a cluster that cannot deduplicate retries may do so once its upgrade
-      // finishes.
+      // Cache the answer only briefly. A cluster in a rolling upgrade may report no retry scope now, but have one once
+      // the upgrade finishes.
       if (!this.#isAbandoned)
         this.#retryScopeCacheTimer = setTimeout(
           () => (this.#retryScopeRequest = null),
@@ -191,8 +197,8 @@ export class Endpoint {
     stream.on("data", () => this.#recordAnswer());
     stream.once("status", () => {
       this.#removeCall(open);
-      // If a stream is cancelled right after its creation, grpc-js reports that but still starts it. So it is cancelled
-      // again.
+      // Cancel the stream again. If it was cancelled right after its creation, grpc-js reports the cancellation but
+      // still starts the stream.
       setImmediate(open.cancel);
     });
     return stream;
@@ -218,8 +224,8 @@ export class Endpoint {
   }
 
   /**
-   * Probes a silent endpoint, and abandons it if the probe times out. A paused member or a dead link never closes the
-   * connection.
+   * Probes a silent endpoint, and abandons it if the probe times out. Probing is needed because the connection stays
+   * open when the member is paused or the network drops all packets.
    */
   #checkLiveness(): void {
     this.#silenceDetector.check(this.#channel.receivedBytes);
@@ -248,8 +254,8 @@ export class Endpoint {
   }
 
   /**
-   * Returns an error with TLS advice if TLS may have caused `status`, or else null. Calls `onTlsFailure` if the cause
-   * is certain.
+   * Returns an error with advice on TLS settings if they may have caused the failed call, or else null. Also calls
+   * `onTlsFailure` if TLS is certainly the cause.
    */
   #diagnoseTlsFailure(status: Grpc.ServiceError): KvError | null {
     const { onTlsFailure } = this.#dialSettings;
@@ -265,8 +271,8 @@ export class Endpoint {
       });
     }
     const error = new KvError("unavailable", `${this.address}: ${problem}`, { cause: tlsError ?? status });
-    // A TLS failure is not reported if the call timed out, because another IP address of the host may be slow but have
-    // valid TLS.
+    // Do not report a TLS failure after a timeout. The failure may concern just one of the host's IP addresses, while
+    // another address works but is slow.
     if (status.code !== STATUS.deadlineExceeded) onTlsFailure(this.address, error);
     return error;
   }

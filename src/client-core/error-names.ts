@@ -26,7 +26,8 @@ const ETCD_ONLY_ERROR_TEXTS = {
 const ERROR_TEXT_PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
   ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
-  // Unlike etcd's exact text, "noLeader", this name does not prove that a write had no effect.
+  // Matches any other message that mentions a missing leader. Only etcd's exact message, which maps to "noLeader",
+  // proves that a write had no effect.
   ["leaderUnknown", /no leader/],
 ] as const;
 

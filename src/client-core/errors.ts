@@ -1,4 +1,7 @@
-/** With every code but "unknownOutcome", a write that fails has changed nothing. docs/clients.md explains each. */
+/**
+ * The error codes of the client, which docs/clients.md explains. A failed write has changed nothing, unless its code is
+ * "unknownOutcome".
+ */
 export type KvErrorCode =
   | "unknownOutcome"
   | "unavailable"
@@ -23,7 +26,10 @@ export type KvErrorCode =
 export class KvError extends Error {
   override readonly name = "KvError";
   readonly code: KvErrorCode;
-  /** The compaction revision if a watch fails with "compacted", or the value's revision if a read fails with "invalidValue". */
+  /**
+   * For the code "compacted" from a watch, this is the compaction revision. For "invalidValue" from a read, it is the
+   * revision of the invalid value.
+   */
   readonly revision: number | undefined;
   /** The key whose value made a read fail with "invalidValue". */
   readonly key: string | undefined;

@@ -22,8 +22,8 @@ export function toAttemptFailure(
 }
 
 /**
- * Returns the failure for a response that carries another cluster's id. Endpoints are verified before a write is sent,
- * so a write gets such a response only if a frontend has just replaced its cluster.
+ * Returns the failure for a response with an unexpected cluster id. Writes rarely get it, because an endpoint's cluster
+ * id is checked before a write is sent. It happens only if a frontend replaces its cluster after that check.
  */
 export function foreignClusterFailure(address: string): AttemptFailure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;

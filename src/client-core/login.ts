@@ -3,7 +3,10 @@ import type { Clock } from "../base/clock.ts";
 import type { Credentials } from "../net/credentials.ts";
 import { hasErrorName, classifyError } from "./classify.ts";
 
-/** The minimum time between logins after denials. Each login costs a password hash, and in etcd also a log entry. */
+/**
+ * The minimum time between logins that "permission denied" errors trigger. Each login costs a password hash, and in
+ * etcd also a log entry.
+ */
 const MIN_LOGIN_INTERVAL_MS = 1000;
 
 export interface Account {
@@ -42,8 +45,8 @@ export class Login {
   }
 
   /**
-   * Returns credentials with the user's token. The fallback `otherwise` may act as root, so it is used only while
-   * authentication is off.
+   * Returns credentials that send the user's token. Without a token they fall back to `otherwise`, but only if
+   * authentication is disabled, because `otherwise` may have root's privileges.
    */
   credentials(otherwise: Credentials): Credentials {
     return (address) => {
@@ -53,8 +56,8 @@ export class Login {
   }
 
   /**
-   * Logs in. Resolves to true also if authentication is off, and to false if there is no account. Passes on errors of
-   * `authenticate`.
+   * Logs in. Resolves to true if the login succeeds or authentication is disabled, and to false if there is no account
+   * to try. Errors of `authenticate` propagate.
    */
   logIn(authenticate: Authenticate): Promise<boolean> {
     return (this.#pendingLogin ??= this.#tryAccounts(authenticate).finally(
@@ -79,8 +82,8 @@ export class Login {
   }
 
   /**
-   * Logs in after "permission denied", which may only mean that the token is missing. Servers report a missing token in
-   * that way on RaftKV's own API, and to clients with a certificate.
+   * Logs in after a "permission denied" error, because the cause may be a missing token. A call without a token gets
+   * this error if it uses RaftKV's own API or a client certificate.
    */
   async #logInAfterDenial(authenticate: Authenticate): Promise<boolean> {
     if (this.#pendingLogin === null && this.#clock.nowMs() < this.#loginCooldown.untilMs) {

@@ -15,7 +15,7 @@ const REPLACEMENT_WAIT_MS = 5000;
 
 export class ClusterReplacementDetector {
   readonly #addresses: readonly string[];
-  /** The addresses that have ever served the client's cluster, or one of its predecessors. */
+  /** The addresses that have ever served the client's current cluster, or an earlier cluster that it replaced. */
   readonly memberAddresses = new Set<string>();
   /** For each address, when it first answered with another cluster's id. Cleared whenever the client's own cluster answers. */
   readonly #otherClusterSinceMs = new Map<string, number>();
@@ -29,7 +29,10 @@ export class ClusterReplacementDetector {
     if (this.#otherClusterSinceMs.size > 0) this.#otherClusterSinceMs.clear();
   }
 
-  /** Restarts the wait after a "no leader" error. That error has no cluster id, so it may come from the client's own cluster. */
+  /**
+   * Forgets all answers from other clusters if `error` is "no leader". That error has no cluster id, so it may mean
+   * that the client's own cluster still exists.
+   */
   recordFailure(error: Error): void {
     if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#otherClusterSinceMs.clear();
   }

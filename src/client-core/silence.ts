@@ -6,20 +6,17 @@
  */
 export const LIVENESS_CHECK_INTERVAL_MS = 500;
 
-/**
- * Requests up to this size, one HTTP/2 frame, do not extend the liveness timeout. Their responses keep arriving even on
- * a slow link.
- */
+/** Requests up to this size (one HTTP/2 frame) upload quickly even on a slow link, so they do not extend the liveness timeout. */
 const MAX_SMALL_REQUEST_BYTES = 16 * 1024;
 /**
- * This many received bytes per check are ignored as HTTP/2 control frames. A proxy sends pings and window updates even
- * while the member behind it is paused.
+ * In each liveness check, this many received bytes are assumed to be HTTP/2 control frames, and are not a sign of life.
+ * A proxy sends pings and window updates even while the member behind it is paused.
  */
 const CONTROL_FRAME_BYTES_PER_CHECK = 256;
 const CONTROL_FRAME_BYTES_PER_CALL = 32;
 /**
- * The allowed silence grows by one timeout per this many bytes in transit. A server may receive much of an upload
- * without replying, and a lost packet stalls a download.
+ * Each multiple of this size that is in transit extends the liveness timeout by its base value. Large transfers can be silent
+ * for a while: a server need not reply during an upload, and a lost packet stalls a download.
  */
 const TRANSIT_BYTES_PER_EXTRA_TIMEOUT = 32 * 1024;
 const MAX_TIMEOUT_MULTIPLIER = 5;
@@ -33,9 +30,12 @@ export class SilenceDetector {
   #silentMs = 0;
   /** The total size of the large requests in flight. */
   #inFlightUploadBytes = 0;
-  /** The total size of the large requests that have ended since the last answer. A cancelled request still occupies the link. */
+  /**
+   * The total size of the large requests that have ended since the server last answered. They still count as in
+   * transit, because a cancelled request's bytes may remain queued in the network.
+   */
   #endedUploadBytes = 0;
-  /** The bytes received of responses that are still incomplete. */
+  /** How many bytes have arrived for responses that are not yet complete. */
   #partialResponseBytes = 0;
   #receivedBytes = 0;
   #callsSinceCheck = 0;

@@ -1,4 +1,4 @@
-/** What the errors of TLS mean, by the codes of Node.js (OpenSSL) and Bun (BoringSSL). */
+/** Explanations for the TLS error codes of Node.js (OpenSSL) and Bun (BoringSSL). */
 const TLS_ERROR_EXPLANATIONS: readonly (readonly [code: RegExp, problem: string])[] = [
   [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
   [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],

@@ -62,7 +62,10 @@ export async function manualIntentFromFlags(
   };
 }
 
-/** Clears a --bump-revision that belongs to --force-new-cluster, so that it is not mistaken for a restore request. */
+/**
+ * Clears --bump-revision and --mark-compacted if they were given for --force-new-cluster. A restore uses the same
+ * flags, so they would otherwise be mistaken for a restore request.
+ */
 function withoutForceNewClusterBump(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
@@ -135,8 +138,8 @@ export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterOrigin {
 }
 
 /**
- * Rejects with UsageError if a member without data has unusable discovery flags. Ignoring them would bootstrap separate
- * clusters.
+ * Rejects with UsageError if a member without data has unusable discovery flags. If the flags were ignored, each member
+ * would bootstrap a cluster of its own.
  */
 export async function checkDiscovery(
   { firstStartError }: ParsedEtcdSettings,

@@ -26,8 +26,8 @@ const FD_BY_LOG_TARGET: ReadonlyMap<string, number> = new Map([
 const DEFAULT_ROTATION_SIZE_MIB = 100;
 
 /**
- * Calls `use` with the flags. If that fails, retries with the default log flags, because release 0.1 started even with
- * unusable ones.
+ * Calls `use` with the flags, and retries with the default log flags if it fails. Release 0.1 started even with
+ * unusable log flags, so they must not prevent an upgrade.
  */
 export function withLogFlagFallback<T>(
   settings: ParsedEtcdSettings,
@@ -73,8 +73,8 @@ function parseLogTargets(flags: EtcdFlags): LogTargets {
   const streams = [...new Set(targets.flatMap((target) => FD_BY_LOG_TARGET.get(target) ?? []))];
   const files = targets.filter((target) => !FD_BY_LOG_TARGET.has(target));
   if (!flags["enable-log-rotation"]) return { streamFds: streams, files, rotation: null };
-  // As in etcd, rotation is refused for several files or a lone standard stream, but accepted for a target such as
-  // systemd/journal.
+  // As in etcd, rotation is an error if there are several files, or if the only target is stdout or stderr. A target
+  // such as systemd/journal is accepted, although it is not a file.
   if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
     throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
   }

@@ -57,8 +57,8 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
   const hasCertificate =
     flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
   const withoutTls = (error: unknown): null => {
-    // Invalid peer certificate flags only cause a warning if no peer URL uses https, because release 0.1 started with
-    // them.
+    // If no peer URL uses https, invalid peer certificate flags only cause a warning. Release 0.1 tolerated such flags,
+    // and its command lines must keep working.
     const isRefusal = error instanceof UsageError || error instanceof RaftKvError;
     if (!isRefusal || [...urls, ...initial].some(hasTls)) throw error;
     log.warn("the flags for peer certificates have no effect", { reason: error.message });
@@ -114,7 +114,8 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
     connectionLog(log, "connection failed"),
   );
   const incoming = serverTls(options, verifies);
-  // etcd accepts certificates without an extended key usage, which openssl creates by default.
+  // The certificate's extended key usage is deliberately not checked. openssl omits it by default, and etcd accepts
+  // such certificates.
   const ownCertificate = readCertificate(files.cert);
   const callsWithTls = flags["initial-cluster"]?.some(({ name, isTls }) => isTls && name !== flags.name);
   for (const path of new Set([options.files.cert, files.cert])) {
@@ -218,12 +219,14 @@ function hasSamePortAndScheme(a: ServerUrl, b: Pick<ServerUrl, "port" | "isTls">
   return a.port === b.port && a.isTls === b.isTls;
 }
 
-/** Returns a URL without its scheme. */
 function withoutScheme(url: ServerUrl): string {
   return formatUrl(url).replace(/^\w+:\/\//, "");
 }
 
-/** Returns the hosts to bind for `urls`. "localhost" leaves out ::1 if another URL in `all` binds it. */
+/**
+ * Returns the hosts to bind for `urls`. "localhost" normally means 127.0.0.1 and ::1, but ::1 is omitted if another URL
+ * in `all` binds it on the same port.
+ */
 function hostsToBind(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonly string[] {
   return urls.flatMap(({ host, port, socketPath }) => {
     if (socketPath !== undefined) return [socketPathAsHost(socketPath)];
@@ -234,7 +237,10 @@ function hostsToBind(urls: readonly ServerUrl[], all: readonly ServerUrl[]): rea
   });
 }
 
-/** Throws RaftKvError "failedPrecondition" if other machines can connect without a certificate, unless that is allowed. */
+/**
+ * Throws RaftKvError "failedPrecondition" if other machines can connect without a certificate. With --insecure, only
+ * logs a warning.
+ */
 function checkUnauthenticatedExposure(
   flags: EtcdFlags,
   side: TlsFlagPrefix,

@@ -20,8 +20,8 @@ import type { DiscoveredIdentity } from "./peers/own-identity.ts";
 import { hasCa } from "./tls-flags.ts";
 
 /**
- * Resolves to root's initial password, or null. An invalid password is only a warning if the member has data, because
- * only a new cluster uses it.
+ * Resolves to the root user's initial password, or null if none is set. Only a new cluster uses this password, so a
+ * member that already has data just warns about an invalid one.
  */
 export async function readInitialRootPassword(
   flags: EtcdFlags,

@@ -1,7 +1,7 @@
 /**
- * Decides whether a member checks by default that a peer's certificate matches the peer's source address. etcd makes
- * this check. Release 0.1 did not, and its command lines must keep working, even for new clusters. The check is
- * therefore on by default only in members that were converted from etcd, which an empty marker file records.
+ * Decides the default for checking that a peer's certificate matches the address that the peer connects from. etcd
+ * makes this check. RaftKV 0.1 did not, and its command lines must keep working, even for new clusters. The check is
+ * therefore on by default only if the member was converted from etcd. An empty marker file records that conversion.
  */
 import { join } from "node:path";
 import { createLogger } from "../../base/observability/logger.ts";

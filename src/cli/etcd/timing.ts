@@ -4,9 +4,9 @@ import type { EtcdFlags } from "./flag-table.ts";
 const MAX_TICK_MS = 50;
 
 /**
- * Turns etcd's times into multiples of a tick. Heartbeats are rounded down, and the election timeout up. The timeout is at least two
- * heartbeats: otherwise followers would depose a healthy leader. Example: 125 ms and 1000 ms give a tick of 41 ms, a
- * heartbeat of 123 ms, and an election timeout of 1025 to 2050 ms.
+ * Converts --heartbeat-interval and --election-timeout to whole ticks. The heartbeat interval is rounded down, and the
+ * election timeout is rounded up. The timeout is at least two heartbeats, or followers would depose a healthy leader.
+ * Example: 125 ms and 1000 ms give a tick of 41 ms, a heartbeat of 123 ms, and an election timeout of 1025 to 2050 ms.
  */
 export function raftTimingFromFlags(
   flags: Pick<EtcdFlags, "heartbeat-interval" | "election-timeout">,

@@ -1,4 +1,7 @@
-/** Turns etcd's TLS flags into options. As in etcd, clients and members have certificates and CAs of their own. */
+/**
+ * Converts etcd's TLS flags to TLS options. As in etcd, the client ports and the peer ports have separate certificates
+ * and CAs.
+ */
 import { existsSync } from "node:fs";
 import { getCiphers } from "node:tls";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -20,7 +23,10 @@ interface PortTlsOptions extends TlsOptions {
 
 const AUTO_TLS_VALIDITY_DAYS = 3650;
 
-/** The cipher suites of TLS 1.2 that Go knows, with their names in the TLS library. The library lacks some of the insecure ones. */
+/**
+ * Maps Go's names for the TLS 1.2 cipher suites to the names in Bun's TLS library. That library does not implement some
+ * of the insecure suites.
+ */
 const CIPHER_BY_GO_NAME: ReadonlyMap<string, string> = new Map(
   ["ECDHE_ECDSA", "ECDHE_RSA", "RSA"].flatMap((exchange) => {
     const prefix = exchange === "RSA" ? "" : `${exchange.replace("_", "-")}-`;
@@ -117,7 +123,8 @@ function allowedNames(flags: EtcdFlags, side: TlsFlagPrefix): AllowedNames | und
 export function tlsProtocolFromFlags(flags: EtcdFlags): TlsProtocol {
   const minVersion = flags["tls-min-version"] === "TLS1.3" ? "TLSv1.3" : "TLSv1.2";
   const maxVersion = flags["tls-max-version"] === "TLS1.2" ? "TLSv1.2" : "TLSv1.3";
-  // In TLS 1.2 a client must list the curve of the server's certificate. The default lacks P-521.
+  // In TLS 1.2, a client must offer the elliptic curve that the server's certificate uses. The default list of curves
+  // lacks P-521, so the list is set explicitly.
   const curves = maxVersion === "TLSv1.2" ? { ecdhCurve: "X25519:P-256:P-384:P-521" } : {};
   if (flags["cipher-suites"] === null) return { minVersion, maxVersion, ...curves };
   const ciphers = flags["cipher-suites"].flatMap(translateGoCipherSuite).join(":");

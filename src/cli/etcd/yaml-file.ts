@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import { decodeTextFile } from "../../base/text-encoding.ts";
 
-/** Directives, comments and empty lines, and the "---" that may follow them. */
+/** Matches the text before the first YAML document: directives, comments, empty lines and an optional "---". */
 const PREAMBLE = /^(?:(?:%.*|[ \t]*(?:#.*)?)\n)*(?:---(?=\s|$))?/;
 const DOCUMENT_END = /^(?:---|\.\.\.)(?=\s|$)/m;
 
@@ -14,7 +14,7 @@ const CONTINUATION_LINE_START = /^(?![ \t]*(?:#|-\s|$)|---|%|.*:(?:\s|$))/gm;
 const CONTINUATION_INDENT = " ".repeat(64);
 const QUOTE_BEFORE_COMMENT = /^([^"'#\n]*(?:"[^"\n]*"|'[^'\n]*'))#/gm;
 
-/** Limits the search for an error's line, which parses the text once per line. */
+/** How many lines are searched to locate a syntax error. The search is slow, because it parses the text again for each line. */
 const MAX_ERROR_SEARCH_LINES = 2000;
 
 /** Returns the first document. Throws if the file cannot be read or is not YAML. */

@@ -1,4 +1,4 @@
-/** Calls the API server of Kubernetes from a pod, with its service account and in its namespace. */
+/** A client of the Kubernetes API for a process in a pod. It uses the pod's service account and namespace. */
 import { readFile } from "node:fs/promises";
 import { isIP } from "node:net";
 import { join } from "node:path";
@@ -140,7 +140,8 @@ export class KubernetesApi {
       const isJson = response.headers.get("content-type")?.startsWith("application/json") === true;
       const answer = (isJson ? JSON.parse(text) : {}) as Partial<ApiObject> & Partial<ApiErrorStatus>;
       if (response.ok && answer.metadata?.name === name) return answer as ApiObject;
-      // The 404 of a load balancer, or of an unknown path, does not show that the object is missing.
+      // Trust the status only if the response names this object. A 404 from a load balancer, or for an unknown path,
+      // does not mean that the object is missing.
       if (refusals.includes(response.status) && answer.details?.name === name) return null;
       throw new Error(
         `status ${response.status}: ${answer.message?.slice(0, MAX_REASON_LENGTH) ?? "unexpected answer"}`,
@@ -197,8 +198,8 @@ export class KubernetesApi {
   }
 
   /**
-   * Resolves the API host, which some providers give as a name. A lookup by fetch could block the threads that sync the
-   * Raft log.
+   * Returns an IP address of the API server, which some providers specify by host name. The lookup is not left to
+   * `fetch`, whose resolver could block the threads that also sync the Raft log.
    */
   async #ipAddress(): Promise<string> {
     const { host } = this.#access;

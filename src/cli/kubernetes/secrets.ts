@@ -1,4 +1,7 @@
-/** Creates the Secrets of the Helm chart that are missing, and never changes one. Runs may be interrupted, and may overlap. */
+/**
+ * Creates the Helm chart's missing Secrets. An existing Secret is never changed, so it is safe to interrupt this code
+ * or to run it concurrently.
+ */
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { createCa, createCertificate, type Certificate } from "../shared/certificates.ts";
@@ -39,7 +42,10 @@ async function createCertificates(api: KubernetesApi, name: string, hosts: reado
   }
 }
 
-/** Resolves to the CA in the Secret. A new CA is read back, because a concurrent run may have stored its own first. */
+/**
+ * Resolves to the CA that is stored in the Secret. Even a newly created CA is read back from the Secret, because a
+ * concurrent run may have stored a different CA first.
+ */
 async function loadOrCreateCa(api: KubernetesApi, secret: string, mayCreate: boolean): Promise<Certificate> {
   if (mayCreate) {
     const { cert, key } = await createCa();

@@ -56,7 +56,8 @@ export function statefulSetPlatform(name: string, access: ApiAccess = inClusterA
         ...(refused !== undefined && { refused }),
         ...(grownAt !== undefined && { grownAt: String(grownAt) }),
       };
-      // The ConfigMap has no owner and no label, so that neither an uninstall nor pruning deletes it.
+      // The ConfigMap has no ownerReference and no labels, so it survives `helm uninstall` and tools that prune objects
+      // by label.
       const metadata = { name: recordName };
       const write =
         former === null

@@ -1,6 +1,6 @@
 /**
- * Detects a stuck StatefulSet rollout. Kubernetes updates the next pod only when the previous one is ready, and no
- * member becomes ready without a quorum.
+ * Detects a deadlocked StatefulSet rollout. Kubernetes updates the next pod only when the previous one is ready.
+ * Without a quorum no pod becomes ready, so the remaining pods are never updated.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
@@ -18,8 +18,8 @@ export class StuckRolloutDetector {
   }
 
   /**
-   * Resolves to the pods that still run an older template, if no pod is ready. The list is only used for advice, so a
-   * pod that cannot be read is left out.
+   * Resolves to the pods that still run an older pod template, or to an empty list if any pod is ready. Pods that
+   * cannot be read are skipped, because the list only serves as advice to the operator.
    */
   async outdatedPods({ metadata, spec, status = {} }: ApiObject): Promise<readonly string[]> {
     const { replicas = 0, readyReplicas = 0, updatedReplicas = 0, updateRevision } = status;

@@ -9,7 +9,10 @@ import { nullIfExpected } from "../../base/errors.ts";
 import type { KubernetesApi, Resource } from "./api.ts";
 import { RetryPacer } from "./pacing.ts";
 
-/** The backoff stays short, because the leader must notice a scale-down within the 20 s that departing members keep running. */
+/**
+ * After a scale-down, the surplus members keep running for only 20 s. This backoff is shorter, because the leader must
+ * read the new size within that time.
+ */
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
 const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
 /** A watch that ends sooner than this counts as a failure, and is reopened with backoff. */
@@ -48,7 +51,10 @@ export class WatchInvalidatedCache<T> {
     }
   }
 
-  /** Like `read`, but returns an unchanged cached value for up to `maxAgeMs`, and rethrows the last error during backoff. */
+  /**
+   * Like `read`, but returns the cached value if it is younger than `maxAgeMs` and no watch has reported a change.
+   * During the backoff after a failed read, rethrows that read's error.
+   */
   async poll(maxAgeMs: number): Promise<T> {
     if (!this.#retryPacer.isDue) throw this.#lastReadError;
     const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#cachedRead : null;

@@ -30,13 +30,13 @@ export function oldBenchFields(result: BenchResult, askedPerSecond: number | nul
 
 function oldLatencyJson(histogram: RecordableHistogram): object | null {
   const times = latencyJson(histogram, "Us");
-  // Listing the buckets takes time, so it waits until the JSON is printed.
+  // Computing the buckets is slow, so `toJSON` defers that work until the result is printed as JSON.
   return times && { ...times, buckets: { toJSON: () => histogramBuckets(histogram) } };
 }
 
 /**
- * Returns the non-empty buckets, 128 per power of two. They are found by search, because the histogram exposes only
- * percentiles.
+ * Returns the non-empty latency buckets, with 128 buckets per power of two. The histogram exposes only percentiles, so
+ * each bucket's count is found by searching for the last sample that falls into it.
  */
 function histogramBuckets(histogram: RecordableHistogram): readonly object[] {
   const total = histogram.count;

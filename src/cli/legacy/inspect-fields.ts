@@ -1,4 +1,7 @@
-/** The fields of `inspect --json` in release 0.0. Today's inspection lacks most of them, so the files are read again. */
+/**
+ * Computes the fields that `inspect --json` printed in release 0.0. The current inspection result lacks most of them,
+ * so this module reads the files again.
+ */
 import { stat } from "node:fs/promises";
 import { basename } from "node:path";
 import { nullIfExpected } from "../../base/errors.ts";
@@ -74,8 +77,8 @@ async function legacyServerJson(fs: FileSystem, stateDir: string, server: Server
 }
 
 /**
- * Returns the release 0.0 fields of one file. Read errors are ignored: a running server may have deleted the file, and
- * other fields report damage.
+ * Returns the fields that release 0.0 printed for one file. Read errors are ignored, because a running server may have
+ * deleted the file in the meantime. Any damage is already reported in `file`.
  */
 async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOwner | null): Promise<object> {
   const { path, content } = file;

@@ -1,4 +1,4 @@
-/** Fields that --json had in release 0.0, and that follow from today's fields. */
+/** Adds the fields of release 0.0 to the --json output of commands, for backward compatibility. */
 import type { ClusterStatus } from "../../net/wire/wire.ts";
 import type { CliResult, FinishedResult } from "../shared/result.ts";
 import { oldInspectFields } from "./inspect-fields.ts";

@@ -1,4 +1,4 @@
-/** Command lines of release 0.0. They keep working, but --help and completion do not show them. */
+/** Supports the command and flag names of release 0.0. They are hidden from --help and from shell completion. */
 import { integer, oneOf } from "../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import { hidden, option } from "../shared/command.ts";
@@ -27,8 +27,8 @@ export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
   const tail = args.slice(end);
   const [first = "", second] = head;
   const name = first === "snapshot" ? `snapshot ${second}` : first;
-  // The old command "start N" replaces the cluster. It keeps the old cluster's files unless --erase is given, because
-  // the user may have meant "--start N" or "start-server N".
+  // "start N" is the old name of "new-cluster N", which replaces the cluster. The user may have meant "--start N" or
+  // "start-server N" instead, so the old cluster's files are kept unless --erase is given.
   if (name === "start" && args.length > 1)
     head.splice(0, 1, "new-cluster", ...(head.includes("--erase") ? [] : ["--set-aside"]));
   if (name === "transfer") head[0] = "transfer-leadership";

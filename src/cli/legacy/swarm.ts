@@ -1,4 +1,4 @@
-/** Release 0.0 called the settings of a simulated run its swarm, and had other names for some of them. */
+/** Translates simulator settings to and from the names of release 0.0, in which a run's settings were called its "swarm". */
 import { SESSION_CAPACITY } from "../../engine/kv/log-rules.ts";
 import type { FaultKind } from "../../sim/faults/fault-kinds.ts";
 import type { SimulationSettings } from "../../sim/settings.ts";
@@ -29,7 +29,10 @@ export function swarmOptionToSettings(text: string): string {
   }
 }
 
-/** The JSON of a simulated run. For a failed run, `settings` has only the differences from its seed's settings. */
+/**
+ * The --json output for a simulated run. If the run failed, `settings` lists only the values that differ from those
+ * that its seed generates.
+ */
 interface RunJson {
   readonly settings?: Partial<SimulationSettings>;
   readonly faults?: Readonly<Record<string, number>>;

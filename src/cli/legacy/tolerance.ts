@@ -1,7 +1,7 @@
 /**
- * Release 0.1 ignored many settings that take effect now. A member that ran with an invalid value for one of them must
- * still start after an upgrade, so the value is logged and the default applies. Invalid values in --config-file are
- * refused as in etcd, because release 0.1 had no such file.
+ * Tolerates invalid values for the settings that release 0.1 ignored. A member that ran with such a value must still
+ * start after an upgrade, so it logs a warning and uses the default. Invalid values in --config-file remain errors, as
+ * in etcd, because release 0.1 did not support that file.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -15,11 +15,11 @@ const FORMERLY_IGNORED_OPTIONS =
 
 export const FORMERLY_IGNORED_SWITCHES: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+)$/;
 
-/** Settings that release 0.1 ignored as variables, but refused as flags. */
+/** Settings that release 0.1 ignored in environment variables, but refused on the command line. */
 const FORMERLY_IGNORED_VARIABLES =
   /^(?:(?:peer-)?client-(?:cert|key)-file|cors|discovery-token|enable-log-rotation|listen-client-http-urls|log-output|log-rotation-config-json|peer-skip-client-san-verification|proxy)$/;
 
-/** For these variables, the value "false" counts as unset, because release 0.1 accepted that value. */
+/** Environment variables for which the value "false" means unset, for compatibility with release 0.1. */
 const VARIABLES_UNSET_IF_FALSE =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
@@ -65,7 +65,10 @@ export async function withFlagFallback<T>(
   }
 }
 
-/** Warns of ignored settings by name only, because a misspelled variable may hold a password. */
+/**
+ * Warns about ignored flags and unknown environment variables. Values are not logged, because a misspelled variable may
+ * hold a password.
+ */
 export function warnOfIgnoredSettings({
   ignoredFlagsByReason,
   unknownVariables: variables,

@@ -30,7 +30,10 @@ import { filePathReader, dialAddressesReader, timeoutMsReader, utf8TextReader } 
 /** The default of --secret: the cluster secret's file in the default state directory. */
 const DEFAULT_SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
 
-/** How often the token is renewed: well below the usual token_lifetime_ms, which only the servers know. */
+/**
+ * How often a command renews its auth token. A client does not know the servers' token_lifetime_ms, so this interval is
+ * well below the usual lifetime.
+ */
 const TOKEN_RENEWAL_MS = 300_000;
 
 export function connectionOptions(timeoutSeconds: number) {
@@ -77,7 +80,7 @@ export function connectionOptions(timeoutSeconds: number) {
   };
 }
 
-/** The options that may also stand before the name of the command. */
+/** The connection options. Unlike other options, they may also appear before the command's name. */
 export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolean }> = new Map(
   Object.entries(connectionOptions(0)).map(([name, { placeholder }]) => [
     `--${name}`,
@@ -99,7 +102,10 @@ type ResolvedConnectionOptions = Omit<ConnectionFlags, "address" | "key"> & {
 };
 type ResolvedConnection = ValuesOf<ResolvedConnectionOptions>;
 
-/** The clients passed to `run`. They close when it resolves, so a long-running Job must create its own. */
+/**
+ * The clients that a command's `run` function receives. They are closed when `run` resolves, so a command that returns
+ * a long-running Job must create separate clients for the Job.
+ */
 type Clients = { readonly etcd: Parameter<EtcdClient>; readonly frontend: Parameter<FrontendClient> };
 
 interface ClientCommandDefinition<Arguments extends Parameters, Options extends Parameters> extends Omit<
@@ -110,11 +116,14 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
   readonly timeoutSeconds: number;
   /** Returns whether the ETCDCTL_* variables apply. By default they do. A command that only reads files must return false. */
   readonly usesEtcdctlVariables?: (options: ValuesOf<Options> & CommonValues) => boolean;
-  /** Advice shown when the login fails as unavailable, for commands that can work without a quorum. */
+  /**
+   * Advice to append to the error if the login fails with "unavailable". A login needs a quorum, so commands that work
+   * without one use this to explain how to skip the login.
+   */
   readonly loginUnavailableAdvice?: string;
 }
 
-/** Defines a command that calls a frontend. */
+/** Defines a command that calls a frontend or a member. It connects and logs in before `run` is called. */
 export function clientCommand<Arguments extends Parameters, Options extends Parameters>({
   timeoutSeconds,
   usesEtcdctlVariables,
@@ -168,7 +177,8 @@ export function createCommandDialer(
   const authenticator = new Authenticator({ dialer, secretPath: secret });
   if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert))))
     return authenticator.privilegedDialer;
-  // With a client certificate, the command acts as that user, unless --secret is given.
+  // With a client certificate, act as the user that the certificate names. The cluster secret is then used only if
+  // --secret is given.
   if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
   return dialer.with((address) =>
     authenticator.secret.proofFor(address) === null
@@ -178,8 +188,8 @@ export function createCommandDialer(
 }
 
 /**
- * Logs in, and resolves to a dialer with the token. Skips the login if authentication is off, so that scripts work
- * either way.
+ * Logs in, and resolves to a dialer that sends the auth token. The login is skipped if authentication is disabled, so
+ * that the same script works with and without authentication.
  */
 async function logIn(
   { addresses, timeout, dialer }: Pick<ResolvedConnection, "addresses" | "timeout" | "dialer">,
@@ -198,8 +208,8 @@ async function logIn(
   return withLogin(user, async (accounts) => {
     const login = new Login(async () => accounts, dialer.network.clock);
     await login.logIn(authenticate);
-    // Renew the token in advance, because calls that are not retried, as in a long download, would fail on an expired
-    // one.
+    // Renew the token before it expires. Some calls, such as those of a long download, are not retried, so an expired
+    // token would make them fail.
     setInterval(() => void login.logIn(authenticate).catch(() => {}), TOKEN_RENEWAL_MS).unref();
     return { dialer: dialer.with(login.credentials(dialer.credentials)), login: accepted };
   });

@@ -17,7 +17,10 @@ export interface Parameter<T> {
   readonly placeholder: string | null;
   /** The default value, as it would be typed on the command line; null if there is no default. */
   readonly default: string | null;
-  /** Parses `text`, which is null if there is neither a value nor a default. `name` is for the UsageError. */
+  /**
+   * Parses the parameter's text, which is null if no value was given and there is no default. Throws a UsageError that
+   * mentions `name` if the text is invalid.
+   */
   read(text: string | null, name: string): T;
 }
 
@@ -60,17 +63,20 @@ export interface CommandDefinition<
   run(values: CommandValues<Arguments, Options, SharedOptions>): Promise<CliResult>;
 }
 
-/** The texts of the options on the command line, without defaults. */
+/** The unparsed values of the options that were given on the command line, by option name. */
 export type GivenOptions = Readonly<Record<string, string>>;
 
 export interface CommonValues {
-  /** The options as typed. An option that shares an argument's name, such as --key and KEY, is available only here. */
+  /**
+   * The options as the user typed them. If an option and a positional argument have the same name (--key and KEY), the
+   * parsed value is the argument's, and the option can only be read here.
+   */
   readonly given: GivenOptions;
   /** Whether --json was given. Only commands that print while they run need this. */
   readonly json: boolean;
   /** The arguments after "--". */
   readonly rest: readonly string[];
-  /** The name of an option that was given an https:// URL, and so needs TLS; null: there is none. */
+  /** The name of an option whose value is an https:// URL and therefore requires TLS, or null if there is none. */
   readonly httpsOption: string | null;
 }
 
@@ -205,14 +211,20 @@ function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Reado
   ]);
 }
 
-/** Rejects unclear boolean values. The parser citty treats everything but "false" as true, so --erase=no would erase. */
+/**
+ * Throws UsageError for an unrecognised boolean value. The argument parser (citty) treats everything except "false" as
+ * true, so --erase=no would otherwise erase the data.
+ */
 function checkFlagValue(parameters: Parameters, arg: string): void {
   const [, name = "", value = ""] = /^--([^=]+)=(.*)$/s.exec(arg) ?? [];
   if (parameters[name]?.placeholder !== null || /^(?:false|true|True|TRUE|yes|on|1)$/.test(value)) return;
   throw new UsageError(`--${name} must be true or false, or have no value, not ${JSON.stringify(value)}`);
 }
 
-/** Splits the arguments into options and the rest. citty accepts anything, so unknown options are refused here. */
+/**
+ * Splits the arguments into options and positional arguments. Throws UsageError for unknown options, which the argument
+ * parser (citty) would accept.
+ */
 function tokenize(program: string, parameters: Parameters, args: readonly string[]) {
   const definitions = Object.entries(parameters).map(
     ([name, { placeholder }]) => [name, { type: placeholder === null ? "boolean" : "string" }] as const,

@@ -87,8 +87,8 @@ function certificateFilesFromFlags(options: Options, prefix: "" | "peer-"): Cert
 }
 
 /**
- * Checks whether other machines can connect to a listen host without TLS. If so, returns true with --insecure, and
- * otherwise throws RaftKvError "failedPrecondition".
+ * Returns whether other machines can reach the port without protection. That is allowed only with --insecure: without
+ * the flag, throws RaftKvError "failedPrecondition" instead of returning true.
  */
 export function checkInsecureExposure(
   role: ProcessRole,
@@ -97,8 +97,8 @@ export function checkInsecureExposure(
   portTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // A TLS port without client certificates also counts as protected unless --insecure is given, because a frontend then
-  // requires a login.
+  // A TLS-only port is protected if it requires client certificates. Without --insecure it is protected anyway, because
+  // a frontend then requires clients without a certificate to log in.
   const isClosed = portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.isInsecure);
   if (host === undefined || isClosed) return false;
   if (!tls.isInsecure) {

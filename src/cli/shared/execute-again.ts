@@ -1,7 +1,7 @@
 import type { RuntimeSettings } from "../../base/config/runtime-settings.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
 
-/** Starts this program again, unless its environment has all of `settings`. */
+/** Re-executes this program with the environment variables in `settings`, unless all of them are already set. */
 export function ensureRuntimeSettings(settings: RuntimeSettings): void {
   if (!Object.keys(settings).every((name) => name in process.env)) reexecSelf(settings);
 }

@@ -8,8 +8,8 @@ import { TableLayout } from "./table.ts";
 import { printAll, printData, printText } from "./terminal.ts";
 
 /**
- * Prints keys in their order, all from the same moment: a table, or a line of JSON for each. `fields` is added to each line of
- * JSON.
+ * Prints the matching keys in sorted order, all read at one revision. The output is a table, or with `json` one JSON
+ * object per key. `fields` is added to each object.
  */
 export async function printKeys(
   past: HistorySource,

@@ -45,7 +45,7 @@ const MAX_SHOWN_VALUE_CHARS = 60;
 export function valueToText(value: Buffer): string {
   const line = keyToText(value);
   if (line.length <= MAX_SHOWN_VALUE_CHARS) return line;
-  // The text is copied through a Buffer, because a string slice would keep the whole value in memory. The copy also
-  // replaces a surrogate pair that was cut in half.
+  // Copy the text through a Buffer, because a string slice would keep the whole value in memory. If the cut splits a
+  // surrogate pair, the copy also replaces the leftover half with U+FFFD.
   return Buffer.from(`${line.slice(0, MAX_SHOWN_VALUE_CHARS)}…`).toString();
 }

@@ -1,6 +1,6 @@
 /**
- * Parses the arguments that name a member. A number is always a server id, as in earlier releases, even if etcdctl
- * shows the same number as another member's id.
+ * Parses the arguments that identify a member. A short decimal number always means a RaftKV server id, as in earlier
+ * releases. This holds even if another member's hexadecimal etcd id consists of the same digits.
  */
 import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
@@ -34,8 +34,8 @@ export async function resolveServerId(frontend: FrontendClient, given: MemberSel
 }
 
 /**
- * A member's name, address and etcd id for a command's output. Both fields are empty if the cluster does not report the
- * member.
+ * A member's name, address and etcd id, formatted for a command's output. `text` and `json` are empty if the member
+ * could not be looked up.
  */
 export interface MemberDetails {
   readonly text: string;

@@ -11,7 +11,10 @@ import { writeSync } from "node:fs";
 import { createLogger } from "../../base/observability/logger.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
 
-/** The variable that holds the descriptor of the connected socket after the exec; empty if the connection has failed. */
+/**
+ * The environment variable that passes the connected socket's file descriptor to the re-executed program. Its value is
+ * empty if connecting failed.
+ */
 const NOTIFY_FD_VARIABLE = "RAFTKV_NOTIFY_FD";
 
 /** Scripts that connect the socket and then exec their arguments. 1 is AF_UNIX, and 2050 is SOCK_DGRAM | SOCK_NONBLOCK. */
@@ -34,7 +37,7 @@ const CONNECT_SCRIPTS: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-/** Sends one message, and returns whether the socket has taken it. */
+/** Sends one notification to systemd, and returns whether the send succeeded. */
 export type SystemdSender = (text: string) => boolean;
 
 /**

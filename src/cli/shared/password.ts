@@ -16,7 +16,7 @@ const LINE_ENDS = new Set(["\r", "\n", "\u0004"]);
 const BACKSPACE_KEYS = new Set(["\u007F", "\b"]);
 
 export interface LoginOptions {
-  /** The user name. Without another source of a password, it may be NAME:PASSWORD. */
+  /** The user name. It may have the form NAME:PASSWORD if no file or variable supplies a password. */
   readonly name: string;
   readonly passwordFile: string | null;
   /** The password from ETCDCTL_PASSWORD or ETCDCTL_USER. */
@@ -74,8 +74,8 @@ export async function readCandidateAccounts(file: string, name: string): Promise
 }
 
 /**
- * Asks for a password at the terminal, which does not show it. Throws RaftKvError "failedPrecondition" if there is no terminal; its message
- * says to use `option`.
+ * Prompts for a password on the terminal, with echo turned off. Without a terminal, throws RaftKvError
+ * "failedPrecondition" with a message that suggests `option` instead.
  */
 export function askPassword(prompt: string, option: string): string {
   // Use /dev/tty, because stdin may be a file or a pipe.
@@ -128,7 +128,10 @@ function requireNonEmptyPassword(password: string): string {
   return password;
 }
 
-/** Reads the password file again. Resolves to `known` if the file is a pipe, has been removed, or is being rewritten. */
+/**
+ * Reads the password file again, in case the password has changed. Falls back to the `known` accounts if the file is a
+ * pipe, has been removed, or is being rewritten.
+ */
 export async function reloadAccounts(
   file: string | null,
   known: readonly Account[],

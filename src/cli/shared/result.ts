@@ -3,7 +3,7 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 
 export type CliResult = FinishedResult | Job | Service;
 
-/** What a command prints. With --json that is `json` alone. */
+/** What a command prints. With --json, only the `json` field is printed. */
 export interface Output {
   /**
    * The text for stdout, without its final newline. A string always has its control characters escaped. Bytes are
@@ -20,14 +20,14 @@ export interface Output {
 export interface FinishedResult {
   readonly kind: "done";
   /**
-   * 0: it worked. 1: it failed, or what was asked for does not exist. 2: the command line was wrong. `raftkv lock`
+   * 0 for success, 1 for a failure or a missing key or other item, and 2 for a usage error. `raftkv lock` instead
    * returns the exit code of the command that it ran.
    */
   readonly exitCode: number;
   readonly output: Output;
 }
 
-/** Long-running work that Ctrl-C can interrupt. It still returns a result. */
+/** A long-running command that Ctrl-C can interrupt. It returns a result even when interrupted. */
 export interface Job {
   readonly kind: "job";
   /** If set, the process exits with the result's code even after a signal, instead of 128 plus the signal's number. */
@@ -39,7 +39,7 @@ export interface Job {
 /** A process that serves until a signal arrives. */
 export interface Service {
   readonly kind: "service";
-  /** The name in its log lines, such as "frontend". */
+  /** The service's name in log lines, such as "frontend". */
   readonly name: string;
   /** Starts the service, and resolves once it serves. Rejects with RaftKvError on failure, or soon after `stop` aborts. */
   start(stop: AbortSignal): Promise<RunningService>;
@@ -60,7 +60,10 @@ export class UsageError extends Error {
   override readonly name = "UsageError";
 }
 
-/** The reader of stdout, such as `head`, has closed it before a backup was complete. The process exits with 1, and prints nothing. */
+/**
+ * Thrown if a backup is piped to a program, such as `head`, that closes the pipe early. The process exits with 1, and
+ * prints nothing.
+ */
 export class ClosedPipeError extends Error {
   override readonly name = "ClosedPipeError";
 }

@@ -14,7 +14,10 @@ export const REVISION_BUMP_OPTIONS = {
   "mark-compacted": flag("With --bump-revision: tell older watchers to read again"),
 } satisfies Parameters;
 
-/** Returns what to add to the revision. Throws UsageError for one flag without the other, as etcdutl does. */
+/**
+ * Returns the amount to add to the revision. As in etcdutl, giving only one of --bump-revision and --mark-compacted is
+ * a UsageError.
+ */
 export function revisionBumpFromFlags({
   "bump-revision": bump,
   "mark-compacted": isCompacted,

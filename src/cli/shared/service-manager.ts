@@ -15,7 +15,10 @@ const MAX_SEND_ATTEMPTS = 50;
 const RETRY_DELAY_MS = 100;
 
 const TIMEOUT_EXTENSION_INTERVAL_MS = 5000;
-/** Extends the start timeout by 90 s, systemd's default TimeoutStartSec. A longer setting stays in effect. */
+/**
+ * Asks systemd to wait another 90 s for the start, which equals the default TimeoutStartSec. The message never shortens
+ * a longer configured timeout.
+ */
 const EXTEND_TIMEOUT_MESSAGE = "EXTEND_TIMEOUT_USEC=90000000";
 
 /** Returns whether this process may not create executable memory, so that JavaScript is only interpreted. */
@@ -57,7 +60,8 @@ export function extendStartTimeout(
   let dueAtMs = performance.now() + intervalMs;
   const extend = (): void => {
     dueAtMs = performance.now() + intervalMs;
-    // The first attempt is synchronous. Errors are ignored, because `notifyReady` reports a broken socket.
+    // `notify` makes its first attempt synchronously, so this works even while the event loop is blocked. Errors are
+    // ignored, because `notifyReady` later reports a broken socket.
     notify(send, EXTEND_TIMEOUT_MESSAGE).catch(() => {});
   };
   const timer = setInterval(extend, intervalMs);
@@ -75,7 +79,8 @@ export function extendStartTimeout(
 /** Returns a function that sends datagrams to a Unix socket. `socket` is a path, or "@" followed by an abstract name. */
 export function unixDatagramSender(socket: string): SystemdSender {
   const path = Buffer.from(socket.replace(/^@/, "\0"));
-  // Build a little-endian sockaddr_un, as on both supported architectures. An abstract name has no terminating zero.
+  // Build a sockaddr_un. Both supported architectures are little-endian. No zero byte is appended, because it would
+  // become part of an abstract socket name.
   const address = Buffer.concat([Buffer.from([AF_UNIX, 0]), path]);
   return (text) => {
     if (path.length > MAX_PATH_BYTES)

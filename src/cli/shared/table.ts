@@ -29,7 +29,7 @@ interface Column {
   isNumeric: boolean;
 }
 
-/** The widths and alignment of columns. It keeps no rows. */
+/** The widths and alignment of a table's columns. Rows are not stored, so a large table can be streamed. */
 export class TableLayout {
   readonly #headings: readonly string[];
   readonly #columns: readonly Column[];

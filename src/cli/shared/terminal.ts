@@ -13,23 +13,26 @@ const ESC = "\u001B";
 const FORCE_COLOR_ON_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
 
 /**
- * A placeholder for ESC in the CLI's own terminal codes, which lets them survive the escaping of output. It is random,
- * so that no stored text can contain it.
+ * Stands in for the ESC character in the CLI's own terminal codes while the output is sanitised, and is turned back
+ * into ESC afterwards. It is random, so that no stored key or value can contain it.
  */
 const TRUSTED_ESC_PLACEHOLDER = crypto.randomUUID();
 
 /**
- * Marks terminal escape codes as trusted, so that printing does not escape them. Print the result only with this file's
- * functions.
+ * Marks terminal codes as trusted, so that they are printed unescaped. The result contains placeholders, which only
+ * this file's print functions convert back.
  */
 export function markTrustedEscapeCodes(codes: string): string {
   return codes.replaceAll(ESC, TRUSTED_ESC_PLACEHOLDER);
 }
 
-/** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
+/**
+ * Colours the text if stdout is a terminal. The result contains placeholders for the colour codes, so it must be
+ * printed with this file's functions.
+ */
 export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
-  // `styleText` may check stdout's colour support only at a terminal. The check accesses process.stdout, which would
-  // make a pipe non-blocking, even for other programs.
+  // Let `styleText` check for colour support only if stdout is a terminal. The check accesses process.stdout. If stdout
+  // is a pipe, that access makes it non-blocking for every program that shares it.
   const validateStream = isTerminal("stdout");
   if (!validateStream && !FORCE_COLOR_ON_VALUES.has(process.env["FORCE_COLOR"] ?? "0"))
     return printableLines(text);
@@ -114,7 +117,7 @@ function requireYes(answer: string | null): void {
 }
 
 async function write(stream: Bun.BunFile, text: string | Uint8Array): Promise<boolean> {
-  // Skip an empty write, for which Bun would truncate the file behind the stream.
+  // Skip empty writes. If the stream is redirected to a file, an empty `Bun.write` would truncate that file.
   if (text.length === 0) return true;
   try {
     await Bun.write(stream, text);

@@ -1,4 +1,7 @@
-/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, limits, archives, its version, and whether it is a standby. */
+/**
+ * The replicated metadata of a cluster that is not part of the Raft configuration: member names and URLs, alarms,
+ * quotas and rate limits, backup archives, the cluster version, and the standby state.
+ */
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "./cluster-version.ts";
 import { isLimit, isLimitSubject, withLimit, type Limit, type LimitSubject } from "./limits.ts";
@@ -12,8 +15,8 @@ export interface MemberAttributes {
   /** Whether the member stays a non-voter after it has caught up. */
   readonly isLearner: boolean;
   /**
-   * Whether the member added itself with --auto-join. A leader with that flag promotes it. Earlier releases preserve
-   * but ignore the field.
+   * Whether the member added itself with --auto-join. If so, a leader that also runs with --auto-join promotes the
+   * member to a voter. Earlier releases preserve this field, but ignore it.
    */
   readonly isSelfJoined?: boolean;
 }
@@ -23,11 +26,11 @@ export interface Alarm {
   readonly member: string;
   /** A value of etcd's AlarmType. */
   readonly type: number;
-  /** Whether the corruption check raised the alarm. The check then also clears it. */
+  /** Whether the alarm was raised by the corruption check rather than by an operator. The check also clears such alarms. */
   readonly isAutomatic?: boolean;
   /**
-   * The majority's state hash at a log index where the member's hash differed. An automatic alarm without this field
-   * means that the member's log history has diverged.
+   * The log index at which the member's state hash differed from the majority's, and the majority's hash there. If an
+   * automatic alarm lacks this field, it was raised because the member's log diverged from the cluster's.
    */
   readonly majority?: { readonly index: number; readonly hash: string };
 }
@@ -123,7 +126,10 @@ export class ClusterInfo {
   }
 }
 
-/** Returns whether an alarm blocks writes cluster-wide. An automatic alarm for one member does not: only that member stops. */
+/**
+ * Returns whether an alarm blocks writes in the whole cluster. Every CORRUPT alarm does, unless the corruption check
+ * raised it for a specific member. In that case, only that member stops.
+ */
 function isClusterWideCorruption({ type, member, isAutomatic }: Alarm): boolean {
   return type === CORRUPT_ALARM && (isAutomatic !== true || member === UNKNOWN_MEMBER_ID);
 }

@@ -1,13 +1,14 @@
 /**
- * The cluster version says which entries, messages and files every member understands. An entry in the log raises it, and it
- * never falls. Whatever an earlier release would refuse or read differently waits for `ClusterInfo.version` (rule V1).
+ * The cluster version says which entries, messages and files every member understands. It is raised by a log entry, and
+ * never decreases. A feature that an earlier release would refuse or misread stays off until `ClusterInfo.version` is
+ * high enough (rule V1 in src/RULES.md).
  *
  *   1   release 0.1 (08cada9)
  *   2   release 0.2 (c2b57a4): entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes;
  *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
  *       etcd's default limits
- *   3   release 0.3 (aa9af30c): HashKV is etcd's number, revisions have times and authors, and prefixes and users can have limits
- *   4   release 0.4: members have incarnations, states have a lineage, stamps can step back, and the cluster remembers its archives
+ *   3   release 0.3 (aa9af30c): HashKV matches etcd's, revisions have times and authors, and prefixes and users can have limits
+ *   4   release 0.4: members have incarnations, states have a lineage, timestamps can decrease, and the cluster remembers its archives
  *       and can be a standby
  */
 import { RaftKvError } from "../../base/errors.ts";
@@ -45,7 +46,10 @@ export const LINEAGE_VERSION = 4;
 /** The first version in which revision timestamps can go backwards after the clock is set back. */
 export const BACKWARD_STAMPS_VERSION = 4;
 
-/** The first version with retry sessions for clients. These never evict the sessions of frontends and members. */
+/**
+ * The first version in which clients have their own sessions to deduplicate retries. A client's session never evicts
+ * the session of a frontend or a member.
+ */
 export const CLIENT_SESSIONS_VERSION = 4;
 
 /** The first version in which a cluster can be a standby (standby/). */

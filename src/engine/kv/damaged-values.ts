@@ -1,4 +1,4 @@
-/** Tracks values that are unreadable on disk, until a copy from another member replaces them (rule G6). */
+/** Tracks values that are unreadable on disk, until a copy from another member replaces them (rule G6 in src/RULES.md). */
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -38,8 +38,8 @@ export class DamagedValue extends RaftKvError {
   /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
   isResolved = false;
   /**
-   * Whether log entries that read this value are applied without waiting for a repair. That is safe only once the value
-   * is lost and no other member applies the log, because members could otherwise diverge.
+   * Whether log entries that read this value are applied without waiting for a repair. A member that did so could
+   * diverge from the others. It is therefore allowed only if no copy exists and no other member applies the log.
    */
   isLossAccepted = false;
   readonly #changeListeners = new Set<() => void>();
@@ -57,7 +57,7 @@ export class DamagedValue extends RaftKvError {
     return this.searchState === "sought" || this.searchState === "overdue";
   }
 
-  /** Whether all members have answered without a copy. */
+  /** Whether every other member has answered, and none has sent a copy. */
   get hasNoCopy(): boolean {
     return this.searchState === "lost" || this.searchState === "unreadable";
   }

@@ -7,7 +7,10 @@ export interface KeyRange {
   readonly end: ByteString | null;
 }
 
-/** A range of one key. `instanceof` recognizes it without reading `end`, which would flatten that rope string and allocate. */
+/**
+ * A range that holds exactly one key. It is a class so that `instanceof` can detect it without inspecting `end`. `end`
+ * is a lazily concatenated string, and reading its characters would allocate a copy.
+ */
 class SingleKey implements KeyRange {
   readonly start: ByteString;
   readonly end: ByteString;

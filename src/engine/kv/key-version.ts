@@ -24,7 +24,7 @@ export interface KeyVersion {
   /** Counts the changes since the key was created. */
   readonly version: number;
   readonly lease: LeaseId;
-  /** The version's row in the VersionTable. */
+  /** The id of this version, which is its index in the store's table of all key versions (VersionTable). */
   readonly id: number;
 }
 

@@ -12,8 +12,8 @@ const CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml";
 const BITNAMI_UID = 1001;
 
 /**
- * Matches the variables NAME_FILE, whose file holds the value of NAME. ETCD_ROOT_PASSWORD_FILE is left out, because it
- * is an ordinary flag variable.
+ * Matches variables of the form NAME_FILE, which name a file that holds the value of NAME. ETCD_ROOT_PASSWORD_FILE does
+ * not match, because the flag parser reads it as --root-password-file.
  */
 const FILE_VARIABLE_PATTERN =
   /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
@@ -78,8 +78,8 @@ function isYes(text: string = ""): boolean {
 }
 
 /**
- * Returns the uid to run as: the owner of Bitnami's data directory. If the directory is missing, returns 1001 if that
- * user can create it, and otherwise root.
+ * Returns the uid to run as, which is the owner of Bitnami's data directory. If the directory is missing, returns
+ * Bitnami's uid if Bitnami's user can create the directory, and otherwise 0 (root).
  */
 export function uidForDataDirectory(directory: string): number {
   if (existsSync(directory)) return statSync(directory).uid;

@@ -27,8 +27,8 @@ export function isOnVolume({ volumes }: Container, path: string): boolean {
 }
 
 /**
- * Returns whether the directory has data of etcd or RaftKV. An unreadable directory counts as used, so that the member
- * does not start empty elsewhere.
+ * Returns whether the directory holds data of etcd or RaftKV. Also returns true if it cannot be read, so that the
+ * member does not overlook its data and start empty in another directory.
  */
 export function mayHoldMemberData(directory: string): boolean {
   try {

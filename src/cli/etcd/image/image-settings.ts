@@ -12,7 +12,10 @@ import { reexecSelf } from "../../shared/execute-again.ts";
 import { BITNAMI_DATA_DIR, translateBitnamiEnv, uidForDataDirectory } from "./bitnami.ts";
 import { detectContainer, isOnVolume, mayHoldMemberData, type Container } from "./container.ts";
 
-/** Where to look for NAME.etcd: the working directories of other etcd images, and the volume in etcd's manual. */
+/**
+ * The directories that may contain etcd's default data directory, NAME.etcd. They include the working directories of
+ * other etcd images, and the volume that etcd's manual suggests.
+ */
 const DATA_DIR_PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
 
 /** Parses etcd's settings. In the image, also translates Bitnami's variables and picks the data directory. Throws UsageError. */

@@ -1,5 +1,5 @@
 /**
- * Lets all members have the same flags: each finds its name and its URLs among the peers.
+ * Finds a member's own name and URLs in the list of peers, so that all members can use identical flags.
  *
  * Example: with --auto-join and --initial-cluster m{n}=http://m{n}.example:2380, the host m4 takes the name m4,
  * advertises http://m4.example:2380, and listens on 0.0.0.0:2380.
@@ -56,7 +56,10 @@ export async function waitForIdentity(
   }
 }
 
-/** Discovers the member's name and URLs without writing files. Rejects with UsageError, or "unavailable" while DNS lacks them. */
+/**
+ * Discovers the member's name and URLs without writing files. Rejects with UsageError for invalid flags, and with
+ * RaftKvError "unavailable" if the member cannot be found in DNS yet.
+ */
 export async function discoverIdentity(
   given: ParsedEtcdSettings,
   machine: LocalHost = thisMachine(),
@@ -130,8 +133,8 @@ function ownUrlFromList(
 }
 
 /**
- * Derives the URL of an unlisted member from a listed one. For example, a=http://a.example:2380 gives
- * http://d.example:2380 for d.
+ * Derives the URL of a member that is not in --initial-cluster from the URL of a member that is. For example, if member
+ * a has http://a.example:2380, member d gets http://d.example:2380.
  */
 function deriveUrlFromPeer(other: NamedUrl, name: string, { hostName }: LocalHost): ServerUrl {
   const host =
@@ -187,7 +190,8 @@ function explicitPeerUrls({ flags, sourceByFlag }: ParsedEtcdSettings): readonly
 }
 
 function withDefaultUrls({ flags, sourceByFlag }: ParsedEtcdSettings, own: NamedUrl): EtcdFlags {
-  // For a host name, listen on all addresses: it may not resolve yet, or only to 127.0.1.1.
+  // If the peer URL has a host name, listen on all addresses. The name may not resolve yet, or may resolve only to the
+  // loopback address 127.0.1.1.
   const listening = isIP(own.host) !== 0 || isLoopback(own.host) ? own : { ...own, host: "0.0.0.0" };
   const reachable = (url: ServerUrl): ServerUrl => (isWildcard(url) ? { ...url, host: own.host } : url);
   const [client, ...further] = flags["listen-client-urls"];

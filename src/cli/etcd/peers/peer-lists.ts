@@ -1,4 +1,4 @@
-/** The peers of --initial-cluster: a list, or a pattern. */
+/** Builds a PeerList from --initial-cluster, which holds either explicit URLs or a pattern such as m{n}=http://m{n}:2380. */
 import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
 import { type PeerList, type PeerName, candidateOrdinals } from "../../../server/lifecycle/model/platform.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
@@ -9,7 +9,10 @@ export function peerNameOf(url: NamedUrl): PeerName {
   return { name: url.name, address: formatAddress(url), url: formatUrl(url) };
 }
 
-/** Returns the first URL of each member. They are sorted, so that members agree on their ids in whichever order their flags list them. */
+/**
+ * Returns the first URL of each member, sorted. A member's position becomes its id, so the result must not depend on
+ * the order in --initial-cluster.
+ */
 export function initialMemberUrls(urls: readonly NamedUrl[]): readonly NamedUrl[] {
   return urls
     .filter((url) => url === urls.find(({ name }) => name === url.name))

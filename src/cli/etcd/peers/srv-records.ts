@@ -13,8 +13,9 @@ import type { NamedUrl } from "../flag-values.ts";
 import { shortHostName, type LocalHost } from "./machine.ts";
 
 /**
- * Looks up the peer URLs. Rejects with RaftKvError "unavailable" if there are none or either lookup fails, because a
- * partial list could bootstrap a second cluster.
+ * Looks up the peer URLs in the SRV records for https and for http. Rejects with RaftKvError "unavailable" if there are
+ * no records. Also rejects if just one lookup fails, because a member with a partial list could bootstrap a second
+ * cluster.
  */
 export async function lookUpSrvPeerUrls(flags: EtcdFlags, machine: LocalHost): Promise<readonly ServerUrl[]> {
   const suffix = flags["discovery-srv-name"] === null ? "" : `-${flags["discovery-srv-name"]}`;
@@ -24,7 +25,7 @@ export async function lookUpSrvPeerUrls(flags: EtcdFlags, machine: LocalHost): P
     const targets = await machine.lookUpSrvTargets(service);
     if (typeof targets === "string")
       throw new RaftKvError("unavailable", `the DNS lookup of ${service} fails: ${targets}`);
-    // The target "." means that there is no such service.
+    // `parseUrl` drops the SRV target ".", by which DNS says that the service is not offered.
     return targets.flatMap((target) => parseUrl(`${scheme}://${target}`) ?? []);
   };
   const urls = (await Promise.all([lookUp(secure, "https"), lookUp(plain, "http")])).flat();
@@ -38,7 +39,10 @@ export async function lookUpSrvPeerUrls(flags: EtcdFlags, machine: LocalHost): P
   return distinct;
 }
 
-/** Names each SRV target after its host. --name is not used, so that all members agree on which member --survivor names. */
+/**
+ * Names each SRV target after its host. The local --name is ignored, because all members must derive the same names.
+ * Otherwise they could disagree about which member the flag --survivor refers to.
+ */
 export function nameUrlsAfterHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
   const areDistinct = new Set(urls.map(({ host }) => shortHostName(host))).size === urls.length;
   return Array.from(urls, (url) => {
@@ -57,7 +61,7 @@ export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Etc
 }
 
 /**
- * Finds this member's SRV record by its configured peer URLs (`given`). If there are none, the member's name or the
+ * Finds this member's SRV record by its configured peer URLs (`given`). If `given` is empty, the member's name or the
  * machine's addresses are used. Rejects with RaftKvError "unavailable" unless exactly one record matches. With
  * --auto-join, a member with a configured URL needs no record.
  */

@@ -9,7 +9,10 @@ import { UsageError } from "../result.ts";
 import { directoryPathReader, filePathReader, anyTextReader } from "../values.ts";
 import type { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
-/** Reads a directory or an s3:// URL. Other or mistyped URLs are refused, because they would become local directories. */
+/**
+ * Parses a directory path or an s3:// URL. Anything else that looks like a URL is refused, so that a typo is not
+ * treated as a local directory name.
+ */
 export const archiveLocationReader: ValueReader<string> = {
   expected: "a directory or s3://BUCKET/PREFIX",
   read(text) {

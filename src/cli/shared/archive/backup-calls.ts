@@ -1,4 +1,4 @@
-/** Calls the service Backup of raft.proto for a command, at a frontend or a member. */
+/** Lets CLI commands call the Backup service (raft.proto) of a frontend or a member. */
 import type { Dialer } from "../../../net/dialer.ts";
 import { type RequestOf, type ResponseOf, nativeRpc } from "../../../net/rpc-client.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";

@@ -115,10 +115,7 @@ function statPathKind(path: string): "file" | "directory" | "missing" {
   }
 }
 
-/**
- * Returns the settings with which a command reads an archive. They show progress on `line`, and abort the read when
- * `signal` aborts.
- */
+/** Returns the context for reading an archive from the CLI. Progress is shown on `line`, and `signal` cancels the read. */
 export function archiveReadContextForCli(
   line: ProgressLine,
   signal?: AbortSignal,

@@ -16,7 +16,10 @@ interface ConnectionSettings {
   readonly login: { readonly name: string } | null;
 }
 
-/** Returns the flags for raftkv and etcdctl. They name only `address`, because the other addresses may serve another cluster. */
+/**
+ * Returns the connection flags for a suggested raftkv or etcdctl command. The flags contain only `address`, because the
+ * user's other addresses may belong to a different cluster.
+ */
 export function connectionFlagsForAdvice(
   { given, addresses, tlsFiles, login }: ConnectionSettings,
   address: string,
@@ -27,8 +30,8 @@ export function connectionFlagsForAdvice(
   const user = "user" in given ? login?.name : null;
   const files = Object.fromEntries(FILE_OPTIONS.map((name) => [name, given[name]]));
   const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
-  // etcdctl refuses a flag whose ETCDCTL_* variable is also set. So the flag is omitted, unless the variable may be for
-  // another cluster.
+  // etcdctl refuses a flag if the matching ETCDCTL_* variable is also set, so such a flag is normally omitted. The flag
+  // is kept if the user typed it, or if the variable may refer to a different cluster.
   const isNeeded = ([name]: readonly [string, unknown]): boolean =>
     name in given ||
     "address" in given ||

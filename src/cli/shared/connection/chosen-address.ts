@@ -8,8 +8,8 @@ import { nativeRpc } from "../../../net/rpc-client.ts";
 const DIAL_STAGGER_MS = 200;
 
 /**
- * This call tells members from frontends: a member answers it, and a frontend refuses it. Neither needs another process
- * for that.
+ * The call that distinguishes a member from a frontend: a member answers it, and a frontend refuses it. Both respond
+ * without contacting any other process.
  */
 const MEMBER_PROBE_RPC = nativeRpc("KeyValueStore", "Status");
 

@@ -1,4 +1,4 @@
-/** Where a command connects, and with which credentials: from RaftKV's options, and from the options and variables of etcdctl. */
+/** Determines a command's addresses and credentials from its options and from etcdctl's environment variables. */
 import { existsSync } from "node:fs";
 import { loadFrontendPort } from "../../../base/config/config.ts";
 import { clientFilesIn } from "../../../base/config/tls.ts";

@@ -1,7 +1,7 @@
 /**
  * Decides whether a command uses the ETCDCTL_* variables. They describe one cluster, so either all of them apply or
- * none does. They are ignored if anything suggests that the command is meant for another cluster, because earlier
- * releases always ignored them.
+ * none does. Earlier releases always ignored them, and existing scripts must not suddenly call a different cluster. The
+ * variables are therefore ignored if anything suggests that the command is meant for another cluster.
  */
 import { existsSync } from "node:fs";
 import { connect } from "node:net";
@@ -18,7 +18,10 @@ const ETCDCTL_OPTION_NAMES = ["endpoints", "cacert", "cert", "key", "user", "pas
 export type EtcdctlVariables = { readonly [Name in (typeof ETCDCTL_OPTION_NAMES)[number]]?: string };
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2379";
-/** Credential options that etcdctl lacks. Without an address, they imply the local frontend. */
+/**
+ * Credential options that etcdctl lacks. A command that has one of them and no address is assumed to be meant for the
+ * local frontend.
+ */
 const RAFTKV_ONLY_OPTIONS: readonly string[] = ["tls", "secret", "password-file"];
 const LOCAL_FRONTEND_FILES: readonly string[] = [
   "config.ini",
@@ -29,8 +32,8 @@ const HTTP2_PREFACE = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRONTEND_PROBE_TIMEOUT_MS = 1000;
 
 /**
- * Resolves to the ETCDCTL_* variables that apply to this command. Says on stderr if they are ignored, or if they choose
- * the endpoints. Rejects with UsageError.
+ * Resolves to the ETCDCTL_* variables that apply to this command. Prints a notice on stderr if the variables are
+ * ignored, or if they determine the address to call. Rejects with UsageError.
  */
 export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(
@@ -78,14 +81,14 @@ async function reasonToUseLocalFrontend(given: GivenOptions): Promise<string | n
 }
 
 /**
- * Resolves to whether a frontend may be listening at `address`. A server that does not respond may be one. A server
- * that answers without HTTP/2 is not: it may be `kubectl proxy`, which uses the same default port.
+ * Resolves to whether a frontend may be listening at `address`. The result is false only if the connection is refused
+ * or the reply is not HTTP/2. The reply is checked because `kubectl proxy` has the same default port as a frontend.
  */
 function mayBeFrontend(address: string): Promise<boolean> {
   const socket = connect(splitAddress(address), () => socket.write(HTTP2_PREFACE));
   return new Promise<boolean>((resolve) => {
     setTimeout(() => resolve(true), FRONTEND_PROBE_TIMEOUT_MS).unref();
-    // The first frame of HTTP/2 is short, so its length begins with a zero byte.
+    // An HTTP/2 reply starts with a 24-bit frame length. The first frame is short, so the first byte is zero.
     socket.on("data", (bytes) => resolve(bytes[0] === 0));
     socket.on("error", (error: NodeJS.ErrnoException) => resolve(error.code !== "ECONNREFUSED"));
     socket.on("close", () => resolve(true));

@@ -1,11 +1,12 @@
 /**
- * Users and roles in snapshots (kv-state.ts). There are no such sections before the first change.
+ * Encodes users and roles as sections of a snapshot (see kv-state.ts). The sections are omitted if users and roles have
+ * never been changed.
  *
- *   {"auth":[9,"<key>"]}                           the revision, and the key that signs tokens; "": not enabled
- *   {"roles":["reader"]}                           their names
- *   {"permissions":["reader","a","b","read"]}      role, start and end of the range, access; null: there is no end
- *   {"users":["ann","<hash>",7]}                   name, hash of the password or "", and the revision when it was set
- *   {"userRoles":["ann","reader"]}                 user and role
+ *   {"auth":[9,"<key>"]}                           auth revision, token signing key ("" if authentication is disabled)
+ *   {"roles":["reader"]}                           role name
+ *   {"permissions":["reader","a","b","read"]}      role, range start, range end (null if unbounded), access
+ *   {"users":["ann","<hash>",7]}                   user, password hash ("" if none), auth revision when it was set
+ *   {"userRoles":["ann","reader"]}                 user, granted role
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { ROOT } from "../log-rules.ts";
@@ -19,7 +20,7 @@ export type AuthSection = (typeof AUTH_SECTIONS)[number];
 
 type SectionItem = readonly (string | number | null)[];
 
-/** How many values an item of a section has. */
+/** Each snapshot section is a flat array. This is the number of consecutive values that make up one item, such as one user. */
 const VALUES_PER_ITEM: Readonly<Record<AuthSection, number>> = {
   auth: 2,
   roles: 1,
@@ -60,7 +61,7 @@ export class AuthLoader {
   readonly #users = new Map<ByteString, User & { readonly roles: ByteString[] }>();
   readonly #roles = new Map<ByteString, Permission[]>();
 
-  /** Adds the content of the next section. Returns false if it is refused. */
+  /** Loads the next snapshot section. Returns false if its content is invalid. */
   add(section: AuthSection, values: readonly unknown[]): boolean {
     const width = VALUES_PER_ITEM[section];
     if (values.length % width !== 0) return false;
@@ -84,7 +85,8 @@ export class AuthLoader {
       [this.#revision, this.#tokenKey] = [first, second === "" ? null : second];
       return true;
     }
-    // The "auth" section must come first: a state with users or roles is past the initial auth revision.
+    // Every item starts with a non-empty name. If the revision still has its initial value, the "auth" section, which
+    // must come first, is missing.
     if (typeof first !== "string" || first === "" || this.#revision === new AuthState().revision)
       return false;
     switch (section) {

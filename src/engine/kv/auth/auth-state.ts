@@ -43,8 +43,9 @@ interface Rights {
 }
 
 /**
- * A placeholder for the token signing key, after an import from etcd in which no user has a password: there is nothing secret to derive
- * a key from, and nobody can log in. The hash of the first password that is set later becomes the signing key.
+ * A placeholder for the token signing key. An import from etcd normally derives the key from the password hashes, and
+ * uses this value if no user has a password. No user can log in then, so no token is issued. Once a password is set,
+ * its hash replaces the placeholder.
  */
 export const NO_TOKEN_KEY = "none";
 

@@ -12,7 +12,10 @@ export interface Permission {
   readonly access: Access;
 }
 
-/** The ranges that permissions cover together. They are in order, and do not touch each other. */
+/**
+ * The keys that a list of permissions makes readable, or writable. They are stored as sorted ranges, with overlapping
+ * and adjacent ranges merged.
+ */
 export class PermittedKeys {
   readonly #ranges: readonly KeyRange[];
 
@@ -27,7 +30,7 @@ export class PermittedKeys {
     this.#ranges = ranges;
   }
 
-  /** Returns whether every key of the range is covered. An empty range needs a right to its first key, too. */
+  /** Returns whether every key of the range is permitted. `start` must be permitted even if the range is empty. */
   covers({ start, end }: KeyRange): boolean {
     const ranges = this.#ranges;
     const range =

@@ -5,14 +5,18 @@ import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { KvOperation } from "../txn/transaction.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 
-/** A right that a call needs besides the right to call its method. "root": the caller must have the role root. */
+/**
+ * A permission that a request needs, in addition to being allowed to call the method. The value "root" requires the
+ * caller to have the root role.
+ */
 export type RequiredPermission = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
 
 export type LeaseStore = Pick<StoreReader, "leases">;
 
 /**
- * Yields the permissions that an operation needs. `checked` holds the leases that earlier puts of the transaction have
- * covered, because rechecking a large lease for every put takes seconds.
+ * Yields the permissions that an operation needs. `checked` holds the leases that were already handled for earlier puts
+ * in the same transaction. They are skipped, because checking all keys of a large lease for every put would take
+ * seconds.
  */
 export function* permissionsOfOperation(
   operation: KvOperation,
@@ -50,7 +54,7 @@ export function* permissionsOfOperation(
   }
 }
 
-/** Yields write access to each key of a lease, which a user needs to revoke or renew the lease. */
+/** Yields the permissions that are needed to revoke or renew a lease: write access to each of its keys. */
 export function* permissionsOfLease(
   lease: LeaseId,
   { leases }: LeaseStore,

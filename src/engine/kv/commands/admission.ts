@@ -1,14 +1,17 @@
 /**
- * Limits for new transactions. Like [Limits] of config.ini and api/etcd/kv/transaction-check.ts, they play no part in decoding or
- * applying an entry, so they may differ between members and versions. But at cluster version 1, a member may be one that cannot
- * decode more than 128 operations.
+ * Limits on new transactions. Like those in config.ini and api/etcd/kv/transaction-check.ts, they are not consulted
+ * when a log entry is decoded or applied, so they may differ between members and releases. Cluster version 1 is an
+ * exception: a member may still run release 0.1, which cannot decode more than 128 operations.
  */
 import type { Command } from "./command.ts";
 
 /** The default of --max-txn-ops, the same as etcd's. */
 export const MAX_OPERATIONS = 128;
 
-/** Limits the keys in a transaction's result, because every server holds 8 bytes for each while it applies the entry. */
+/**
+ * The maximum number of keys in a transaction's result. It bounds memory: every member needs 8 bytes per key while it
+ * applies the transaction.
+ */
 export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
 
 /**

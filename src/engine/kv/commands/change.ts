@@ -86,7 +86,10 @@ export function compactionRefusal(store: RevisionStore, revision: Revision): Com
   return revision > store.revision ? "futureRevision" : null;
 }
 
-/** Grants a lease. If the entry has no id, as release 0.1 allowed, uses the first free id at or above the log index. */
+/**
+ * Grants a lease. Release 0.1 could log a grant without a lease id. Such a grant gets the first free id at or above its
+ * log index.
+ */
 function grantLease(
   store: RevisionStore,
   { lease, ttlSeconds }: GrantLeaseCommand,

@@ -1,6 +1,6 @@
 /**
- * Encodes a command as fields of the message LogEntry in raft.proto. Everything between the call of a client and the state
- * machine handles a command as these bytes: the consensus core, the log on disk and the messages between servers.
+ * Encodes and decodes commands as fields of the message LogEntry in raft.proto. A command stays encoded in the
+ * consensus core, in the log on disk and in messages between servers, until the state machine applies it.
  */
 import { assert } from "../../../base/assert.ts";
 import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
@@ -42,7 +42,10 @@ const MAX_RESULT_KEYS_TAG = integerTag(MAX_RESULT_KEYS_FIELD);
 const CLIENT_ID_TAG = integerTag(CLIENT_ID_FIELD);
 const REQUEST_ID_TAG = integerTag(REQUEST_ID_FIELD);
 
-/** The time is a double, and the first field. So a leader can fill it in without copying the command. */
+/**
+ * The timestamp is encoded as a fixed-size double in the first field, so that the leader can fill it in without copying
+ * the command.
+ */
 const TIME_TAG = 8 * TIME_FIELD + 1;
 const TIME_TAG_BYTES = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
 const TIME_FIELD_BYTES = 10;
@@ -54,8 +57,8 @@ const CODECS = new Map(Object.values(COMMAND_DECLARATIONS).map(({ number, codec 
 assert(CODECS.size === Object.keys(COMMAND_DECLARATIONS).length, "each kind of command has its own number");
 
 /**
- * Limits on the commands that are cached between validation and apply. The cache has no total limit, and a decoded
- * operation can take 30 times its encoded size.
+ * A command that was decoded for validation is cached until it is applied, but only within these limits. They are low
+ * because the cache's total size is unbounded, and a decoded operation can be 30 times its encoded size.
  */
 const MAX_CACHED_COMMAND_BYTES = 16 * 1024;
 const MAX_CACHED_TXN_ITEMS = 4;
@@ -97,7 +100,10 @@ export function encodeCommand(
   return writeTime(writer.toBuffer(TIME_FIELD_BYTES), command.timeMs ?? 0);
 }
 
-/** Sets the time of an encoded command. Writes in place only if the time is 0: otherwise the log may already share `bytes`. */
+/**
+ * Returns the encoded command with its timestamp set to `timeMs`. If the current timestamp is 0, `bytes` is modified in
+ * place. Otherwise it is copied, because the buffer may already be part of the log.
+ */
 export function withTime(bytes: Buffer, timeMs: number): Buffer {
   const hasField = beginsWithTime(bytes);
   if (hasField && bytes.readDoubleLE(2) === 0) return writeTime(bytes, timeMs);
@@ -208,7 +214,10 @@ export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
   return command.kind;
 }
 
-/** Returns the lease that a valid command revokes; null for any other command. Skips the rest without decoding it. */
+/**
+ * Returns the lease that an already validated command revokes. For other kinds of command, returns null without
+ * decoding them.
+ */
 export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
   const cursor = new MessageCursor(bytes);
   if (!cursor.find(integerTag(KIND_FIELD)) || cursor.integer() !== COMMAND_DECLARATIONS.revokeLease.number)

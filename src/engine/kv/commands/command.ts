@@ -7,7 +7,10 @@ import type { SavedTtl } from "../leases.ts";
 import type { DeleteOperation, PutOperation, TxnOperation, TransactionRefusal } from "../txn/transaction.ts";
 import type { StandbyStep, StepRefusal } from "../standby/standby-step.ts";
 
-/** Everything that can change the store. Commands stay in the log: kinds may be added, but never changed. */
+/**
+ * A replicated command of the state machine. Existing logs must stay readable, so new kinds may be added, but an
+ * existing kind must never change.
+ */
 export type Command = CommandStamp &
   (
     | PutCommand
@@ -25,7 +28,10 @@ export type Command = CommandStamp &
 
 /** The time and author that are recorded for the revision that a command creates. */
 export interface CommandStamp {
-  /** The leader's wall-clock time. Absent or 0 until the leader accepts the command, or if it ran an earlier release. */
+  /**
+   * The leader's wall-clock time when it accepted the command. It is absent or 0 before then, and in commands that were
+   * accepted by a leader of an earlier release.
+   */
   readonly timeMs?: number | undefined;
   /** The client that sent the command (history/author.ts). Set by the member that receives the call. */
   readonly author?: ByteString | undefined;
@@ -46,8 +52,9 @@ export interface PutManyCommand extends CommandIds {
 }
 
 /**
- * Writes migrated from the release without revisions (storage/legacy/). They set their keys at revision 1, and are
- * already deduplicated. Only the migration creates this command, so it precedes all others in the log.
+ * Writes converted from the log of an early release that had no revisions (see storage/legacy/). They set their keys at
+ * revision 1, and retries have already been removed from them. Only the migration creates these commands, so they
+ * precede all other commands in the log.
  */
 export interface MigratedWritesCommand extends CommandIds {
   readonly kind: "baseWrites";
@@ -66,8 +73,8 @@ export interface OperationCommand extends CommandIds {
   readonly kind: "operation";
   readonly operation: PutOperation | DeleteOperation | TxnOperation;
   /**
-   * The operation is refused if its ranges can return more keys than this (above 0). If absent,
-   * LEGACY_MAX_RESULT_BYTES applies.
+   * The operation is refused if its ranges can return more than this many keys. The value is never 0. If it is absent,
+   * the result is limited by LEGACY_MAX_RESULT_BYTES instead.
    */
   readonly maxResultKeys?: number;
 }
@@ -131,21 +138,24 @@ export interface CommandIds {
   readonly routed: RoutedCall | null;
 }
 
-/** The ids that a client gives to a write. Some clients use one pair for different writes. */
+/**
+ * The ids that a client assigns to a write. They may not be unique, because some clients reuse the same ids for
+ * different writes.
+ */
 export interface RequestId {
   readonly clientId: number;
   readonly requestId: number;
 }
 
-/** The ids that a frontend gives to a client call. They are the same every time that it sends the call. */
+/** The ids that a frontend assigns to a client's call. They stay the same when the frontend resends the call. */
 export interface RoutedCall {
   /** Identifies a frontend process. Never 0. */
   readonly routerId: number;
   /** Counts the calls of the frontend, from 1 on. */
   readonly routerCall: number;
   /**
-   * The frontend's lowest unanswered call number when this call began, from 1 to `routerCall`. The frontend never
-   * resends lower calls.
+   * The number of the frontend's oldest unanswered call at the time this call began. It is between 1 and `routerCall`.
+   * Calls with lower numbers will never be resent.
    */
   readonly pending: number;
 }

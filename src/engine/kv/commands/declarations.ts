@@ -31,7 +31,10 @@ import { addsData, decodeStep, encodeStep } from "../standby/standby-step.ts";
 
 /** Describes one kind of command. All fields are required, so that a new command cannot skip a check by omission. */
 interface CommandDeclaration<C extends CommandContent> {
-  /** The value of the field `kind` in the log. 1 and 2 are entries without a command. */
+  /**
+   * The number that identifies this kind of command in a log entry's `kind` field. The numbers 1 and 2 are reserved for
+   * entries that carry no command.
+   */
   readonly number: number;
   /**
    * The command's encoder and decoder. "inline" means that command-codec.ts has a hand-written fast path for this
@@ -48,15 +51,23 @@ interface CommandDeclaration<C extends CommandContent> {
    */
   readsLeaseKeys(command: C): boolean;
   /**
-   * What the command modifies. "store" is keys, history or leases, which the CORRUPT alarm blocks. "rights" is users
-   * and roles.
+   * What the command modifies:
+   * - "store": keys, their history, or leases. The CORRUPT alarm blocks these commands.
+   * - "rights": users and roles.
+   * - "metadata": anything else.
    */
   readonly changes: "store" | "rights" | "metadata";
-  /** Returns whether the command may add data. Then a full disk, the store's quota and the alarm NOSPACE refuse it. */
+  /**
+   * Returns whether the command may add data. Such a command is refused if the disk is full, the store's quota is
+   * exceeded, or the NOSPACE alarm is active.
+   */
   needsSpace(command: C): boolean;
   /** Returns every key that the command may set. Quotas count these keys and values. */
   puts(command: C): readonly PossiblePut[];
-  /** Returns whether the command carries user data, so that a backup archive is out of date without it. */
+  /**
+   * Returns whether the command changes user data. A continuous backup counts as out of date only while it lacks such a
+   * command.
+   */
   isUserWrite(command: C): boolean;
   /** Returns the label in metrics, which is etcd's name where etcd has one. */
   metricLabel(command: C): string;
@@ -71,7 +82,7 @@ interface Codec<C> {
 /** A put that a command may perform. If `value` is null, the key keeps its value. */
 type PossiblePut = Pick<PutOperation, "key" | "value"> & Pick<PutCommand, "valueBytes">;
 
-/** The numbers of fields of LogEntry in raft.proto. command-codec.ts has those of puts, operations, ids and stamps. */
+/** Field numbers of LogEntry in raft.proto. The fields for puts, operations, request ids and stamps are in command-codec.ts. */
 const BATCH_FIELD = 21;
 const LEASE_FIELD = 24;
 const TTL_SECONDS_FIELD = 25;
@@ -293,7 +304,8 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
     readsLeaseKeys: never,
     changes: "store",
-    // An earlier release has acknowledged these writes, so nothing may refuse them.
+    // These migrated writes were acknowledged to clients before the upgrade, so they must be applied even if space is
+    // short.
     needsSpace: never,
     puts: ({ writes }) => writes,
     isUserWrite: always,
@@ -321,7 +333,7 @@ export function possiblePuts(command: CommandContent): readonly PossiblePut[] {
   return declarationOf(command).puts(command);
 }
 
-/** Returns the puts of both branches of a transaction, as etcd counts them. */
+/** Returns all puts that an operation may perform. As in etcd, both branches of a transaction count. */
 function putsOf(operation: KvOperation): readonly PutOperation[] {
   if (operation.kind === "transaction") return [...operation.success, ...operation.failure].flatMap(putsOf);
   return operation.kind === "put" ? [operation] : [];

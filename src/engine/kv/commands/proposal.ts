@@ -16,7 +16,10 @@ export interface UnsupportedCommand {
   readonly error: string;
 }
 
-/** Encodes a command, unless a member may be unable to apply it. `routed` and `author` replace those of the command. */
+/**
+ * Encodes a command, or returns UnsupportedCommand if the cluster version is too low for it. `routed` and `author`
+ * override the command's own fields.
+ */
 export function encodeProposal(
   command: Command,
   clusterVersion: number,

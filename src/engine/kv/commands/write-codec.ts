@@ -1,7 +1,7 @@
 /**
  * Encodes and decodes the writes of a batch: the messages Write and WriteList of raft.proto.
  *
- * A frontend creates no object for a write, because it forwards each of them as the bytes that it received.
+ * Some functions work directly on the encoded bytes, so that a frontend can forward writes without decoding them.
  */
 import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";

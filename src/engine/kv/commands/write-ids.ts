@@ -32,7 +32,10 @@ export function parseRoutedCall({
   return { routerId, routerCall, pending };
 }
 
-/** Parses the routing ids of a request. Rejects ids reserved for client sessions, because using a session needs its secret. */
+/**
+ * Like `parseRoutedCall`, but also rejects a `routerId` in the range of client sessions. Otherwise a caller could use
+ * another client's session without knowing that session's secret.
+ */
 export function parseFrontendCall(fields: RoutedCallFields): RoutedCall | null {
   if (isClientSession(fields.routerId)) throw invalid("a routerId from 2^51 to 2^52 is reserved");
   return parseRoutedCall(fields);

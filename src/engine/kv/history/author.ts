@@ -1,5 +1,6 @@
 /**
- * An author is a short text. Commands have the first two forms, and stamps all four:
+ * Formats and parses the author of a write. The author in a command has one of the first two forms below. The author
+ * that is stored for a revision can have any of the four:
  *
  *   10.0.0.7                       the IP address of an unauthenticated client
  *   10.0.0.7 alice                 the IP address and name of a user

@@ -1,4 +1,4 @@
-/** Finds a page of the changes of a range, with their stamps. */
+/** Lists the past changes in a key range, with their times and authors, one page at a time. */
 import { RaftKvError } from "../../../base/errors.ts";
 import { invalid } from "../../../base/received.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
@@ -22,12 +22,15 @@ export const FULL_VISIBILITY: Visibility = { ranges: null, showsClientAddresses:
 const MAX_CHANGES_PER_PAGE = 4096;
 /** The size overhead of a change in a page, excluding its key, values and author. */
 const CHANGE_OVERHEAD_BYTES = 100;
-/** A page ends after this many steps, so that it is ready within a second. */
+/**
+ * A page is cut short after this many steps (slices of a few milliseconds of work), so that the response is ready
+ * within a second.
+ */
 const MAX_STEPS_PER_PAGE = 200;
 
 /**
- * The revisions that a query still covers (`first` to `last`), and the positions of their changes in the store's
- * history (`from` up to, but excluding, `end`).
+ * The part of the store's history that a query has yet to read. `first` and `last` are inclusive revisions.
+ * `startChange` (inclusive) and `endChange` (exclusive) are the corresponding positions in the store's list of changes.
  */
 interface HistoryRange {
   readonly first: Revision;
@@ -122,8 +125,8 @@ function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange
 }
 
 /**
- * Returns the versions from which a page is built, in page order. They include at least the first `count` that the
- * caller may see.
+ * Returns the ids of the key versions to consider for a page, in the page's order. The result contains at least the
+ * first `count` versions that pass `isVisible`, and may contain others that do not.
  */
 function* findCandidateVersions(
   store: StoreReader,
@@ -139,7 +142,8 @@ function* findCandidateVersions(
   const latest = store.latestVersionIds(range, THRESHOLDS.pageChainKeys);
   if (latest === null || (key === null && span.endChange - span.startChange <= count))
     return scanHistory(store, span, newestFirst);
-  // Versions are found from the newest to the oldest, and only the first `count` in the order of the page are kept.
+  // Walk each key's versions from the newest to the oldest. Keep only the `count` changes that come first in the page's
+  // order.
   let found: ChangeNumber[] = [];
   const trimmed = (): ChangeNumber[] =>
     found.toSorted((a, b) => (newestFirst ? b - a : a - b)).slice(0, count);
@@ -147,12 +151,14 @@ function* findCandidateVersions(
   const base =
     key !== null && span.first <= 1 ? store.versionIdAt(key, Math.max(1, compactedRevision)) : null;
   const baseRevision = base === null ? Infinity : store.numericField(base, "modRevision");
-  // Versions older than the pinned revision can be freed between two steps, so version chains are not followed past it.
+  // Stop following a key's versions at the pinned revision. A compaction may free older versions whenever this
+  // generator yields.
   const isKept = (id: VersionId | null): id is VersionId =>
     id !== null && store.numericField(id, "modRevision") >= oldest;
   const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
   let visitedCount = 0;
-  // An oldest-first search uses windows of growing width, so that a page does not walk all later versions.
+  // For an oldest-first page, search the history in windows of growing width. A key's versions are linked newest first,
+  // so without windows each page would visit all later versions.
   let width = newestFirst ? Infinity : 4 * count;
   for (
     let from = span.startChange;
@@ -167,7 +173,8 @@ function* findCandidateVersions(
         if (change < from || (newestFirst && taken === count)) break;
         if (change < end) taken += 1;
         if (change < end && found.push(change) === 2 * count) found = trimmed();
-        // These keys change so often that scanning the history is cheaper than walking their chains for every page.
+        // The walk has visited too many versions. For keys that change this often, a sequential scan of the history is
+        // cheaper.
         if (++visitedCount === THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
           return scanHistory(store, span, newestFirst);
         if (pace.spend(1 / 8)) yield;
@@ -212,7 +219,7 @@ function toHistoryChange(
   };
 }
 
-/** Returns the live version that a key had before the revision of a change. */
+/** Returns the version that the key had just before the revision of `change`, or null if the key did not exist then. */
 function versionBefore(store: StoreReader, change: KeyVersion): KeyVersion | null {
   let former = store.history.previousVersionOf(change);
   while (former?.modRevision === change.modRevision) former = store.history.previousVersionOf(former);

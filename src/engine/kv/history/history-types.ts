@@ -20,8 +20,8 @@ export interface Stamp {
 export interface ChangesQuery {
   readonly range: KeyRange;
   /**
-   * The first revision to list, by default the compacted revision. For a single key, the default also includes the
-   * version that the key had at that revision, however old.
+   * The first revision to list. If it is omitted, the list starts at the compacted revision. A query for a single key
+   * then also returns the version that was current at the compacted revision, even if it was written earlier.
    */
   readonly firstRevision?: Revision;
   /** The last revision to list, by default the current one. */
@@ -29,7 +29,7 @@ export interface ChangesQuery {
   readonly newestFirst?: boolean;
   readonly withValues?: boolean;
   readonly withPrevious?: boolean;
-  /** The most changes in a page. Default: as many as fit. */
+  /** The maximum number of changes per page. By default, a page holds as many as fit. */
   readonly limit?: number;
   /** The cursor from the previous page of the same query. */
   readonly cursor?: string;
@@ -64,20 +64,21 @@ export interface ChangesPage {
   /** The present revision. */
   readonly revision: Revision;
   readonly compactedRevision: Revision;
-  /** The caller may read only a part of the range, and gets the changes of that part. */
+  /** Whether the caller is permitted to read only part of the key range. Changes outside that part are omitted. */
   readonly isPartial: boolean;
 }
 
 export type RevisionTimeQuery = { readonly timeMs: number } | { readonly revision: Revision };
 
 /**
- * A revision and its time. For a time that was asked, it is the last revision at or before that time.
+ * The result of looking up a revision or a time. A query by time asks for the last revision at or before that time. The
+ * meaning of `revision` depends on `outcome`:
  *
- *   found       `revision` is the answer. Its `timeMs` is 0 if that is unknown.
- *   compacted   the answer is compacted. `revision` is the oldest that can be read.
- *   unknown     the time is before the first revision with a time, which is `revision`; 0 if there is none.
- *   future      the time or revision has not come yet. `revision` is the present one.
- *   ambiguous   a clock was wrong around that time. The answer is one of the revisions from `revision` to `lastCandidate`.
+ *   found       `revision` is the answer.
+ *   compacted   The answer has been compacted. `revision` is the oldest readable revision.
+ *   unknown     No timestamps go back that far. `revision` is the first revision that has one, or 0 if none has.
+ *   future      The queried time or revision is in the future. `revision` is the current revision.
+ *   ambiguous   A clock was wrong around that time. The answer lies between `revision` and `lastCandidate`.
  */
 export interface RevisionTime {
   readonly outcome: "found" | "compacted" | "unknown" | "future" | "ambiguous";

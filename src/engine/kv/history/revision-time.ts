@@ -40,7 +40,8 @@ export function* resolveRevisionTime(
         : answer("found", query.revision);
     }
     if (query.timeMs > Math.max(nowMs, stamps.timeMs)) return yield* answer("future", present);
-    // Binary search invariant: revisions before `low` are not later than the query time, and those from `high` on are.
+    // Binary search invariant: revisions below `low` were committed at or before the query time. Revisions from `high`
+    // on were committed after it.
     const oldest = Math.max(1, compacted);
     let [low, high] = [oldest, present + 1];
     const [stepped, fromMs] = stamps.lastBackwardJump ?? [0, 0];

@@ -1,30 +1,36 @@
 /**
- * Finds the revision or log entry at a given time, even if clocks have jumped (rule H7).
+ * Finds the revision or log entry at a given time, even if clocks have jumped (rule H7 in src/RULES.md).
  *
- * Timestamps are split into runs that ascend without a long gap. A backward step between two runs proves that a clock
- * was wrong: ahead before the step, or behind after it. The matching forward jump looks like a gap of at least the same
- * length. The runs between the step and the nearest such gap are suspect, and are ignored. A gap can also be idle time,
- * so the runs up to the farthest such gap are suspect too if the clock error would change the answer.
+ * The timestamps are split into runs, each of which ascends without a long gap. If time jumps backwards between two
+ * runs, a clock was wrong: either it was ahead before the jump, or it was behind afterwards. The clock usually also
+ * jumped forwards at the other end of that period, which shows as a gap at least as long as the backward jump.
  *
- * Example: three runs cover 10:00-10:05, 11:05-11:10 and 10:10-10:20. The one-hour step back matches the one-hour gap,
+ * The runs between the backward jump and the nearest such gap are suspect, and their timestamps are ignored. The
+ * nearest gap may just be idle time, however. Runs up to the farthest such gap are therefore also suspect, but only if
+ * a clock error in them would change the answer.
+ *
+ * Example: three runs cover 10:00-10:05, 11:05-11:10 and 10:10-10:20. The one-hour jump back matches the one-hour gap,
  * so the middle run is suspect. A search for 10:07 returns all positions of that run as candidates.
  */
 
-/** Clocks that differ by no more than this count as equal. The stamps of cluster version 4 depend on it, so it must not change. */
+/**
+ * Clock differences up to this size are treated as ordinary skew. The value must not change: from cluster version 4 on,
+ * it affects which timestamps each member stores.
+ */
 export const STAMP_TOLERANCE_MS = 10_000;
 
 /** The start of 2001. Earlier timestamps are implausible, because a clock that was reset starts in 1970 or 2000. */
 const EARLIEST_PLAUSIBLE_MS = 978_307_200_000;
 
 /**
- * A backward clock jump often corrects an earlier forward jump. The search for that forward jump covers this many times
- * the size of the backward jump, so that a jump of seconds does not cast doubt on weeks of timestamps.
+ * Limits how far from a backward clock jump to look for the matching forward jump, as a multiple of the backward jump's
+ * size. Without a limit, a jump of seconds could make weeks of timestamps suspect.
  */
 const CLOCK_JUMP_SEARCH_FACTOR = 100;
 
 /**
- * A 30-day gap between timestamps can explain a backward clock jump of any size, because a clock may have gone wrong in
- * several jumps.
+ * A backward clock jump is normally matched with a forward gap of the same size. A gap of this length (30 days) also
+ * matches any larger backward jump, because the clock may have gone ahead in several jumps.
  */
 const LONG_TIMESTAMP_GAP_MS = 30 * 86_400_000;
 
@@ -34,7 +40,10 @@ const LONG_TIMESTAMP_GAP_MS = 30 * 86_400_000;
  */
 const MIN_GAP_TO_JUMP_RATIO = 1 / 8;
 
-/** A clock's error may be up to this multiple of the observed backward jump, because the time between two writes hides part of it. */
+/**
+ * A clock's error is assumed to be at most this multiple of the backward jump between two timestamps. The observed jump
+ * is smaller than the error, because real time also passed between the two writes.
+ */
 const MAX_CLOCK_ERROR_FACTOR = 2;
 
 interface TimeSpan {
@@ -60,7 +69,10 @@ export interface CandidatePositions {
   readonly isCertain: boolean;
 }
 
-/** Returns the log's timestamp after an entry. It ignores a small backward step of the clock, and follows a large one. */
+/**
+ * Returns the timestamp to record for a log entry, given the previous one (`beforeMs`). Normally that is `entryMs`. If
+ * the clock went back by at most STAMP_TOLERANCE_MS, the previous timestamp is kept instead.
+ */
 export function nextLogTimeMs(beforeMs: number, entryMs: number): number {
   return entryMs > beforeMs || entryMs < beforeMs - STAMP_TOLERANCE_MS ? entryMs : beforeMs;
 }
@@ -92,8 +104,8 @@ export class TimeSearch {
   }
 
   /**
-   * Returns the revisions or log indexes that may have been current at the queried time. 0 means that the time precedes
-   * them all.
+   * Returns the revisions or log indexes that may have been current at the queried time. A position of 0 stands for the
+   * time before the first added position.
    */
   result(nowMs: number): CandidatePositions {
     const runs = this.#runs;
@@ -127,8 +139,8 @@ function findRunsWithWrongClock(
     let isExplained = false;
     for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
-      // If the timestamp on the other side of the backward jump is impossible, the clock was wrong there, and this side
-      // needs no search.
+      // Skip this direction if the timestamp on the opposite side of the backward jump is impossible. That already
+      // shows on which side the clock was wrong.
       if (isImpossibleTime(far(step), nowMs)) continue;
       const neededMs = Math.min(backMs - STAMP_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
@@ -151,7 +163,8 @@ function findRunsWithWrongClock(
         if (pauseMs <= -backMs / 2) break;
         if (pauseMs >= backMs - STAMP_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }
-      // With no matching forward jump, the clocks have drifted, or were ahead from the start.
+      // No forward jump matches this backward jump, so the clock drifted ahead gradually or was ahead from the start.
+      // Any of the earlier runs that were searched may be wrong.
       if (direction < 0 && !isExplained && near(step) - soughtMs <= CLOCK_JUMP_SEARCH_FACTOR * backMs)
         farthest = at;
       const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_FACTOR * backMs;
