@@ -2,13 +2,16 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { NO_LEASE, type LeaseId } from "./key-version.ts";
 
 /**
- * A lease deletes its keys when it is revoked. The state machine knows no time: the leader revokes a lease that its client
- * has not renewed.
+ * Revoking a lease deletes its keys. The state machine has no clock, so the leader detects expired leases and revokes
+ * them through the log.
  */
 export interface LeaseRecord {
   readonly id: LeaseId;
   readonly ttlSeconds: number;
-  /** The saved remaining TTL that a new leader starts from, 1 to `ttlSeconds`. Null means the full TTL. */
+  /**
+   * The remaining TTL as last saved in the log, from 1 to `ttlSeconds`. A new leader resumes the countdown from this
+   * value. Null means the full TTL.
+   */
   readonly remainingSeconds: number | null;
   /** The log index of the grant, which distinguishes leases that reuse an id. 0 if granted before cluster version 2. */
   readonly grantIndex: number;
@@ -60,7 +63,7 @@ export class Leases {
     return true;
   }
 
-  /** Sets `remainingSeconds`. 0, null and more than the TTL mean the full TTL. Does nothing if the lease is gone. */
+  /** Saves the remaining TTL of a lease, if the lease exists. Any value outside 1 to `ttlSeconds` resets it to the full TTL. */
   setRemaining(id: LeaseId, seconds: number | null): void {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;
@@ -68,8 +71,8 @@ export class Leases {
   }
 
   /**
-   * Changes a TTL on a standby, where leases do not expire. Replaces the object, because a frozen state may share the
-   * old one.
+   * Changes a lease's TTL on a standby, where leases do not expire. The lease object is copied, because a snapshot in
+   * progress may still refer to it.
    */
   setTtl(id: LeaseId, ttlSeconds: number): void {
     const lease = this.#leases.get(id);

@@ -1,6 +1,6 @@
 /**
- * The limits that root has set for prefixes and users. They are replicated as a part of ClusterInfo, but decide only what a member
- * proposes or serves (rule Q1): no entry is applied differently because of them. api/limits/ enforces them.
+ * The quotas and rate limits of key prefixes and users. They are replicated as part of ClusterInfo. api/limits/
+ * enforces them before a request is proposed or served, so they never affect how a log entry is applied (rule Q1).
  */
 import type { ByteString } from "../../base/byte-string.ts";
 
@@ -52,8 +52,8 @@ export function isSameSubject(left: LimitSubject, right: LimitSubject): boolean 
 }
 
 /**
- * Returns the sorted limits with the one for `subject` replaced, or removed if `limit` is null. Other limit objects are
- * reused.
+ * Returns a sorted copy of `limits` in which `subject` has the given limit. A null `limit` removes the subject. The
+ * other limit objects keep their identity.
  */
 export function withLimit(
   limits: readonly Limit[],

@@ -1,7 +1,8 @@
 /**
- * The numbers that decide what a committed entry does. NEVER change one: members of two versions would diverge, and a replay
- * could lose an acknowledged write (rule D1). For another value, let new entries carry it, from a new cluster version on. Limits
- * that only decide what is proposed do not belong here: see admission.ts.
+ * Constants that determine the effect of a committed entry. NEVER change one: members that run different releases would
+ * diverge, and a log replay could lose an acknowledged write (rule D1). If you need a different value, add a cluster
+ * version whose entries carry the value explicitly. Limits that are checked only before a proposal belong in
+ * admission.ts.
  */
 
 /** The maximum size of a transaction's result, if its log entry does not specify `maxResultKeys`. */
@@ -13,7 +14,10 @@ export const RESULT_BYTES_PER_KEY = 256;
 /** The maximum nesting depth of transactions, which are decoded and run recursively. */
 export const MAX_TXN_NESTING = 128;
 
-/** How many client requests, and how many routed calls, are remembered to detect retries. */
+/**
+ * How many recent writes are remembered to detect retries. The limit applies separately to writes identified by a
+ * client's request id and to those identified by `routerId` and `routerCall`.
+ */
 export const RETRY_WINDOW_CAPACITY = 65_536;
 
 /** The maximum number of retry sessions. */
@@ -27,16 +31,16 @@ export function isClientSession(routerId: number): boolean {
 }
 
 /**
- * Applying one write evicts at most this many answered writes from its retry session, which bounds the apply time. The
- * rest are evicted when the retry window is full.
+ * Applying a write evicts the cached results that its sender has already received, but at most this many, to bound the
+ * apply time. The rest are evicted when the cache is full.
  */
 export const MAX_EVICTIONS_PER_CALL = 1024;
 
 /** Longer responses are not cached for retries, to bound every server's memory. Lock and election responses fit. */
 export const MAX_CACHED_RESPONSE_BYTES = 1024;
 
-/** The TTL that a standby assumes for a lease that it knows only from a key, until its agent fetches the real TTL. */
+/** A standby can receive a key that is attached to an unknown lease. It assumes this TTL until its agent fetches the real one. */
 export const PLACEHOLDER_TTL_SECONDS = 60;
 
-/** The user without whom authentication cannot be enabled, and the role that may do everything. */
+/** The name of the root user, which must exist before authentication is enabled, and of the role that has all permissions. */
 export const ROOT = "root";

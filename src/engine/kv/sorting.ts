@@ -2,10 +2,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { WorkBudget, Steps } from "./steps.ts";
 
-/**
- * The maximum number of items sorted between two checks of whether to yield. Eight items count as the work of reading
- * one key.
- */
+/** A sort checks whether to yield after at most this many items. */
 const MAX_BATCH_ITEMS = 256;
 
 /** Runs a stable merge sort that yields regularly. */
@@ -40,8 +37,8 @@ export function* sortedInSteps<T>(
 }
 
 /**
- * Lists of up to this many times `stepKeys` keys use the native sort. It cannot yield, but is three times as fast and
- * takes only a few milliseconds.
+ * The built-in sort is used for lists that would take at most this many steps of `stepKeys` keys. It cannot yield, but
+ * it is three times as fast and takes only a few milliseconds at that size.
  */
 const NATIVE_SORT_MAX_STEPS = 10;
 
@@ -96,7 +93,10 @@ export function* radixSortPositions(
   return from;
 }
 
-/** Returns the position of the lowest number, without sorting. Lock clients send such a query on every acquisition. */
+/**
+ * Returns the position of the lowest number, without sorting. This is a fast path for lock clients, which request the
+ * oldest key of a prefix on every acquisition.
+ */
 export function* positionOfLowest(
   count: number,
   numberAt: (position: number) => number,
@@ -115,7 +115,10 @@ export function* positionOfLowest(
   return position;
 }
 
-/** Calls `work` on batches of the positions 0 to `count` - 1, and yields to the event loop whenever `pace` says so. */
+/**
+ * Calls `work` on batches of the positions 0 to `count` - 1, and yields whenever the work budget is used up. Eight
+ * positions cost as much budget as reading one key.
+ */
 export function* forEachBatch(
   count: number,
   pace: WorkBudget,

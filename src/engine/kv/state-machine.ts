@@ -44,7 +44,7 @@ export type ApplyResult =
   | { readonly kind: "applied"; readonly answer: CachedResponse; readonly long?: OperationResult }
   /** The command is a retry, and changed nothing. `answer` is the original response, or null if that was not cached. */
   | { readonly kind: "repeated"; readonly answer: RememberedCall["answer"] }
-  /** The command may have taken effect before; this is no longer known. Nothing changed. */
+  /** The command was ignored, because it may be a retry of a call whose record has been evicted. */
   | { readonly kind: "expired" }
   /** The command is not valid in the store's current state. Nothing changed. */
   | { readonly kind: "refused"; readonly why: CommandRefusal };
@@ -53,9 +53,8 @@ const REPEATED: ApplyResult = { kind: "repeated", answer: null };
 const EXPIRED: ApplyResult = { kind: "expired" };
 
 /**
- * The replicated state machine (Raft §2): the keys and values, the users and roles, and the writes that are remembered to
- * recognise retries.
- * It depends on the log alone, so servers that have applied the same entries have the same state.
+ * The replicated state machine (Raft §2). It holds the keys and values, the users and roles, and the records that
+ * detect retried writes. Members that have applied the same entries have the same state.
  */
 export class KvStateMachine {
   /** Called on a standby before a full copy of the source cluster replaces the store. */
@@ -73,7 +72,7 @@ export class KvStateMachine {
   /** The entry after `#appliedIndex`, while it is being applied in several steps. */
   #entryInProgress: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
   #blockingDamagedValue: DamagedValue | null = null;
-  /** The author of the current entry, or null if its revision gets no stamp. */
+  /** The user and client address to record for the current entry. Null if neither its time nor its author is recorded. */
   #author: ByteString | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
@@ -103,7 +102,7 @@ export class KvStateMachine {
     return this.#store.revision;
   }
 
-  /** The timestamp of the applied log, since the Unix epoch. 0 if no entry has had one. */
+  /** The cluster time according to the applied entries, in Unix milliseconds. 0 until an entry carries a timestamp. */
   get timeMs(): number {
     return this.#store.stamps.timeMs;
   }
@@ -125,7 +124,10 @@ export class KvStateMachine {
     return this.#clusterInfo;
   }
 
-  /** The current store, for reads and segment maintenance. Installing a snapshot or loading a standby replaces it. */
+  /**
+   * The current store, for reads and segment maintenance. The object is replaced when a snapshot is installed, or when
+   * a standby loads a full copy of its source.
+   */
   get store(): RevisionStore {
     return this.#store;
   }
@@ -135,7 +137,10 @@ export class KvStateMachine {
     return this.#nextStore;
   }
 
-  /** Whether an entry is partly applied. Meanwhile, a lease's key set may lack keys that readers still see. */
+  /**
+   * Whether an entry is partly applied. Readers then see keys as they were before the entry, but a lease may already
+   * have lost some of those keys.
+   */
   get isApplying(): boolean {
     return this.#entryInProgress !== null;
   }
@@ -164,7 +169,7 @@ export class KvStateMachine {
     return this.#retries.sessions.mayHaveForgotten(routed, sinceRevision);
   }
 
-  /** Applies the entry at `index`, which must be the next one, at once. */
+  /** Applies the next entry completely, without yielding. `index` must be `appliedIndex + 1`. */
   apply(index: number, command: Command): ApplyResult {
     let result = this.begin(index, command);
     while (result === null) result = this.resume();
@@ -212,8 +217,8 @@ export class KvStateMachine {
   }
 
   /**
-   * Skips a transaction whose comparison needs a lost value. This is unsafe if other members apply the log: they would
-   * diverge.
+   * Skips the current entry, a transaction that is blocked because it compares a value that is damaged beyond repair.
+   * This is unsafe if any other member applies the same log, because the states would diverge.
    */
   skipBlockedEntry(): void {
     assert(
@@ -225,13 +230,13 @@ export class KvStateMachine {
     this.#appliedIndex += 1;
   }
 
-  /** Skips the entry at `index`, which has no command and must be the next one. */
+  /** Advances the applied index past an entry that carries no command. `index` must be `appliedIndex + 1`. */
   skip(index: number): void {
     this.#assertNextIndex(index);
     this.#appliedIndex = index;
   }
 
-  /** Adds the entry that was applied or skipped last to the lineage. */
+  /** Updates the log's running checksum (the lineage) with the entry that was just applied or skipped. */
   addToLineage(entry: ChecksummedEntry): void {
     if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry);
   }
@@ -247,8 +252,8 @@ export class KvStateMachine {
   }
 
   /**
-   * Returns a point-in-time view of the store only. Unlike `freeze`, it works while an entry is partly applied. The
-   * caller must release it.
+   * Returns a point-in-time view of the store, which the caller must release. Unlike `freeze`, this may be called while
+   * an entry is partly applied.
    */
   freezeStore(): FrozenStore {
     return new FrozenStore(this.#store, "history");
@@ -258,7 +263,7 @@ export class KvStateMachine {
     return this.#clusterInfo.version >= CLIENT_SESSIONS_VERSION;
   }
 
-  /** The current state, without a copy. Read it again after each entry, because an entry can replace its parts. */
+  /** The current state, not a copy. Do not keep the result, because applying an entry can replace the objects in it. */
   get state(): KvState {
     assert(this.#entryInProgress === null, "the whole state is read between two entries");
     return {
@@ -280,7 +285,7 @@ export class KvStateMachine {
     );
   }
 
-  /** Replaces the state by that of a snapshot, which must not be older. The caller must not use `state` again. */
+  /** Installs the state of a snapshot, which must not be older than the current state. Takes ownership of `state`. */
   restore(state: KvState): void {
     const { appliedIndex, store, retries, auth, clusterInfo } = state;
     assert(
@@ -313,7 +318,7 @@ export class KvStateMachine {
     if (this.#clusterInfo.isStandby && isClientWrite(command)) return { kind: "refused", why: "standby" };
     const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
     if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
-      // A refused request is not remembered: its retry must take effect when the alarm has ended.
+      // Do not record the request id, so that a retry can take effect after the alarm is cleared.
       return this.#retries.hasRequest(command)
         ? REPEATED
         : { kind: "refused", why: isCorrupt ? "corrupt" : "noSpace" };
@@ -382,8 +387,9 @@ export class KvStateMachine {
   }
 
   /**
-   * Commits and builds the response, or returns the damaged value that the response must wait for. If the value is
-   * lost, the command still takes effect, and only its response fails.
+   * Commits the revision and encodes the response. If the response contains a damaged value that may still be repaired,
+   * returns that value without committing. If the value is lost for good, the command is committed and only its
+   * response fails.
    */
   #commitWithResult(result: OperationResult | Buffer): ApplyResult | DamagedValue {
     if (Buffer.isBuffer(result)) return this.#commit(result.toString("latin1"));
@@ -408,7 +414,10 @@ export class KvStateMachine {
   }
 }
 
-/** Returns whether a command is a client write, which a standby refuses. The leader's own compactions have no routing ids. */
+/**
+ * Returns whether a command is a client write, which a standby refuses. A client's compaction is told apart from an
+ * automatic one by its routed call id.
+ */
 function isClientWrite(command: Command): boolean {
   if (command.kind === "compact") return command.routed !== null;
   return command.kind !== "standby" && declarationOf(command).changes !== "metadata";

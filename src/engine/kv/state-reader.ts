@@ -16,7 +16,7 @@ type ReadableProperty =
   | "freezeWithHistory"
   | "freezeStore";
 
-/** What api/, watch/ and lease/ may use of the state machine. */
+/** The subset of the state machine that api/, watch/ and lease/ may use. */
 export interface StateReader extends Pick<KvStateMachine, ReadableProperty> {
   /** The current store. Installing a snapshot replaces this object. */
   readonly store: StoreReader;

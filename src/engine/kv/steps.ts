@@ -25,7 +25,7 @@ export class WorkBudget {
   readonly stepKeys: number;
   readonly #nowMs: (() => number) | undefined;
   #keysInStep = 0;
-  /** The deadline of the current step. The step's first work sets it, so that the pause between steps does not count. */
+  /** The deadline of the current step. It is set only once the step has begun, so that the pause between steps does not count. */
   #stepDeadlineMs: number | null = null;
 
   /** Without the clock `nowMs`, only the key count limits a step. */
@@ -38,8 +38,8 @@ export class WorkBudget {
   spend(keys: number): boolean {
     const before = this.#keysInStep;
     this.#keysInStep += keys;
-    // Reading the clock is slow compared with small units of work, so read it only when they add up to another whole
-    // key.
+    // `keys` can be a small fraction. Reading the clock is comparatively slow, so do it only when the total passes a
+    // whole number.
     const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysInStep);
     if (this.#keysInStep < this.stepKeys && (isWithinKey || !this.#isPastDeadline())) return false;
     this.#keysInStep = 0;
@@ -47,7 +47,7 @@ export class WorkBudget {
     return true;
   }
 
-  /** Returns whether it is time to yield, without counting any work. It serves callers that limit their own batch size. */
+  /** Returns whether it is time to yield, without charging any work. Use it when the caller limits its own batch size. */
   shouldYield(): boolean {
     return this.spend(0);
   }

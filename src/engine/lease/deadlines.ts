@@ -1,10 +1,10 @@
-/** An item of the deadline heap. `position` is its heap index, or -1 if it is not in the heap. */
+/** An item of a DeadlineHeap. `heapIndex` is -1 while the item is not in the heap. */
 export interface DeadlineItem {
   endsAtMs: number;
   heapIndex: number;
 }
 
-/** A binary heap whose items can be removed. */
+/** A binary min-heap ordered by deadline, which supports updating and removing any item. */
 export class DeadlineHeap<T extends DeadlineItem> {
   readonly #heap: T[] = [];
 
@@ -12,7 +12,7 @@ export class DeadlineHeap<T extends DeadlineItem> {
     return this.#heap[0] ?? null;
   }
 
-  /** Adds an item, or moves it after its time has changed. */
+  /** Adds an item, or restores the heap order after the item's deadline has changed. */
   set(item: T): void {
     this.#sift(item, item.heapIndex < 0 ? this.#heap.push(item) - 1 : item.heapIndex);
   }

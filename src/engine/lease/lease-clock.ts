@@ -11,8 +11,8 @@ import { PendingRevocations } from "./pending-revocations.ts";
 const EXPIRY_CHECK_INTERVAL_MS = 500;
 
 /**
- * Leases age by at most this much between two expiry checks. A longer gap means that the process was paused. Leases
- * must not expire for that, because their renewals may be waiting in sockets.
+ * Leases age by at most this much between two expiry checks. A longer gap means that the process was paused. The pause
+ * must not expire leases, because their keep-alives may still be unread in socket buffers.
  */
 const MAX_AGING_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
 
@@ -24,7 +24,7 @@ const STEP_PAUSE_MS = 1;
 const MAX_REVOCATIONS_IN_FLIGHT = 1000;
 
 /**
- * Expires leases. An expired lease cannot be renewed, and the leader proposes its revocation until that is applied.
+ * Expires leases. An expired lease cannot be renewed, and the leader retries its revocation until it succeeds.
  *
  * Only the leader knows when leases were renewed. A new leader restarts each lease with its full TTL, or with its last
  * saved TTL, so a leader change never shortens a lease.
@@ -44,7 +44,6 @@ export class LeaseClock {
   #deadlines: LeaseDeadlines | null = null;
   /** The leader's term in which the lease deadlines were set. They are discarded when the term changes. */
   #term: number | null = null;
-  /** How many revocations were proposed, and have no outcome yet. */
   #revocationsInFlight = 0;
   #timer: Timer | null = null;
 
@@ -68,7 +67,10 @@ export class LeaseClock {
     this.#timer?.cancel();
   }
 
-  /** Returns whether this leader can renew the leases without applying more entries: they exist, and nothing revokes them. */
+  /**
+   * Returns true if this member is the leader, all the leases exist, and no unapplied log entry revokes any of them.
+   * They can then be renewed without waiting for the log to be applied.
+   */
   areRenewable(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
     if (this.#termIfLeader() === null) return false;
@@ -77,8 +79,8 @@ export class LeaseClock {
   }
 
   /**
-   * Restarts the TTL of leases, so that they do not expire while their keep-alives wait. No client is answered yet, so
-   * leadership need not be confirmed.
+   * Restarts the leases' TTLs, so that they do not expire while their keep-alive requests are queued. This needs no
+   * leadership confirmation, because nothing is acknowledged to a client yet.
    */
   extend(ids: readonly LeaseId[]): void {
     const term = this.#termIfLeader();
@@ -88,8 +90,9 @@ export class LeaseClock {
   }
 
   /**
-   * Resets a lease to its full TTL. Returns the TTL in seconds; 0 if the lease does not exist or has ended. Only a
-   * server that has just confirmed its leadership may call this, and it must wait for `clearSavedTtl` before it answers.
+   * Resets a lease to its full TTL, and returns that TTL in seconds. Returns 0 if the lease does not exist or has
+   * expired. The caller must have just confirmed its leadership, and must await `clearSavedTtl` before it answers the
+   * client.
    */
   renew(id: LeaseId): number {
     const seconds = this.#resetTtl(id, this.#currentDeadlines());
@@ -107,8 +110,9 @@ export class LeaseClock {
   }
 
   /**
-   * Clears the saved TTL of a lease that was renewed in this turn, so that later leaders honour the renewal. Resolves
-   * to whether that was committed. Returns null if the lease has no saved TTL.
+   * Clears the remaining TTL that the log holds for a lease renewed in this turn. A later leader would otherwise resume
+   * from that value and expire the lease early. Resolves to true if the change commits. Returns null if there is
+   * nothing to clear.
    */
   clearSavedTtl(id: LeaseId): Promise<boolean> | null {
     const term = this.#termIfLeader();
@@ -180,9 +184,12 @@ export class LeaseClock {
     return this.#currentDeadlines().deadlineOf(lease).endsAtMs - this.#nowMs();
   }
 
-  /** Returns the term if this server leads and has applied its no-op, else null. Before that, saved TTLs may be stale. */
+  /**
+   * Returns the current term if this member is the leader and has applied the term's no-op entry, and otherwise null.
+   * Until the no-op is applied, the saved TTLs may be stale.
+   */
   #termIfLeader(): number | null {
-    // Leases do not expire on a standby. They start with their full TTL when it is promoted.
+    // Leases do not expire on a standby. Their full TTL starts when the standby is promoted.
     if (this.#machine.clusterInfo.isStandby) return null;
     const { role, noopIndex, currentTerm } = this.#node.status();
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;

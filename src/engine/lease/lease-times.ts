@@ -6,7 +6,7 @@ import { DeadlineHeap, type DeadlineItem } from "./deadlines.ts";
 
 export interface LeaseDeadline extends DeadlineItem {
   readonly lease: LeaseRecord;
-  /** The schedule for saving the remaining TTL, or null for a short lease. */
+  /** The schedule for saving the remaining TTL in the log. Null for leases shorter than LONG_LEASE_SECONDS. */
   readonly saveSchedule: TtlSaveSchedule | null;
 }
 
@@ -14,8 +14,8 @@ export interface LeaseDeadline extends DeadlineItem {
 export interface TtlSaveSchedule extends DeadlineItem {
   readonly lease: LeaseRecord;
   /**
-   * `proposed` counts the proposals to save this lease's remaining TTL. `undone` counts those that a renewal has since
-   * cleared with a committed entry.
+   * How many times saving the remaining TTL was proposed, and how many of those saves a renewal has since cleared. If
+   * the two counts differ, the log may still hold a saved TTL.
    */
   proposedSaveCount: number;
   clearedSaveCount: number;
@@ -27,10 +27,13 @@ export interface TtlSaveSchedule extends DeadlineItem {
  */
 const LONG_LEASE_SECONDS = 120;
 
-/** The lowest TTL that is saved, so that a client has time to find the new leader and renew. */
+/**
+ * A saved remaining TTL is rounded up to this minimum, so that after a leader change the client has time to reconnect
+ * and renew.
+ */
 const MIN_SAVED_TTL_SECONDS = 5;
 
-/** Returns how often a lease's remaining TTL is saved: every 30th of the TTL, between 10 s and 5 minutes. */
+/** Returns the interval between saves of a lease's remaining TTL: 1/30 of the TTL, clamped to between 10 s and 5 minutes. */
 function ttlSaveIntervalMs({ ttlSeconds }: LeaseRecord): number {
   return 1000 * Math.min(300, Math.max(10, ttlSeconds / 30));
 }
@@ -119,7 +122,10 @@ export class LeaseDeadlines implements LeaseListener {
     this.#saveSchedules.set(saving);
   }
 
-  /** Returns a lease whose time is over; null if there is none. It is not returned again before `requeueExpired`. */
+  /**
+   * Removes an expired lease from the queue and returns it, or returns null if none has expired. `requeueExpired` puts
+   * it back.
+   */
   takeExpired(): LeaseDeadline | null {
     const { earliest } = this.#deadlines;
     if (earliest === null || earliest.endsAtMs > this.#clock.nowMs()) return null;

@@ -4,8 +4,8 @@ import type { Node } from "../node/node.ts";
 import type { LogIndex } from "../raft/entry.ts";
 
 /**
- * Finds the leases that unapplied entries in the leader's log will revoke. Every other existing lease survives to the
- * end of the log, and its id cannot be reused before then.
+ * Finds the leases that unapplied entries in the leader's log will revoke. Any other existing lease is certain to still
+ * exist once the whole log is applied.
  */
 export class PendingRevocations {
   readonly #node: Pick<Node, "status" | "entryAt">;

@@ -1,7 +1,7 @@
 /**
- * Saves the remaining TTL of long leases in the log, like etcd's lease checkpoints, so that they expire despite leader
- * changes. Renewals are not logged. A renewal is therefore acknowledged only after an entry commits that clears the
- * lease's saved TTLs, including any in flight.
+ * Saves the remaining TTL of long leases in the log, like etcd's lease checkpoints, so that leader changes do not keep
+ * them alive forever. A renewal is not logged, but it makes the saved TTL too short. The leader therefore commits an
+ * entry that clears the saved TTL before it acknowledges the renewal. It also does so if the save is still in flight.
  *
  * Example: a 600 s lease is saved with 580 s left, then with 560 s. A new leader would resume from 560 s. A renewal
  * first clears that value, so that a new leader starts from 600 s.
@@ -10,7 +10,7 @@ import type { SavedTtl } from "../kv/leases.ts";
 import type { Node } from "../node/node.ts";
 import type { TtlSaveSchedule, LeaseDeadlines } from "./lease-times.ts";
 
-/** The maximum leases per log entry: about 20 KB, which is applied within a millisecond or two. */
+/** The maximum number of leases per log entry. A full entry has about 20 KB, and takes 1 to 2 ms to apply. */
 const MAX_LEASES_PER_ENTRY = 1000;
 
 interface ResetBatch {
@@ -29,7 +29,10 @@ export class SavedTtls {
     this.#node = node;
   }
 
-  /** Proposes saved TTLs that are due, one entry at a time. Returns whether more may be due. */
+  /**
+   * Proposes one log entry with the remaining TTLs that are due to be saved, unless the previous entry is still in
+   * flight. Returns whether more TTLs may be due.
+   */
   saveDue(times: LeaseDeadlines): boolean {
     if (this.#ttlsInFlight === 0) {
       const due = times.takeDueTtls(MAX_LEASES_PER_ENTRY);
@@ -39,7 +42,10 @@ export class SavedTtls {
     return this.#ttlsInFlight === MAX_LEASES_PER_ENTRY;
   }
 
-  /** Clears a lease's saved TTLs, and resolves to whether that was committed. Returns null if it has none. */
+  /**
+   * Proposes clearing a lease's saved TTL, and resolves to true if the entry commits. Returns null if there is nothing
+   * to clear.
+   */
   clear(time: TtlSaveSchedule): Promise<boolean> | null {
     const { proposedSaveCount, lease } = time;
     if (time.clearedSaveCount === proposedSaveCount) return null;

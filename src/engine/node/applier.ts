@@ -14,7 +14,10 @@ export interface AppliedCommand {
 /** Called for each applied entry. `applied` is null for an entry without a command. Returns false to stop applying. */
 type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 
-/** Smaller batches are never deferred, because applying them is cheaper than another turn. */
+/**
+ * Applying may be postponed to the next turn only for at least this many entries. Fewer are cheaper to apply than an
+ * extra turn is to run.
+ */
 const MIN_POSTPONED_ENTRIES = 4;
 
 /**
@@ -92,7 +95,7 @@ export class Applier {
       this.#appliedInBatch += 1;
       this.#node.machine.addToLineage(entry);
       if (!this.#onApplied(entry, applied)) return;
-      // End the turn after a multi-step entry, so that reads can run before the next one.
+      // End the turn after an entry that took several turns, so that waiting reads can run before the next entry.
       if (wasRunning && this.#appliedInBatch < batch.length) return;
       if (
         applied === null ||

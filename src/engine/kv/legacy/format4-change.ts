@@ -1,11 +1,15 @@
 /**
- * A change in a snapshot of format 4: its revision, its key, and what the key was before.
+ * Encodes one history event for a format 4 snapshot. The record holds the event's revision and key, followed by the
+ * key's previous version:
  *
  *   revision | key | kind | changed | created | version | lease | value
  *
- * `changed` is how many revisions before this one the key had changed, and `created` how many before that it was created.
- * Everything after `kind` is left out if the key was missing, the lease if there was none, and a long value if it stays
- * the same. Numbers are varints, and strings have their length before them.
+ * - `changed` is `revision` minus the previous version's modRevision.
+ * - `created` is the previous version's modRevision minus its createRevision.
+ * - `lease` is omitted if the key had none.
+ * - `value` may be omitted if it is long and the event did not change it.
+ *
+ * If the key did not exist before, the record ends after `kind`. Numbers are varints, and strings are length-prefixed.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
@@ -21,7 +25,10 @@ const HAS_LEASE_FLAG = 4;
 
 /** Unchanged values shorter than this are stored again, because looking them up would cost more than it saves. */
 const MIN_SHARED_VALUE_BYTES = 64;
-/** Every 32nd version of a key stores its value even if unchanged, which bounds the search for a shared value. */
+/**
+ * Every 32nd version of a key stores its value even if unchanged. This limits how far a reader must search for an
+ * omitted value.
+ */
 const FULL_VALUE_INTERVAL = 32;
 
 export interface ChangeRecord {
@@ -55,8 +62,8 @@ type PreviousVersion = Pick<
 >;
 
 /**
- * Returns a placeholder for the version before a deletion, when compaction has freed the real one. Without it, release
- * 0.1 rejects a later re-creation of the key. The snapshot reader drops the placeholder.
+ * Returns a placeholder for the last version of a deleted key, for use when compaction has freed that version. Release
+ * 0.1 would otherwise reject a snapshot in which the key is created again. The snapshot reader drops the placeholder.
  */
 function placeholderPreviousVersion(revision: Revision): PreviousVersion {
   return {

@@ -1,9 +1,10 @@
 /**
- * The keys and the history in a snapshot of format 4. A cluster writes these until its version rises, so that release 0.1 can read
- * them. Like release 0.1, the reader holds all values in memory.
+ * Reads and writes the keys and their history in snapshot format 4, which release 0.1 can read. Members write this
+ * format until the cluster version is raised. The reader holds all values in memory.
  *
- *   {"keys":["k1","v2",2,401,2,0]}    the present keys: key, value, createRevision, modRevision, version, lease (0 or a text)
- *   {"changes":["<base64>"]}          the changes from the compacted revision on, each with what its key was before
+ *   {"keys":["k1","v2",2,401,2,0]}    current keys: key, value, createRevision, modRevision, version, lease (0 or a
+ *   string)
+ *   {"changes":["<base64>"]}          changes since the compacted revision, each with the key's previous version
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
@@ -15,7 +16,7 @@ import type { RevisionStore } from "../store/revision-store.ts";
 import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.ts";
 import type { VersionNumbers } from "../store/writing/store-writer.ts";
 
-/** About how large a section of changes is. */
+/** The approximate size of each "changes" section of a snapshot. */
 const TARGET_SECTION_BYTES = 48 * 1024;
 
 export function* format4Sections(store: FrozenStore): Generator<string, void, undefined> {

@@ -22,6 +22,6 @@ export function* legacyKeyHash({ store }: StateReader, revision: Revision, pace:
   } finally {
     release();
   }
-  // Some clients take 0 for "no hash".
+  // Never return 0, which some clients interpret as "no hash".
   return checksum || 1;
 }

@@ -23,7 +23,10 @@ export function exceedsLegacyResultLimit(
   return false;
 }
 
-/** Returns an upper bound on a range's result size. It includes `puts`, the same transaction's puts sorted by key. */
+/**
+ * Returns an upper bound on a range's result size. The bound includes keys that the same transaction writes, which
+ * `puts` lists in key order.
+ */
 function sizeOfRange(
   store: StoreReader,
   puts: readonly PutOperation[],

@@ -58,7 +58,7 @@ export class FifoList<V> {
     for (let link = this.#oldest; link !== null; link = link.newer) yield link.value;
   }
 
-  /** Returns the present values, oldest first. It takes a millisecond or two for 65,536. */
+  /** Returns a copy of the values, oldest first. Copying 65,536 values takes 1 to 2 ms. */
   values(): readonly V[] {
     const values: V[] = [];
     for (let link = this.#oldest; link !== null; link = link.newer) values.push(link.value);

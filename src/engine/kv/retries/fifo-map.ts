@@ -59,7 +59,7 @@ export class FifoMap<V, K extends string | number = string> {
     return this.#list.oldestFirst();
   }
 
-  /** Returns the present entries, oldest first. */
+  /** Returns a copy of the entries, oldest first. */
   entries(): readonly MapEntry<K, V>[] {
     return this.#list.values();
   }

@@ -22,7 +22,7 @@ export interface RememberedCall {
   readonly answer: CachedResponse | CommandRefusal | null;
 }
 
-/** The applied calls, in log order. They are indexed by number, to avoid building a string key for every write. */
+/** The applied calls, in log order. Lookups use the two numeric ids of a call, to avoid building a string key for every write. */
 export class RememberedCalls {
   readonly #nodesByCall = new CallMap<FifoNode<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();

@@ -1,25 +1,25 @@
 /**
- * Decides whether a write takes effect or repeats one that has taken effect before.
+ * Detects retried writes. A write can carry two ids, and it is a duplicate if either id has been seen with it before:
  *
- * A write, of one key or of many, can carry two kinds of ids. It is a repeat if either of them says so.
+ * - The routed call id. A frontend assigns one to each client call, and keeps it when it retries. sessions.ts checks
+ *   this id.
+ * - The request id (clientId, requestId), which the client chooses. Clients reuse request ids, so a fingerprint of the
+ *   last write's keys and values is stored for each. Only a write with the same fingerprint is a duplicate.
  *
- *   routed call   The number that a frontend gives to one client call and never reuses, however often it sends the
- *                 call. sessions.ts decides on it. It is remembered even if the request below is a repeat, because
- *                 the frontend may send the call again after the client has written something else under the pair.
- *   request       The pair (clientId, requestId) of a client. Clients reuse a pair for different writes, so it stands
- *                 for the last write under it, which a fingerprint of its keys and values identifies. The same write
- *                 again is a repeat. Any other write is a new one and takes its place.
+ * The routed call id is recorded even for a duplicate request, because the frontend may retry the call after the client
+ * has reused the request id. In this example, writes A and B share one request id:
  *
- *   log                        | why                                                | result
- *   [1/1 A, routed 7/1]        | new pair                                           | applied
- *   [1/1 B, routed 7/2]        | the last write under the pair was A, not B         | applied
- *   [1/1 A, routed 7/1]        | the frontend sends its first call again            | repeated
- *   [1/1 A, routed 7/3]        | a new call, and the last write under 1/1 was B     | applied
- *   [1/1 A, routed 7/4]        | the client sends its last write again              | repeated
- *   [1/1 B] then [1/1 A, 7/4]  | B is new; 7/4 was remembered when it was a repeat  | applied, repeated
+ *   write | routed call | result    | reason
+ *   A     | 1           | applied   | the request id is new
+ *   B     | 2           | applied   | the last write was A
+ *   A     | 1           | duplicate | the frontend retries call 1
+ *   A     | 3           | applied   | the call is new, and the last write was B
+ *   A     | 4           | duplicate | the client retries its last write
+ *   B     | 5           | applied   | the last write was A
+ *   A     | 4           | duplicate | call 4 was recorded, although it was not applied
  *
- * The last `capacity` pairs are remembered, in the order of the writes that took effect. A repeat does not count.
- * This follows from the log alone, so it is the same on every server (rule C3), as long as all have the same capacity.
+ * The `capacity` most recently applied request ids are kept. A duplicate does not refresh its id. This state depends
+ * only on the log and on `capacity`, so it is the same on every member (rule C3).
  */
 import { hash } from "node:crypto";
 import { decodeUtf8OrNull } from "../../../base/byte-string.ts";
@@ -40,7 +40,7 @@ export class RetryWindow {
   readonly #requests: FifoMap<RememberedRequest>;
   readonly sessions: Sessions;
 
-  /** `capacity`: how many requests are remembered, and how many routed calls, at least 1. */
+  /** Remembers up to `capacity` request ids, and as many routed calls. `capacity` must be at least 1. */
   constructor(capacity: number) {
     this.#requests = new FifoMap(capacity);
     this.sessions = new Sessions(capacity);
@@ -50,7 +50,10 @@ export class RetryWindow {
     return this.#requests.capacity;
   }
 
-  /** Returns whether the write equals the last one with its request id. If not, records it as the last. */
+  /**
+   * Returns true if the last write with this request id had the same keys and values. Otherwise stores this write's
+   * fingerprint for the id.
+   */
   repeatsRequest(index: number, write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
@@ -62,7 +65,7 @@ export class RetryWindow {
     return false;
   }
 
-  /** Returns the same as `repeatsRequest`, but remembers nothing. */
+  /** Returns whether the write is a duplicate, like `repeatsRequest`, but does not record it. */
   hasRequest(write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
@@ -86,7 +89,7 @@ export class RetryWindow {
     return { requests: this.#requests.entries(), ...this.sessions.freeze() };
   }
 
-  /** Adds the next request of a snapshot. Returns false if it is there already or there is no space. */
+  /** Restores a request from a snapshot. Returns false if its id is already known or the window is full. */
   restoreRequest(name: string, last: RememberedRequest): boolean {
     return this.#requests.add(name, last);
   }
@@ -97,7 +100,10 @@ export interface FrozenRetries extends FrozenSessions {
   readonly requests: Iterable<readonly [name: string, last: RememberedRequest]>;
 }
 
-/** The prefix of legacy fingerprints, which hash text instead of bytes. They cannot be converted, because the writes are gone. */
+/**
+ * Marks fingerprints from the release that hashed keys and values as text instead of bytes. They cannot be recomputed,
+ * because the original writes are not stored.
+ */
 export const TEXT_FINGERPRINT_PREFIX = "text:";
 
 const FINGERPRINT_PATTERN = new RegExp(`^(${TEXT_FINGERPRINT_PREFIX})?[A-Za-z0-9_-]{43}$`);

@@ -1,27 +1,27 @@
 /**
- * Recognises calls that a frontend sends again, so that each takes effect once (rule C1, dissertation §6.3).
+ * Deduplicates retried calls, so that each takes effect once (rule C1, Raft dissertation §6.3).
  *
- * Members forward writes with the same kind of ids, and count as frontends here. A frontend numbers its calls from 1
- * on. Each call also carries `pending`: the lowest number that had no answer when
- * this call got its number. Calls below it are never sent again, so only the others have to be remembered:
+ * Each sender (a frontend, a forwarding member or a client) has a session, and numbers its calls from 1. A call also
+ * carries `pending`, the sender's lowest unanswered call number when the call was created. Calls below `pending` are
+ * never retried, so their records can be dropped:
  *
- *   call, pending | why                                          | result   | remembered
- *   7, 7          | the first call of its frontend               | new      | 7
- *   9, 7          |                                              | new      | 7 9
- *   7, 7          | remembered: sent again                       | repeated | 7 9
- *   8, 7          | the message that was sent first was lost     | new      | 7 9 8
- *   10, 9         | 7 and 8 have been answered                   | new      | 9 10
- *   8, 7          | below pending: a late duplicate              | repeated | 9 10
+ *   call, pending | situation                      | result   | remembered calls
+ *   7, 7          | the first call of the session  | new      | 7
+ *   9, 7          |                                | new      | 7 9
+ *   7, 7          | a retry                        | repeated | 7 9
+ *   8, 7          | the first attempt was lost     | new      | 7 9 8
+ *   10, 9         | 7 and 8 have been answered     | new      | 9 10
+ *   8, 7          | a delayed duplicate            | repeated | 9 10
  *
- * Memory is bounded. All frontends together have `capacity` remembered calls. When one is dropped that is still
- * pending, the frontend's session records its number as `highestEvictedCall`. A call up to that number which is not remembered
- * may have taken effect before: it is "expired", and its client learns that the outcome is unknown.
+ * At most `capacity` calls are remembered across all sessions. If a pending call must be evicted, its session records
+ * the number as `highestEvictedCall`. An unknown call up to that number may already have been applied. It is rejected
+ * as "expired", which tells the client that the outcome is unknown.
  *
- * The sessions of the last SESSION_CAPACITY frontends are kept. Without its session, a frontend's calls are still
- * recognised while they are remembered. Clients have sessions, too. They can be many, so they lose theirs first (`evictClientSessionIfFull`), and a
- * member asks `mayHaveForgotten` before it proposes a write that a client repeats.
+ * At most SESSION_CAPACITY sessions are kept. Evicting a session does not evict its calls. Client sessions can be
+ * numerous, so they are evicted first. A member therefore checks `mayHaveForgotten` before it proposes a client's
+ * retry.
  *
- * All this follows from the log alone, so it is the same on every server.
+ * This state depends only on the log, so it is the same on every member.
  */
 import type { RoutedCall } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
@@ -47,19 +47,20 @@ export class Sessions {
   /** Sessions keyed by router id, least recently used first. */
   readonly #sessions = new FifoMap<RetrySession, number>(SESSION_CAPACITY);
 
-  /** `capacity`: how many calls are remembered, at least 1. */
+  /** `capacity` is the maximum number of remembered calls, at least 1. */
   constructor(capacity: number) {
     this.#capacity = capacity;
   }
 
   /**
-   * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true
-   * from CLIENT_SESSIONS_VERSION on.
+   * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true if
+   * the cluster version is at least CLIENT_SESSIONS_VERSION.
    */
   duplicateStatus({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): DuplicateStatus {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
-    // Without the session, a call below the highest remembered one may have been applied and then evicted.
+    // This client's session may have been evicted. If a later call of the client is remembered, this call may have been
+    // applied and evicted too.
     if (session === undefined && hasClientSessions && isClientSession(routerId))
       return routerCall < this.#calls.highestCallNumber(routerId) ? "expired" : "new";
     if (session === undefined) return "new";
@@ -82,8 +83,8 @@ export class Sessions {
   }
 
   /**
-   * Frees a session slot if the call needs one, by evicting a client session from the older half. If there is none,
-   * `remember` evicts the oldest session.
+   * Makes room for the sender's session if the session table is full. Evicts a client session from the least recently
+   * used half of the table. If that half has no client session, `remember` later evicts the oldest session of any kind.
    */
   evictClientSessionIfFull({ routerId }: RoutedCall): void {
     if (this.#sessions.size < SESSION_CAPACITY || this.#sessions.has(routerId)) return;
@@ -143,7 +144,7 @@ export class Sessions {
     return { calls: this.#calls.freeze(), sessions };
   }
 
-  /** Adds the next call of a snapshot. Returns false if it is there already or there is no space. */
+  /** Restores a call from a snapshot. Returns false if the call is already known or the table is full. */
   restoreCall(call: RememberedCall): boolean {
     const isKnown = this.#calls.get(call.routerId, call.routerCall) !== undefined;
     if (isKnown || this.#calls.size === this.#capacity) return false;
@@ -151,13 +152,13 @@ export class Sessions {
     return true;
   }
 
-  /** Adds the next session of a snapshot. Returns false if it is there already or there is no space. */
+  /** Restores a session from a snapshot. Returns false if the session is already known or the table is full. */
   restoreSession(routerId: number, session: RetrySession): boolean {
     return this.#sessions.add(routerId, session);
   }
 }
 
-/** The content of Sessions at one moment: the calls oldest first, and the session that was used longest ago first. */
+/** A point-in-time copy of Sessions. Calls are listed oldest first, and sessions least recently used first. */
 export interface FrozenSessions {
   readonly calls: Iterable<readonly [name: string, call: RememberedCall]>;
   readonly sessions: Iterable<readonly [routerId: string, session: RetrySession]>;

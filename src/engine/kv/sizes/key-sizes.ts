@@ -1,4 +1,4 @@
-/** Finds the sizes of keys in the index. It reads no value. */
+/** Computes the size of each key from the in-memory index, without reading values from disk. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../steps.ts";
@@ -11,8 +11,8 @@ export type SizeVisitor = (key: ByteString, bytes: number, historyBytes: number)
 const VERSIONS_PER_BATCH = 256;
 
 /**
- * Calls `found` for each key that exists or has history, with its sizes at the revision of the first step. The ranges must be in
- * order, and must not overlap.
+ * Calls `found` with the sizes of each key that exists or has history. All sizes refer to the revision at which the
+ * scan starts. `ranges` must be sorted and must not overlap.
  */
 export function* visitSizes(
   store: StoreReader,
@@ -27,7 +27,7 @@ export function* visitSizes(
   let historyBytes = 0;
   let isLatest = true;
   let work = 0;
-  /** The next version of `key`. One key can have millions, so a step may end within its chain. */
+  /** The next version of `key` to visit. A key can have millions of versions, so the scan may yield in the middle of a key. */
   let next: VersionId | null = null;
 
   const followChain = (): void => {
@@ -41,7 +41,8 @@ export function* visitSizes(
         else if (isLive || !isOldest) historyBytes += size;
         isLatest = false;
       }
-      // Older versions are compacted. They do not count, so it does not matter whether this member has freed them yet.
+      // Stop at the compacted revision, so that the result does not depend on whether this member has freed older
+      // versions yet.
       next = isOldest ? null : store.previousVersionId(next);
     }
     if (next === null && bytes + historyBytes > 0) found(key, bytes, historyBytes);

@@ -1,4 +1,7 @@
-/** Adds up the sizes of the children of a prefix, in memory that does not grow with their number. */
+/**
+ * Computes the sizes of a prefix's children, as `du` does for the entries of a directory. Memory use does not grow with
+ * the number of children.
+ */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../key-range.ts";
 import type { Steps } from "../steps.ts";
@@ -32,7 +35,10 @@ class KeyGroup extends SizeTotal {
   }
 }
 
-/** Returns the sizes of a prefix's children. Counts only the `readable` ranges (in any order), or all keys if that is null. */
+/**
+ * Returns the sizes of a prefix's children. Only keys in the `readable` ranges are counted, and the ranges may be
+ * unsorted. A null `readable` means all keys.
+ */
 export function* prefixSizes(
   store: StoreReader,
   query: SizesQuery,

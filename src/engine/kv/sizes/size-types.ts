@@ -20,13 +20,16 @@ export interface SizesQuery {
   readonly range: KeyRange;
   /** Only keys that contain this substring count. */
   readonly containing: ByteString;
-  /** A child ends with the first separator that does not directly follow the prefix. So "/a/b" is in the child "/a/" of "". */
+  /**
+   * Groups keys into children, as "/" groups files into directories. A separator directly after the prefix is skipped:
+   * with an empty prefix, "/a/b" belongs to the child "/a/".
+   */
   readonly separator: ByteString;
-  /** The most children to return. */
+  /** The maximum number of children to return. */
   readonly limit: number;
   /** Whether children are ranked by name. Otherwise they are ranked by size, including their history. */
   readonly byName: boolean;
-  /** Children whose keys are all deleted count only in the total. */
+  /** Whether to omit children whose keys are all deleted. Their history still counts towards the total. */
   readonly withoutDeleted: boolean;
 }
 

@@ -25,9 +25,9 @@ interface StateAfterStep {
 
 interface StepContext extends Omit<StateAfterStep, "standby"> {
   readonly standby: Standby | null;
-  /** The log index of the step. */
+  /** The log index of the command being applied. */
   readonly index: number;
-  /** Whether new revisions get the time of the entry. */
+  /** Whether new revisions are stamped with the time of this log entry. */
   readonly recordsTimestamps: boolean;
   /** Creates the empty store that receives a full copy of the source cluster. */
   readonly newStore: () => RevisionStore;
@@ -39,8 +39,8 @@ export function* applyStandbyStep(
 ): Steps<StateAfterStep | StepRefusal> {
   const { auth, standby } = context;
   const { action, agent, sequence } = step;
-  // When a new agent takes ownership of the standby ("claim"), the stored progress is kept, because the previous agent
-  // may have updated it after the new agent read it.
+  // A "claim" transfers the standby to a new agent. Keep the stored notes, because the new agent's copy of them may be
+  // stale.
   const notes = action === "claim" ? (standby?.notes ?? "") : step.notes;
   if (standby?.agent === agent && sequence <= standby.sequence) return { ...context, standby };
   const refusal = findRefusalReason(context, step);
@@ -60,7 +60,8 @@ export function* applyStandbyStep(
 function findRefusalReason({ store, auth, standby }: StepContext, step: StandbyStep): StepRefusal | null {
   if (standby === null) {
     if (step.action !== "claim" || step.formerAgent !== 0) return "superseded";
-    // The root user and role do not count as data, because the agent may need them to authenticate.
+    // Only an empty cluster can become a standby. The root user and role are allowed, because the agent may need them
+    // to log in.
     const hasUsers = [...auth.users.keys(), ...auth.roles.keys()].some((name) => name !== ROOT);
     return store.revision > 1 || store.size > 0 || store.leases.size > 0 || hasUsers ? "notEmpty" : null;
   }
@@ -72,7 +73,10 @@ function findRefusalReason({ store, auth, standby }: StepContext, step: StandbyS
   return step.parts === 0 || step.parts === store.staged.count ? null : "misfit";
 }
 
-/** Applies a step's data, and returns the resulting store. Returns null if the data is inconsistent with the store. */
+/**
+ * Applies a standby command's keys and leases, and returns the resulting store. Returns null if they are inconsistent
+ * with the store.
+ */
 function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
   const { store } = context;
   switch (step.action) {
@@ -97,8 +101,8 @@ function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionS
 }
 
 /**
- * Visits the replicated key versions and leases: first those that earlier log entries have staged, then those in
- * `items`. Returns false as soon as `visit` does, or an item is malformed.
+ * Visits the key versions and leases of a standby command: first those staged by earlier log entries, then those in
+ * `items`. Stops and returns false if `visit` returns false or an item is malformed.
  */
 export function* visitStepItems(
   store: Pick<StoreReader, "staged" | "newWorkBudget">,
@@ -122,7 +126,10 @@ export function* visitStepItems(
   return true;
 }
 
-/** Returns whether applying the step would reproduce the source's revision and version numbers exactly. */
+/**
+ * Returns whether applying the command to `store` would give each key the same revision and version numbers as in the
+ * source cluster.
+ */
 export function stepMatchesStore(store: RevisionStore, step: StandbyStep): Steps<boolean> {
   const changed = new Map<ByteString, Pick<VersionNumbers, "createRevision" | "version">>();
   let reached = store.revision;
@@ -153,14 +160,20 @@ function* applyRevisions({ store, index, recordsTimestamps }: StepContext, step:
   writer.commit(author);
 }
 
-/** Grants, updates or removes a lease. An ended lease stays until the revision that deletes its keys has arrived. */
+/**
+ * Grants, updates or removes a lease. A TTL of 0 requests removal, which is skipped while keys are still attached to
+ * the lease.
+ */
 function setLease({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
   if (ttlSeconds === 0 && leases.get(id)?.keys.size === 0) leases.remove(id);
   return true;
 }
 
-/** Builds a new store from the items: leases first, then versions by revision. The old store serves reads meanwhile. */
+/**
+ * Builds a new store from a full copy of the source cluster. The copy lists leases first, then key versions in revision
+ * order. The old store serves reads meanwhile.
+ */
 function* loadFullCopy(
   { store: old, index, newStore }: StepContext,
   step: StandbyStep,

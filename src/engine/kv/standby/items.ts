@@ -24,7 +24,7 @@ export interface LeaseItem {
   readonly ttlSeconds: number;
 }
 
-/** Wraps an encoded KeyValue as an item. For a deletion, it has only the key and the revision. */
+/** Wraps an encoded etcd KeyValue for `StandbyStep.items`. The KeyValue of a deletion has only a key and a revision. */
 export function encodeVersionItem(keyValue: Uint8Array): Buffer {
   return encodeMessage([[VERSION_FIELD, keyValue]]);
 }

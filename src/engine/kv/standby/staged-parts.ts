@@ -8,7 +8,10 @@ import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
 import { CHECKSUM, type VersionId } from "../store/version-table.ts";
 
-/** Staged parts are numbered in the record's `version` field, starting here. Version 1 marks a block of stamps. */
+/**
+ * A staged part stores its number in the record's `version` field, offset by this value. Version 1 is reserved for
+ * records that hold revision stamps.
+ */
 const FIRST_PART_VERSION = 2;
 
 export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
@@ -19,7 +22,7 @@ export class StagedParts {
   readonly #tables: StoreTables;
   /** The record of each part, keyed by part number from 0. */
   readonly #versionIdsByPart = new Map<number, VersionId>();
-  /** The empty key that all these records share, or 0 until it is allocated. */
+  /** The records of all staged parts share one empty key. This refers to that key, or is 0 until it is allocated. */
   #emptyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {
@@ -42,7 +45,7 @@ export class StagedParts {
     this.#tables.segments.append(this.#newRow(this.count), { bytes, start: 0, length: bytes.length }, true);
   }
 
-  /** Reads a staged part, or returns null if it does not exist. Throws DamagedValue. */
+  /** Reads a staged part, or returns null if it does not exist. Throws DamagedValue if the stored bytes are corrupt. */
   read(number: number): Buffer | null {
     const id = this.#versionIdsByPart.get(number);
     if (id === undefined) return null;
@@ -67,7 +70,10 @@ export class StagedParts {
     this.#versionIdsByPart.clear();
   }
 
-  /** Allocates the row for a part loaded from a segment. The caller sets its location. Returns null for a duplicate. */
+  /**
+   * Adds a part that was found in a segment file to the version table. The caller must then set the part's file
+   * position. Returns null if the part is already known.
+   */
   restoreRecord(version: number): VersionId | null {
     return this.#versionIdsByPart.has(version - FIRST_PART_VERSION)
       ? null

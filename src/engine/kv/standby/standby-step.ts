@@ -1,11 +1,12 @@
 /**
- * A standby copies another cluster, its source, and takes no writes of clients. Only the steps of its agent change it (src/standby/).
+ * A standby replicates a source cluster and rejects client writes. Its agent (src/standby/) updates it with StandbyStep
+ * commands, each of which has one of these actions:
  *
- *   claim   makes an empty cluster a standby, or takes a standby from its former agent
- *   stage   stores a part of what is too large for one entry. No reader sees it
- *   apply   adds the next revisions, and corrects leases
- *   load    replaces the store, at once
- *   open    makes the standby an ordinary cluster
+ *   claim   turns an empty cluster into a standby, or transfers a standby to a new agent
+ *   stage   stores one chunk of an update that is too large for one log entry, invisibly to readers
+ *   apply   adds the source's next revisions, and updates leases
+ *   load    atomically replaces the store with a full copy of the source
+ *   open    promotes the standby to an ordinary cluster
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
@@ -20,13 +21,13 @@ export interface Standby {
   /** The sequence number of the last command applied from the replication agent. */
   readonly sequence: number;
   /**
-   * How often the store was replaced by a full copy of the source. Revisions from different copies may belong to
-   * different histories.
+   * How many times the store has been replaced by a full copy of the source. A revision number may refer to different
+   * data before and after such a copy.
    */
   readonly loads: number;
   /**
-   * The log index at which the last full copy replaced the store. Without one, it is the index at which the cluster
-   * became a standby.
+   * The log index at which the store was last replaced by a full copy of the source. Initially, the index at which the
+   * cluster became a standby.
    */
   readonly loadIndex: number;
   /** Whether the standby was promoted to an ordinary cluster, which accepts client writes. */
@@ -55,8 +56,11 @@ export interface StandbyStep extends Pick<Standby, "agent" | "sequence" | "notes
 }
 
 /**
- * Why a step was refused. "superseded": another agent has claimed the standby, or it was promoted. "misfit": the step's
- * data does not follow from the store's current state.
+ * Why a standby refused its agent's command:
+ *
+ * - "notEmpty": the cluster already has data, so it cannot become a standby.
+ * - "superseded": another agent owns the standby, or the standby has been promoted.
+ * - "misfit": the command's data is inconsistent with the store.
  */
 export type StepRefusal = "notEmpty" | "superseded" | "misfit";
 

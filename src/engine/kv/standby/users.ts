@@ -3,7 +3,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { AUTH_SECTIONS, authSectionItems, AuthLoader } from "../auth/auth-sections.ts";
 import { AuthState } from "../auth/auth-state.ts";
 
-/** Encodes users and roles as a JSON array, with one element for each of their snapshot sections. */
+/** Encodes users and roles as a JSON array. Each element holds the content of one snapshot section in AUTH_SECTIONS. */
 export function encodeUsersJson(auth: AuthState): ByteString {
   return JSON.stringify(authSectionItems(auth).map(([, items]) => items.flat()));
 }

@@ -50,6 +50,6 @@ export function* indexHash({ store }: StateReader, revision: Revision, pace: Wor
   } finally {
     release();
   }
-  // Some clients take 0 for "no hash".
+  // Never return 0, which some clients interpret as "no hash".
   return hash || 1;
 }

@@ -12,7 +12,7 @@ import { isFingerprint, RetryWindow } from "../retries/retry-window.ts";
 import { RevisionStore } from "../store/revision-store.ts";
 import { decodeLineageFields, NO_LINEAGE } from "./lineage.ts";
 
-/** The sections after the first one, in their order. */
+/** The kinds of snapshot sections, in the order in which they follow the initial "retryCapacity" section. */
 const SECTION_KINDS = [
   "revisions",
   "leases",
@@ -33,8 +33,8 @@ const SECTION_KINDS = [
 type SectionKind = (typeof SECTION_KINDS)[number];
 
 /**
- * Restores a state from its sections (kv-state.ts). Rejects malformed or inconsistent sections, because a snapshot can
- * come from any client that knows the protocol. `add` the sections in order, then call `finish`.
+ * Builds the state machine's state from the sections of a snapshot (see kv-state.ts). Call `add` for each section in
+ * order, then `finish`. Every section is validated, because any client that knows the protocol can send a snapshot.
  */
 export class KvStateLoader {
   readonly #appliedIndex: number;
@@ -77,7 +77,7 @@ export class KvStateLoader {
     return this.#addContent(kind, values, this.#retries) ? null : `section "${kind}" has invalid content`;
   }
 
-  /** The segments that the caller must load into the store after `finish`; null if the sections have the keys themselves. */
+  /** The segments that the caller must load into the store after `finish`. Null if the snapshot contains its keys inline. */
   get segmentList(): SegmentList | null {
     return this.#segmentList;
   }
@@ -202,7 +202,7 @@ export class KvStateLoader {
   }
 }
 
-/** All refusals. This is a Record so that the compiler reports a missing one. */
+/** The valid refusal reasons. A Record is used instead of a list, so that the compiler reports a missing reason. */
 const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
   leaseNotFound: true,
   leaseExists: true,

@@ -1,29 +1,29 @@
 /**
- * The state of the store as text, for snapshots. It is a list of sections, each a line of JSON:
+ * Encodes the state machine for a snapshot, which kv-state-loader.ts reads. A snapshot is a list of sections in the
+ * order below. Each section is one line of JSON, such as {"revisions":[812,400]}.
  *
- *   {"retryCapacity":65536}                  once, as the first section
- *   {"revisions":[812,400]}                  the present and the compacted revision
- *   {"leases":["7",60]}                      the id and the TTL of each lease, the oldest first
- *   {"leaseTimes":["7",52,45]}               from cluster version 2 on: the index of a lease's grant, and the seconds that it
- *                                            has left (0: all), unless both are 0
- *   {"stamps":[2,<time>,<crc>,"AAE="]}       from cluster version 3 on: the first revision with a stamp, the latest time, the
- *                                            checksum of the earlier blocks of stamps, and the newest one (store/stamps.ts);
- *                                            after a step back, also its revision and the time before it
- *   {"history":[398]}                        the revision of the oldest change that the segments have
- *   {"segments":[0,3,150,<crc>,9,<crc>,"AQ=="]} whether it is a base segment, its records, size and checksum of its keys and
- *                                            of its values, and which records are dead (store/value-segment.ts)
- *   {"requests":["1/9","<fingerprint>",44]}  the remembered requests with their log index, oldest first
- *   {"routedCalls":["4/7",45,401,"<answer>"]} the remembered routed calls with their log index, and the revision and the
- *                                            response of their answer, oldest first. 0 and a text: why they were
- *                                            refused; 0 and "": no answer is known
- *   {"sessions":["4",7,0]}                   each frontend's `lowestPendingCall` and `highestEvictedCall`, least recently used first
- *   {"clusterInfo":["<JSON>"]}               cluster version, attributes of members and alarms, if any: see cluster-info.ts
- *   {"lineage":[<crc>,0,44,<crc>]}           from cluster version 4 on: see lineage.ts
- *   {"auth":[9,"<key>"]}                     users and roles, if there ever were any: see auth/auth-sections.ts
+ *   section        content
+ *   retryCapacity  the capacity of the retry window
+ *   revisions      the current revision, the compacted revision
+ *   leases         per lease, oldest first: id (a string, because it has 64 bits), TTL
+ *   leaseTimes     per lease: id, log index of the grant, remaining seconds (0 means the full TTL).
+ *                  A lease is omitted if both numbers are 0. Since cluster version 2.
+ *   stamps         first stamped revision, latest time, checksum of the older blocks, newest block (store/stamps.ts).
+ *                  If the time has jumped back, the jump's revision and the time before it follow. Since version 3.
+ *   history        the revision of the oldest change in the segments
+ *   segments       per segment: `isBase`, record count, size and checksum of the keys file, size and checksum of the
+ *                  values file, bitmap of dead records (store/value-segment.ts)
+ *   requests       per remembered request, oldest first: id, fingerprint, log index
+ *   routedCalls    per remembered call, oldest first: id, log index, revision, response.
+ *                  With revision 0, the last field is the reason for a refusal, or "" if no response was cached.
+ *   sessions       per session, least recently used first: id, `lowestPendingCall`, `highestEvictedCall`
+ *   clusterInfo    the cluster version, member attributes and alarms (cluster-info.ts)
+ *   lineage        the running checksum of the log, and its samples (lineage.ts). Since version 4.
+ *   auth           users and roles, if any were ever created (auth/auth-sections.ts)
  *
- * A section is about TARGET_SECTION_CHARS characters long. There are any number of sections of each kind from the third on, in
- * this order. A lease is a text because it may have 64 bits. At cluster version 1, the keys themselves take the place of
- * "history" and "segments" (legacy/format4-keys.ts). kv-state-loader.ts reads the sections.
+ * The first two sections appear exactly once. The others are omitted when empty, and split at about
+ * TARGET_SECTION_CHARS characters. At cluster version 1, the keys are stored inline instead of "history" and "segments"
+ * (legacy/format4-keys.ts).
  */
 import { assert } from "../../../base/assert.ts";
 import type { AuthState } from "../auth/auth-state.ts";
@@ -47,7 +47,7 @@ export interface KvState {
   readonly lineage?: Lineage;
 }
 
-/** The input of encodeSections, which iterates over each part once. */
+/** The frozen parts of a state that go into a snapshot. `encodeSections` iterates over each part once. */
 export interface StateParts extends FrozenRetries {
   readonly retryCapacity: number;
   readonly store: FrozenStore;
@@ -62,7 +62,7 @@ export interface FrozenState {
   readonly appliedIndex: number;
   /** The number of keys. */
   readonly size: number;
-  /** The segments that the sections refer to, or null if the sections contain the keys. */
+  /** The segments that the snapshot refers to, or null if it contains its keys inline. */
   readonly segments: readonly FrozenSegment[] | null;
   /** Returns the lazily encoded sections. Must not be called after `release`. */
   sections(): Iterable<string>;

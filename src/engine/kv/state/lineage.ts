@@ -1,11 +1,11 @@
 /**
- * Identifies the history that has led to a state (rule K5). An index and a term do not, once disks have been rolled
- * back.
+ * A lineage identifies the sequence of log entries that produced a state (rule K5). An index and a term are not enough,
+ * because both can be reused after all disks have been rolled back.
  *
- * A running checksum covers all applied entries. A lineage sample records it at each entry without a command, such as
- * the first of a term, and at the next entry, whose timestamp makes it unique. Restarted members begin a new term, so
- * two histories always diverge at a sample. A state can therefore tell whether an entry is in its past, long after the
- * log is gone.
+ * A running checksum covers all applied entries. It is saved as a sample at each entry without a command, such as the
+ * no-op that begins a term. It is also saved at the following entry, whose timestamp makes the checksum unique. A
+ * restarted cluster begins a new term, so two logs can only diverge at a sample. The samples therefore show whether a
+ * state descends from a given entry, even after the log has been discarded.
  *
  * Example: term 5 begins with a no-op at index 100, so 100 and 101 are sampled. All disks are rolled back to index 99,
  * and another term 5 begins at 100. The new entry 101 has a different timestamp, so the samples at 101 differ.
@@ -49,7 +49,7 @@ export function checksumAfter(checksum: number, { index, term, payload }: Checks
   return crc32(`${index} ${term} ${ids.join()}`, checksum) || 1;
 }
 
-/** Returns the checksum of the last lineage sample at or before an applied entry; 0 if that is not known. */
+/** Returns the checksum of the last lineage sample at or before log index `index`, or 0 if there is no such sample. */
 export function sampleChecksumAt(waypoints: readonly LineageSample[], index: number): number {
   return waypoints.findLast((each) => each.index <= index)?.checksum ?? 0;
 }
@@ -61,8 +61,8 @@ export function sampleChecksumAt(waypoints: readonly LineageSample[], index: num
 export const BEFORE_FULL_COPY_CHECKSUM = 2 ** 32;
 
 /**
- * Returns the lineage samples for backup archives, whose history begins at a standby's last full copy of its source.
- * Members compare the full lineage instead.
+ * Returns a standby's lineage samples for comparison with a backup archive. At `loadIndex`, a full copy of the source
+ * replaced all keys. Earlier samples are therefore replaced with a sentinel, so that an older archive does not match.
  */
 export function samplesSinceFullCopy(
   waypoints: readonly LineageSample[],

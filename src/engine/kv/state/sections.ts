@@ -10,12 +10,15 @@ export type Scalar = string | number | null;
 /** Roughly what a number, or the quotes of a string, add to the length of a section. */
 const SCALAR_OVERHEAD_CHARS = 8;
 
-/** The length charged for a null (skipped) item, so that one section covers at most 1,024 of them. */
+/**
+ * A skipped item counts as this many characters towards a section's length. This limits the work for one section to
+ * 1,024 skipped items.
+ */
 const SKIPPED_ITEM_COST_CHARS = TARGET_SECTION_CHARS / 1024;
 
 /**
- * Packs items into JSON sections, skipping nulls. Many nulls produce an empty section, so that the caller can yield to
- * other work.
+ * Packs items into JSON sections, and skips null items. A long run of nulls produces an empty section, which gives the
+ * caller a chance to yield to the event loop.
  */
 export function* packSections<T>(
   name: string,

@@ -10,7 +10,10 @@ import type { StateParts } from "./kv-state.ts";
 import { stampFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
-/** Hashing yields after this many bytes, which take a millisecond or two. That is 1,024 small items, or 1 MiB of large ones. */
+/**
+ * Hashing yields after this many bytes, which take 1 to 2 ms. Each item also counts as `ITEM_OVERHEAD_BYTES`, so a step
+ * covers at most 1,024 items.
+ */
 const BYTES_PER_STEP = 1024 * 1024;
 const ITEM_OVERHEAD_BYTES = 1024;
 
@@ -31,7 +34,7 @@ export class StateHash {
     this.#items = itemsToHash(parts, hasKeys);
   }
 
-  /** Returns the hash; null if more steps are needed. */
+  /** Hashes the next batch of items. Returns the final hash, or null if items remain. */
   step(): string | null {
     for (let bytes = 0; bytes < BYTES_PER_STEP;) {
       const next = this.#items.next();

@@ -36,17 +36,17 @@ export class FrozenStore {
   /** A copy of each lease's `remainingSeconds`, because the store updates that field in place. */
   readonly remainingSeconds: readonly (number | null)[];
   readonly stamps: StampState;
-  /** The segments, or null unless the view was created for "segments". */
+  /** The store's segments, if the constructor was called with `needs` set to "segments". Otherwise null. */
   readonly segments: readonly FrozenSegment[] | null;
   /** Releases the pinned revision or the segments. Idempotent. */
   readonly release: () => void;
   readonly #store: RevisionStore;
-  /** The first revisions of the blocks that `stampBlocks` has found. */
+  /** Caches the search in `stampBlocks`: the first revision of each block that it found. */
   #stampBlockRevisions: readonly Revision[] | null = null;
 
   /**
-   * `needs` names the data that the caller will read, which is kept until `release`. For "segments", no transaction may
-   * be running.
+   * `needs` names the data that the caller will read. The store keeps that data until `release` is called. Segments can
+   * be frozen only between transactions.
    */
   constructor(
     store: RevisionStore,
@@ -73,15 +73,18 @@ export class FrozenStore {
         : keepSegmentsOpen(this.segments);
   }
 
-  /** Returns the versions of the keys, in order; null for a key that has none. */
+  /** Returns each key's version at `revision`, in key order. Yields null for a key that does not exist at that revision. */
   versions(revision: Revision = this.revision): Iterable<LiveVersion | null> {
     return this.#store.versionsAt(FULL_KEY_RANGE, revision);
   }
 
-  /** Returns the versions that predate `changes` and are still live at the compacted revision, sorted by revision. */
+  /**
+   * Returns the ids of the key versions that were written before the compacted revision and were still current at it,
+   * sorted by revision.
+   */
   *versionsBeforeHistory(pace: WorkBudget): Steps<Uint32Array> {
     const store = this.#store;
-    // Revision 1 is not in the history.
+    // Always include keys written at revision 1, because the history has no events for that revision.
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
@@ -103,9 +106,9 @@ export class FrozenStore {
   }
 
   /**
-   * Finds the blocks of timestamps and authors for the versions in `base` and in the history, except the newest block.
-   * The returned function yields those blocks in order each time it is called, and throws RaftKvError if one is
-   * damaged.
+   * Finds the stamp blocks (times and authors) that cover the history and the older versions in `base`. The newest
+   * block is left out, because `stamps` holds it. Returns a function that reads the blocks in order. Reading throws
+   * RaftKvError if a block is damaged.
    */
   *stampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;
@@ -146,7 +149,7 @@ export class FrozenStore {
     return this.#store.history.idsBetween(this.compactedRevision, this.revision);
   }
 
-  /** Returns the version that a change replaced. Hides compacted versions, whether or not they have been freed yet. */
+  /** Returns the version that a change replaced. Returns null if that version is compacted, even if it has not been freed yet. */
   previousVersionOf(change: KeyVersion): KeyVersion | null {
     const former = this.#store.history.previousVersionOf(change);
     const isKept = change.modRevision > this.compactedRevision || former?.modRevision === change.modRevision;

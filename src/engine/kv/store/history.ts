@@ -1,4 +1,7 @@
-/** The store's change history: the version id of each change that has not been freed, oldest first. */
+/**
+ * Lists the store's puts and deletions, oldest first, until a compaction frees them. Each change is held as the id of
+ * the key version that it created.
+ */
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { StoredVersion, type StoreTables } from "./stored-version.ts";
@@ -70,7 +73,7 @@ export class ChangeHistory {
     return count < this.length ? this.revisionOf(this.#start + count) : null;
   }
 
-  /** Returns the first change from a revision on; `end` if there is none. */
+  /** Returns the first change at or after `revision`, or `end` if there is none. */
   firstChangeSince(revision: Revision): ChangeNumber {
     // Search backwards from the end in growing strides, because most readers want the last few changes.
     let back = 1;
@@ -79,7 +82,7 @@ export class ChangeHistory {
     return binarySearchFirst(from, this.#end, (change) => this.revisionOf(change) >= revision);
   }
 
-  /** Yields the changes of the revisions `first` to `last`. Those that are freed before they are read are left out. */
+  /** Yields the changes in revisions `first` to `last`, skipping any that a compaction frees during the iteration. */
   between(first: Revision, last: Revision): IteratorObject<KeyVersion> {
     return this.idsBetween(first, last).map((id) => new StoredVersion(this.#tables, id));
   }

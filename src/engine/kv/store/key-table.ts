@@ -1,6 +1,6 @@
 /**
- * The bytes of all keys, each once, in large buffers. A key takes a cell: its length in 4 bytes, then its bytes. Freed cells are
- * used again for keys of about the same length.
+ * A slab allocator that stores each key once, in large shared buffers. A key occupies one cell: a 4-byte length,
+ * followed by the key's bytes. Freed cells are reused for keys of similar length.
  */
 import { assert } from "../../../base/assert.ts";
 import { writeByteString, type ByteString } from "../../../base/byte-string.ts";
@@ -100,9 +100,9 @@ export class KeyTable {
   }
 
   /**
-   * Compares a stored key with `key`, skipping `known` bytes that are known to match. Returns 0 if they are equal.
-   * Otherwise returns the common prefix length plus 1, negated if the stored key sorts first: stored "abc" and "abd"
-   * give -3.
+   * Compares a stored key with `key`, whose first `known` bytes are known to match. The result is negative if the
+   * stored key sorts first, and 0 if the keys are equal. For unequal keys, its absolute value is the common prefix
+   * length plus 1. For example, comparing a stored "abc" with "abd" returns -3.
    */
   compare(ref: KeyRef, key: ByteString, known = 0): number {
     const buffer = this.bufferOf(ref);
@@ -113,7 +113,8 @@ export class KeyTable {
       shorter - known < 2 * THRESHOLDS.keyRunBytes
         ? known
         : skipCommonPrefix(buffer, start, key, known, shorter);
-    // `~at` equals `-at - 1`, but avoids -0. That would make the compiler use doubles here, and a search twice as slow.
+    // Use `~at` instead of `-at - 1`. `-at` can be -0, which forces the JIT compiler to use doubles and makes a search
+    // twice as slow.
     for (let at = first; at < shorter; at++) {
       const difference = (buffer[start + at] as number) - key.charCodeAt(at);
       if (difference !== 0) return difference < 0 ? ~at : at + 1;
@@ -157,7 +158,10 @@ function copyKey(source: Buffer, start: number, length: number, target: Buffer, 
   for (; n < length; n++) target[at + n] = source[start + n] as number;
 }
 
-/** Returns a lower bound on the common prefix length of `key` and the key at `start`, between `known` and `length`. */
+/**
+ * Compares `key` with the key at `buffer[start]` in large blocks, from offset `known` up to `length`. Returns an offset
+ * before which all bytes match. The first difference may come later.
+ */
 function skipCommonPrefix(
   buffer: Buffer,
   start: number,

@@ -1,7 +1,10 @@
 import { assert } from "../../../base/assert.ts";
 import type { Revision } from "../key-version.ts";
 
-/** Why a client must give up its pin: the store is near a limit, or has reached one and would refuse writes. */
+/**
+ * How urgently a reader must release its pin. "near": the store is close to a size limit. "reached": the store is at
+ * the limit, and would refuse writes.
+ */
 export type StoreLimitPressure = "near" | "reached";
 
 /** Asks the holder of a pin to release it. */
@@ -33,7 +36,10 @@ export class Pins {
     return this.#oldestRevision;
   }
 
-  /** Pins a revision, and returns an idempotent release function. A reader without the eviction callback must finish soon. */
+  /**
+   * Pins a revision, and returns an idempotent release function. Without `onEvict` the store cannot ask for the pin
+   * back, so the reader must finish soon.
+   */
   add(revision: Revision, onEvict: PinEvictionHandler | null = null): () => void {
     assert(!this.#isStoreReplaced || this.size > 0, "a replaced store is pinned before its files are closed");
     const pin = { revision, onEvict: onEvict };

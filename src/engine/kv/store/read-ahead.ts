@@ -8,9 +8,12 @@ import { isCorruptionError } from "../../../base/errors.ts";
 import type { Spool } from "./spool.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
-/** The block size as a fraction of the chunk size: 64 KiB by default. */
+/** The size of a cache block, as a fraction of the store's `chunkBytes` setting. The default setting gives 64 KiB blocks. */
 const BLOCK_TO_CHUNK_RATIO = 1 / 4;
-/** Values longer than this fraction of a block bypass the cache. Blocks overlap by the same amount, so no value is cut off. */
+/**
+ * Values longer than this fraction of a block bypass the cache. Adjacent blocks overlap by the same fraction, so every
+ * shorter value lies entirely within one block.
+ */
 const MAX_VALUE_TO_BLOCK_RATIO = 1 / 4;
 /** How many recent cache misses are remembered. */
 const MAX_RECENT_MISSES = 16;
@@ -19,7 +22,7 @@ const SEGMENT_ADDRESS_SPACE = 2 ** 32;
 
 interface Block {
   readonly bytes: Buffer;
-  /** The number of valid bytes in `bytes`, which is lower at the end of the file. */
+  /** The number of valid bytes in `bytes`. The last block of a file may not fill its buffer. */
   readonly length: number;
   /** The second-chance bit: whether the block was hit since it was last considered for eviction. */
   wasRecentlyHit: boolean;
@@ -33,8 +36,9 @@ export class ReadAhead {
   #nextMissSlot = 0;
 
   /**
-   * Copies a value of the segment `handle` into `target`. Returns false if the caller must read it directly. On a
-   * checksum mismatch the block is dropped, and the direct read decides whether the file is still damaged.
+   * Copies a value through the cache into `target`. `handle` identifies the value's segment. Returns false if the
+   * caller must read the value from the file instead. A checksum mismatch also returns false and evicts the block, so
+   * that only a direct read reports damage.
    */
   read(
     handle: number,

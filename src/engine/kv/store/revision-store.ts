@@ -1,19 +1,20 @@
 /**
- * The keys and values, at every revision that is not compacted. Values are in segments (value-segment.ts). Memory has the keys in
- * order, and for each a chain of its versions from the latest to the oldest. A deletion is a version without a value.
+ * The multi-version store, which holds the keys and values of every revision that is not compacted. Values are stored
+ * in segments (value-segment.ts). A sorted in-memory index maps each key to a linked list of its versions, newest
+ * first. A deletion is a version without a value.
  *
- *   revision | change       | chain of "a"                | history
+ *   revision | change       | versions of "a" (revision)  | history
  *   2        | put a 1      | 1 (2)                       | 2
  *   3        | put a 2      | 2 (3), 1 (2)                | 2, 3
  *   4        | delete a     | deleted (4), 2 (3), 1 (2)   | 2, 3, 4
  *   4        | compact to 3 | deleted (4), 2 (3)          | 3, 4
  *
- * Reads at the compacted revision still work, and so do watches that start there. A transaction makes its changes in the next
- * revision, which readers see only after `commit`. So it can take many turns.
+ * The compacted revision itself can still be read and watched. A transaction can span many turns, because it writes to
+ * the next revision, which readers see only after `commit`.
  *
- * This class has the tables and reads them. Only `writer` adds versions, and only `reclaimer` frees them.
- * So what a reader has found stays readable until the turn ends, and longer under a pin. Readers have
- * the ids of versions. Only the segments know where a value is, so moving it concerns no reader.
+ * This class owns the tables and serves reads. Only `writer` adds versions, and only `reclaimer` frees them. A version
+ * stays readable until the end of the turn, or for as long as its revision is pinned. Readers hold version ids instead
+ * of file positions, so values can be moved between segments without affecting them.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
@@ -132,7 +133,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return id === NO_VERSION ? null : id;
   }
 
-  /** Returns the live version that a key had at a readable revision, given its latest one; else NO_VERSION. */
+  /**
+   * Returns a key's version at `revision`, or NO_VERSION if the key did not exist then. `latest` is the key's newest
+   * version. The data of `revision` must not have been freed.
+   */
   liveVersionIdAt(latest: VersionId, revision: Revision): VersionId {
     const id = this.newestVersionIdAt(latest, revision) ?? NO_VERSION;
     return this.versions.isLive(id) ? id : NO_VERSION;

@@ -16,7 +16,7 @@ import { isStagedRecord } from "../standby/staged-parts.ts";
 
 /** The description of a store's segments in a checkpoint. */
 export interface SegmentList {
-  /** The segments in loading order: first those with versions older than the history, then those with changes. */
+  /** The segments in loading order. Those with versions from before `historyStart` come first. */
   readonly segments: readonly SegmentInfo[];
   readonly historyStart: Revision;
 }
@@ -76,8 +76,8 @@ export class SegmentLoader {
   }
 
   /**
-   * Hashes the key of each complete record in `bytes`, and prefetches its hash table slot. Returns no hashes if keys go
-   * straight into the index.
+   * Hashes the key of each complete record in `bytes`, and prefetches its slot in the hash table `#unsortedKeys`.
+   * Returns an empty list if this loader uses no such table.
    */
   #hashAndPrefetchKeys(bytes: Buffer): readonly number[] {
     const unsorted = this.#unsortedKeys;

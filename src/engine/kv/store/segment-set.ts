@@ -30,14 +30,14 @@ import { chooseVictim, type GcVictim } from "./victim-choice.ts";
 /** Segments are capped because offsets have 32 bits, and a changed segment is sent to a follower in full. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
-/** Values of at least this fraction of a chunk are written straight from their log entry's buffer, without a copy. */
+/** Values of at least this fraction of `chunkBytes` are written straight from their log entry, without a copy. */
 const ZERO_COPY_FRACTION = 1 / 8;
 
 /** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
 const MAX_SCAN_RECORDS = 512;
 const MAX_SCAN_BYTES = 2 * 1024 * 1024;
 
-/** A placeholder for a value of which no member has a copy. The record keeps the checksum, so these bytes are never served. */
+/** Filler for a value that no member has. The original checksum is stored with it, so the filler is never served. */
 export interface LostValue extends ByteRange {
   readonly lost: DamagedValue;
 }
@@ -51,7 +51,7 @@ export class SegmentSet {
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
   readonly #readAhead = new ReadAhead();
-  /** All segments by handle. Change segments are in revision order. */
+  /** All segments by handle. Those that hold the change history are in revision order. */
   #segments = new Map<number, ValueSegment>();
   #nextHandle = 0;
   /** The segments being appended to: one for new changes, and one for versions older than the history. */
@@ -60,14 +60,14 @@ export class SegmentSet {
   #gcVictim: GcVictim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #retired: ValueSegment[] = [];
-  /** The damaged value at which the last scan for further damage began, to avoid repeating it. */
+  /** The version at which `#scanDamage` last started. Prevents scanning the same records again. */
   #damageScanStart: VersionId = NO_VERSION;
   #size = 0;
   #liveBytes = 0;
   #collectedBytes = 0;
   #hasUnwritten = false;
   #isReplaced = false;
-  /** The `historyStart` at which no segment had enough garbage. Reset when a record is freed or a segment is sealed. */
+  /** The `historyStart` at which GC last found no work. Reset when a record is freed or a segment is sealed. */
   #nothingToCollectAt: Revision | null = null;
 
   constructor(keys: KeyTable, versions: VersionTable) {
@@ -88,7 +88,7 @@ export class SegmentSet {
     return this.#collectedBytes;
   }
 
-  /** Returns all segments: base segments first, then change segments in revision order. */
+  /** Returns all segments: first those that predate the history, then the others in revision order. */
   all(): readonly ValueSegment[] {
     return [...this.#segments.values()].toSorted((a, b) => Number(b.isBase) - Number(a.isBase));
   }
@@ -98,7 +98,7 @@ export class SegmentSet {
     return this.#hasUnwritten || this.#retired.some((segment) => this.#isUnused(segment));
   }
 
-  /** Returns the segments with full chunks. The caller writes those, or calls `writeFailed`. */
+  /** Returns the segments with full write buffers. The caller must write them to disk, or call `writeFailed`. */
   takeUnwritten(): readonly ValueSegment[] {
     this.#hasUnwritten = false;
     if (this.#isReplaced) return [];
@@ -111,7 +111,7 @@ export class SegmentSet {
     this.#hasUnwritten = true;
   }
 
-  /** Returns the retired segments that nothing reads any more, each once. */
+  /** Removes and returns the discarded segments that no longer have readers, so their files can be closed. */
   takeUnused(): readonly ValueSegment[] {
     const unused = this.#retired.filter((segment) => this.#isUnused(segment));
     this.#retired = this.#retired.filter((segment) => !this.#isUnused(segment));
@@ -142,7 +142,7 @@ export class SegmentSet {
     }
   }
 
-  /** Reads every live value, at once. Throws DamagedValue. */
+  /** Verifies every live value by reading it, without yielding. Throws DamagedValue. */
   readAll(): void {
     for (const segment of this.#segments.values()) {
       for (let record = 0; record < segment.records; record++) {
@@ -188,7 +188,7 @@ export class SegmentSet {
       this.readValue(id, target, at);
   }
 
-  /** Appends a version's record. Its row must be filled in. A ByteRange is retained, so it must not change. */
+  /** Appends a version that is already in the version table. `value` may be retained, so it must not change. */
   append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
     const handle = this.#activeHandle(isBase);
     const segment = this.#segmentAt(handle);
@@ -219,7 +219,7 @@ export class SegmentSet {
     return this.adopt(new ValueSegment(false));
   }
 
-  /** Calls `write` to append deletion records to the `reserved` segment, or to the head segment. Returns the handle used. */
+  /** Lets `write` append deletions to the `reserved` segment (null: the active one). Returns the handle used. */
   appendRecords(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
     let handle = reserved ?? this.#activeHandle(false);
     if (reserved !== null && this.#sealIfFull(reserved)) handle = this.#insertBeside(reserved, 1);
@@ -245,7 +245,7 @@ export class SegmentSet {
     return this.#nextHandle++;
   }
 
-  /** Registers a version as the next record of a segment, and stores that location in its row. */
+  /** Registers a version as the next record of a segment, and saves that location in the version table. */
   setLocation(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
     const bytes = this.recordBytes(id);
     this.#versions.set(id, SEGMENT, handle);
@@ -305,7 +305,7 @@ export class SegmentSet {
     this.#retired.push(segment);
     this.#size -= segment.size;
     this.#collectedBytes += segment.size;
-    // If only dead records were damaged, no value was repaired or lost. Report that as one repair.
+    // Report at least one repair, even if the damage affected only dead records.
     if (segment.damage !== null && (victim.repairedValues > 0 || !segment.hasLostValues))
       this.onRepaired?.(segment.damage, Math.max(1, victim.repairedValues));
     return true;
@@ -329,7 +329,7 @@ export class SegmentSet {
     return this.#retired.length > 0;
   }
 
-  /** Returns whether a retired segment can be closed. Only a replaced store's segments can have pinned data. */
+  /** Returns whether a retired segment can be closed. If the store was replaced, all pins must be released first. */
   #isUnused(segment: ValueSegment): boolean {
     return !segment.isKeptOpen && (!this.#isReplaced || this.pins.size === 0);
   }
@@ -368,7 +368,7 @@ export class SegmentSet {
     };
   }
 
-  /** Returns the bytes to move, or null during a repair. A lost value moves unverified, or it would block checkpoints. */
+  /** Reads a value for GC, or returns null during its repair. Lost values are copied as is, to unblock checkpoints. */
   #valueToMove(id: VersionId, victim: GcVictim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, LENGTH));
     const damaged = this.#tryRead(id, value);
@@ -434,7 +434,7 @@ export class SegmentSet {
     this.#appendRecord(to, handle, id, offset);
   }
 
-  /** Returns the segment that receives the collected segment's changes. It is inserted just before it, to keep order. */
+  /** Returns the segment that takes over the victim's history. It sits next to the victim, to keep revision order. */
   #replacementOf(victim: GcVictim): number {
     if (victim.replacementHandle === -1) victim.replacementHandle = this.#insertBeside(victim.handle, 0);
     return victim.replacementHandle;
@@ -484,7 +484,7 @@ export class SegmentSet {
     return next;
   }
 
-  /** Returns whether a segment takes no more records. Seals it if it is full. */
+  /** Seals a segment if it is full. Returns true if the segment is sealed or no longer exists. */
   #sealIfFull(handle: number): boolean {
     const segment = this.#segments.get(handle);
     if (segment === undefined || segment.isSealed) return true;

@@ -18,7 +18,7 @@ interface Chunk {
   readonly pooledBuffer: Buffer | null;
 }
 
-/** A pool of written chunk buffers. Reusing them helps the CPU cache, and reduces garbage. */
+/** Chunk buffers that have been written to disk and can be reused. Reuse reduces CPU cache misses and allocations. */
 const bufferPool: Buffer[] = [];
 const MAX_POOLED_BUFFERS = 4;
 const MAX_POOLED_BUFFER_BYTES = 256 * 1024;
@@ -66,17 +66,20 @@ export class Spool {
     return this.#checksum;
   }
 
-  /** Whether a chunk is complete and not written. */
+  /** Whether a complete chunk is waiting to be written to the file. */
   get hasFullChunk(): boolean {
     return this.#chunks.length > Number(this.#hasOpenChunk);
   }
 
-  /** The buffer in which the last `reserve` allocated. */
+  /** The buffer that contains the space from the last call to `reserve`. */
   get tail(): Buffer {
     return (this.#chunks.at(-1) as Chunk).bytes;
   }
 
-  /** Appends `length` bytes, which the caller must fill at once. Returns where they begin in `tail`. */
+  /**
+   * Reserves `length` bytes at the end of the stream, and returns their offset in `tail`. The caller must fill them
+   * immediately.
+   */
   reserve(length: number, chunkBytes: number): number {
     let last = this.#chunks.at(-1);
     if (!this.#hasOpenChunk || last === undefined || this.#size + length > last.offset + last.bytes.length) {
@@ -118,8 +121,8 @@ export class Spool {
   }
 
   /**
-   * Returns the unwritten bytes of all full chunks, and of the open chunk up to `end`. They stay valid until they are
-   * marked written.
+   * Returns the buffers to write next: all complete chunks, and the incomplete last chunk up to file offset `end`. The
+   * buffers stay valid until `markWritten` covers them.
    */
   unwrittenBuffers(end: number): readonly Buffer[] {
     return this.#chunks.flatMap(({ bytes, offset }, number) => {

@@ -1,10 +1,11 @@
 /**
- * The stamps of 64 revisions in a row: when each was committed, and by whom. Every member encodes the same bytes:
+ * Holds the commit times and authors of 64 consecutive revisions. The encoding is identical on every member:
  *
- *   first revision | number of authors | each author, after its length | for each revision: author, time
+ *   first revision | author count | length-prefixed authors | for each revision: author number, time delta
  *
- * All numbers are protobuf's integers. A revision names its author by number, from 1 on; 0: it has no stamp. Its time is the difference
- * from the time before, and the first one counts from the epoch. From cluster version 4 on, a difference can be negative.
+ * All numbers are protobuf varints. Author numbers start at 1, and 0 marks a revision without a stamp. The first time
+ * is relative to the Unix epoch, and each later time to the previous one. Since cluster version 4, a delta can be
+ * negative.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
@@ -22,7 +23,7 @@ export interface StoredStamp {
 
 const writer = new MessageWriter();
 
-/** Returns the first revision of the block that has `revision`. */
+/** Returns the first revision of the block that contains `revision`. */
 export function blockStartOf(revision: Revision): Revision {
   return revision - (revision % REVISIONS_PER_BLOCK);
 }
@@ -30,7 +31,7 @@ export function blockStartOf(revision: Revision): Revision {
 export class StampBlock {
   readonly start: Revision;
   readonly #authors: ByteString[] = [];
-  /** The author number and the time of each revision in the block. */
+  /** For each revision, the 1-based position of its author in `#authors`, or 0 if it has no stamp. */
   readonly #authorNumbers: number[] = [];
   readonly #times: number[] = [];
 

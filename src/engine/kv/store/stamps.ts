@@ -1,7 +1,8 @@
 /**
- * The times and authors of a store's revisions, in blocks (stamp-block.ts). The newest block is in memory and in checkpoints. Each
- * earlier one is the value of a record in a segment, so it is collected, sent, checked and repaired like any value. A block stays as
- * long as the store has a version of one of its revisions, so a key keeps its stamp after a compaction.
+ * Stores the time and author (the stamp) of each revision, in blocks of 64 revisions (stamp-block.ts). The newest block
+ * is held in memory and saved in checkpoints. Older blocks are stored as values in segments, so they are
+ * garbage-collected, transferred, verified and repaired like other values. A block is kept while any key version from
+ * its revisions exists, so a key keeps its stamp after a compaction.
  */
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../../base/byte-string.ts";
@@ -20,7 +21,7 @@ type BackwardClockJump = readonly [revision: Revision, fromMs: number];
 export interface StampState {
   /** The first revision with a timestamp, or 0 if there is none. */
   readonly firstRevision: Revision;
-  /** The timestamp of the applied log, or 0 if there is none. */
+  /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
   readonly timeMs: number;
   /** The running CRC-32 of all blocks before the newest one, including freed blocks. */
   readonly checksum: number;
@@ -31,13 +32,13 @@ export interface StampState {
 }
 
 interface BlockRef {
-  /** The reference count: how many stored versions belong to the block's revisions. */
+  /** The number of stored key versions that were written in this block's revisions. */
   referenceCount: number;
-  /** The row of the block's record. NO_VERSION for the newest block, and for a lost one. */
+  /** The id of the segment record that stores the block. NO_VERSION if the block is still being filled, or was lost to damage. */
   id: VersionId;
 }
 
-/** The memory overhead of a block, excluding its row. */
+/** The memory needed to track one stamp block, in addition to its entry in the VersionTable. */
 const BLOCK_OVERHEAD_BYTES = 80;
 
 /** Returns whether a record holds a block of stamps. A real key never has version 1 without a create revision. */
@@ -67,7 +68,7 @@ export class Stamps {
     return this.#firstRevision;
   }
 
-  /** The timestamp of the applied log, or 0. */
+  /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
   get timeMs(): number {
     return this.#timeMs;
   }
@@ -108,7 +109,10 @@ export class Stamps {
     return this.#lastReadBlock.at(revision);
   }
 
-  /** Returns an encoded block, unless it is the newest one, freed or lost. Throws DamagedValue. */
+  /**
+   * Reads the stamp block that begins at revision `start` from its segment. Returns null if the block is still being
+   * filled, or was freed or lost. Throws DamagedValue.
+   */
   readEncodedBlock(start: Revision): Buffer | null {
     const record = this.blockRecordFor(start);
     if (record === null) return null;
@@ -122,19 +126,25 @@ export class Stamps {
     return bytes;
   }
 
-  /** Returns the record of the block that has a revision; null if there is none. */
+  /** Returns the segment record that stores the stamp of `revision`, or null if there is none. */
   blockRecordFor(revision: Revision): KeyVersion | null {
     const id = this.#blockRefs.get(blockStartOf(revision))?.id ?? NO_VERSION;
     return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
   }
 
-  /** Advances the log's timestamp to an entry's time. With `mayStepBack`, it also follows a large backward jump. */
+  /**
+   * Advances the cluster time to a log entry's timestamp. An earlier timestamp is ignored, unless `mayStepBack` is set
+   * and the difference is large.
+   */
   advanceTo(timeMs: number, mayStepBack: boolean = false): void {
     if (timeMs > this.#timeMs) this.#timeMs = timeMs;
     else if (mayStepBack) this.#timeMs = nextLogTimeMs(this.#timeMs, timeMs);
   }
 
-  /** Stamps a new revision with the log's timestamp, unless `author` is null. `versions` is the number of versions it created. */
+  /**
+   * Records the current cluster time and the author for a new revision, unless `author` is null. `versions` is the
+   * number of key versions written in that revision.
+   */
   add(revision: Revision, versions: number, author: ByteString | null): void {
     if (author !== null) {
       this.#firstRevision ||= revision;
@@ -160,7 +170,10 @@ export class Stamps {
     this.#blockRefs.delete(start);
   }
 
-  /** Frees the blocks of which no member has a copy. Users cannot delete a block, so a lost one would block backups forever. */
+  /**
+   * Frees damaged stamp blocks of which no member has an intact copy. Backups fail while the store has a lost value,
+   * and users cannot delete a stamp block as they can a key.
+   */
   freeLostBlocks(): void {
     for (const { id, searchState, value } of this.#tables.segments.damaged.unrepaired.values()) {
       const held = this.#blockRefs.get(blockStartOf(value.modRevision));
@@ -168,7 +181,10 @@ export class Stamps {
     }
   }
 
-  /** Restores the state from a checkpoint, before versions are counted. Throws if the newest block is malformed. */
+  /**
+   * Restores the stamps from a checkpoint. Call it before the key versions are loaded. Throws if the newest block is
+   * malformed.
+   */
   restore({ firstRevision, timeMs, checksum, newestBlock, lastBackwardJump }: StampState): void {
     this.#newestBlock = newestBlock.length === 0 ? null : StampBlock.decode(newestBlock);
     this.#firstRevision = firstRevision;
@@ -177,7 +193,10 @@ export class Stamps {
     this.#lastBackwardJump = lastBackwardJump;
   }
 
-  /** Allocates the row for a block loaded from a segment. The caller sets its location. Returns null for a duplicate. */
+  /**
+   * Adds a stamp block that was found in a segment file to the version table. The caller must then set the block's file
+   * position. Returns null if the block is already known.
+   */
   restoreRecord(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
     const held = this.#blockRefAt(start);

@@ -15,7 +15,7 @@ export interface QueriedStore extends StoreTables {
   liveVersionIdAt(latest: VersionId, revision: Revision): VersionId;
 }
 
-/** Visiting this many versions counts as one key of work, when `WorkBudget` decides whether to yield. */
+/** `WorkBudget` measures work in keys. Visiting this many versions costs as much as reading one key. */
 const VERSIONS_PER_WORK_UNIT = 8;
 
 /**
@@ -47,7 +47,10 @@ export function* countAt(
   return count;
 }
 
-/** Calls `found` with the live versions of a range at a revision, until it returns false. Between steps, the revision must be pinned. */
+/**
+ * Calls `found` with the version of each key that the range had at `revision`. Stops when `found` returns false. The
+ * caller must pin `revision` if the store can change between steps.
+ */
 export function* visitAt(
   store: QueriedStore,
   range: KeyRange,
@@ -71,12 +74,13 @@ export function* visitAt(
 }
 
 /**
- * Yields the committed changes of a range from revision `since` on, in order, and null at the end of each step. Between
- * steps, the revision before `since` must be pinned.
+ * Yields the committed changes of a range from revision `since` on, in order. Yields null when the caller should pause.
+ * During a pause, revision `since - 1` must be pinned.
  *
- * Scanning the history costs time for the changes of all keys. Walking version chains costs only the range's own
- * changes, but finds the oldest one last. So this scans first, and after skipping many unrelated changes, tries the
- * chains with an equal budget.
+ * There are two ways to find the changes. A scan of the history yields them in order, but also visits the changes of
+ * all other keys. A walk of each key's version list visits only relevant changes, but must finish before it can yield
+ * the oldest. This function starts with the scan. After skipping many unrelated changes, it tries the walk, limited to
+ * about as much work as the scan has wasted.
  */
 export function* changesOf(
   store: QueriedStore,
@@ -103,7 +107,10 @@ export function* changesOf(
   }
 }
 
-/** Returns the changes of a range from `from` on and before `end`, in their order; null if that takes more than `maxRows`. */
+/**
+ * Finds a range's changes with numbers in [from, end) by walking each key's version list, and returns them sorted.
+ * Returns null if that visits more than `maxRows` versions, or finds too many changes to sort in one step.
+ */
 function* changesFromVersionChains(
   { history, versions, index }: QueriedStore,
   range: KeyRange,

@@ -1,8 +1,9 @@
 /**
- * All that api/, watch/ and lease/ know of the store (tests/architecture.test.ts). txn/ answers ranges with it.
+ * The read-only interface of the store. It is the only access that api/, watch/ and lease/ have
+ * (tests/architecture.test.ts), and txn/ uses it for range requests.
  *
- * A version is named by a number, so that a long result takes little memory. What a reader has found stays readable until the turn
- * ends, and longer under a pin.
+ * Key versions are referred to by numeric ids, so that large results take little memory. An id stays valid until the
+ * end of the turn, or for as long as its revision is pinned.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
@@ -34,7 +35,10 @@ export interface StoreReader {
   readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs" | "lastBackwardJump">;
   readonly counts: StoreCounts;
   readonly usage: StoreUsage;
-  /** Called for each change of a key, with the size difference of its key and value. api/limits/ uses it to track quotas. */
+  /**
+   * Called for each put or deletion, with the number of bytes by which the live data grows or shrinks. api/limits/ uses
+   * it to track quotas.
+   */
   onResize: ((key: ByteString, bytes: number) => void) | null;
   /** How many keys a long operation may process before it yields to the event loop. */
   readonly stepKeys: number;
@@ -47,16 +51,19 @@ export interface StoreReader {
    */
   pin(revision: Revision, onEvict?: PinEvictionHandler | null): () => void;
 
-  /** Returns the version of a key without the changes of a running transaction; null if it is missing. */
+  /** Returns a key's latest committed version, or null if the key does not exist. */
   get(key: ByteString): LiveVersion | null;
-  /** Returns the version that a key had at a readable revision; null if it was missing. */
+  /** Returns a key's version at `revision`, or null if the key did not exist then. The revision must be uncompacted or pinned. */
   at(key: ByteString, revision: Revision): LiveVersion | null;
-  /** Returns the id of a key's version at a readable revision, or null if the key was missing. */
+  /**
+   * Returns the id of a key's version at `revision`, or null if the key did not exist then. The revision must be
+   * uncompacted or pinned.
+   */
   versionIdAt(key: ByteString, revision: Revision): VersionId | null;
 
-  /** Yields the version of each key of a range at a pinned revision, in order; null for a key that had none. */
+  /** Yields each key's version at a pinned revision, in key order. Yields null for a key that did not exist then. */
   versionsAt(range: KeyRange, revision: Revision): Iterable<LiveVersion | null>;
-  /** Calls `found` with the live versions of a range at a pinned revision, until it returns false. */
+  /** Calls `found` with the version of each key that the range had at a pinned revision. Stops when `found` returns false. */
   visitAt(
     range: KeyRange,
     revision: Revision,
@@ -68,16 +75,22 @@ export interface StoreReader {
   countAt(range: KeyRange, revision: Revision, pace: WorkBudget): Steps<number>;
   /** Counts the keys in a range synchronously, including the uncommitted changes of a running transaction. */
   count(range: KeyRange): number;
-  /** Yields the committed changes of a range from a revision on, in their order, and null at the end of each step. */
+  /**
+   * Yields the committed changes of a range in order, starting at revision `since`. Yields null when the caller should
+   * pause for other work.
+   */
   changesOf(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null>;
 
-  /** Returns the latest version of each key of a range, also of deleted ones; null if there are more than `maxKeys`. */
+  /** Returns the latest version of each key in a range, including deleted keys. Returns null if there are more than `maxKeys`. */
   latestVersionIds(range: KeyRange, maxKeys: number): VersionId[] | null;
-  /** Calls `visit` with the latest version of each key of a range, also of deleted ones, until it returns false. */
+  /** Calls `visit` with the latest version of each key in a range, including deleted keys. Stops when `visit` returns false. */
   visitLatest(range: KeyRange, visit: (latest: VersionId) => boolean): void;
-  /** Returns the version of the same key before this one, which may be a deletion; null if there is none. */
+  /** Returns the version that `id` replaced, or null if there is none. The result may be a deletion. */
   previousVersionId(id: VersionId): VersionId | null;
-  /** Returns the newest version of the same key up to a readable revision, which may be a deletion; null if there is none. */
+  /**
+   * Searches back from a key's `latest` version for the one that was current at `revision`. The result may be a
+   * deletion, or null if the key has no version that old.
+   */
   newestVersionIdAt(latest: VersionId, revision: Revision): VersionId | null;
 
   /** Returns the version with this id, which may be a deletion. */

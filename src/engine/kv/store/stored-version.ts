@@ -86,7 +86,7 @@ export function compareValue(version: KeyVersion, { bytes, start, length }: Byte
   return readIntoScratch(version, false).compare(bytes, start, start + length, 0, version.valueLength);
 }
 
-/** Returns a buffer that begins with the value. The next call may overwrite it. */
+/** Reads a value into the start of a shared scratch buffer, and returns that buffer. The next call may overwrite it. */
 function readIntoScratch(version: KeyVersion, isAlone: boolean): Buffer {
   let bytes = version.valueLength <= scratch.length ? scratch : largeScratch?.deref();
   if (bytes === undefined || bytes.length < version.valueLength)

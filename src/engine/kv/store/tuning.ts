@@ -1,10 +1,10 @@
 /** Performance settings that never affect a store's content. The simulator makes them tiny. */
 export interface StoreTuning {
-  /** A segment ends at this size, or at a 64th of the store if that is more. */
+  /** A segment is sealed when it reaches this size or 1/64 of the store's size, whichever is larger. */
   readonly segmentBytes: number;
-  /** How much is appended to a file at once. */
+  /** The size of the write buffers that are appended to a segment's files. */
   readonly chunkBytes: number;
-  /** How many keys a long operation processes before it yields to the event loop. They take a millisecond or two. */
+  /** How many keys a long operation processes before it yields to the event loop. The default corresponds to 1 to 2 ms. */
   readonly stepKeys: number;
   /** The clock for the time limit of a step. Without it, only `stepKeys` limits a step. */
   readonly nowMs?: () => number;
@@ -25,38 +25,41 @@ const thresholds = {
   hintHashedBytes: 40,
   /** The number of keys assumed to fit in the CPU cache. */
   cachedKeys: 8192,
-  /** Deletions run in batches of this size, so that prefetched rows are still in the CPU cache when they are used. */
+  /** Keys are deleted in batches of this size, so that their prefetched metadata is still in the CPU cache when it is used. */
   deletionBatchKeys: 32,
   /**
-   * A watch stops walking version chains after finding this many times `stepKeys` changes, because it must sort them in
-   * one step.
+   * Limits the changes that a watch collects from per-key version lists, as a multiple of `stepKeys`. The limit is
+   * needed because they are sorted without yielding.
    */
   chainChangesPerStepKey: 16,
-  /** The capacity of the read-ahead cache: 5 MiB by default. */
+  /** The number of blocks in the read-ahead cache. With the default block size, they take 5 MiB. */
   readAheadBlocks: 64,
   /** The history is allocated and freed in arrays of this length. */
   historyArrayChanges: 4096,
   /** The base of the radix sort by revision: a power of 2. */
   revisionRadix: 4096,
-  /** Results with more rows than this are prefetched during encoding, because they do not fit in the CPU cache. */
+  /** The number of key versions assumed to fit in the CPU cache. Encoding a larger result uses prefetching. */
   cachedRows: 4096,
   /** Long keys are compared as strings, in slices of at least this length, which is faster than a loop over their bytes. */
   keyRunBytes: 128,
   /** The Hash RPC prefetches and hashes keys in batches of this size. */
   hashRunKeys: 64,
-  /** Below this many values, a sort by value skips ordering its disk reads, and uses a merge sort instead of a radix sort. */
+  /**
+   * Sorting a range by value uses a radix sort, and reads the values in disk order, if there are at least this many.
+   * Smaller ranges use a plain merge sort.
+   */
   radixSortValues: 64,
   /** Values are compared in a loop up to this many bytes, and with `Buffer.compare` beyond that. */
   valueLoopBytes: 64,
-  /** The size limit of a page of history. The page's last change may exceed it. */
+  /** The size limit for one page of a history query's results. The last change may take the page over the limit. */
   pageBytes: 1024 * 1024,
-  /** A history page skips at most this many unrelated changes, so that it is ready within a second. */
+  /** A history query ends its page after skipping this many non-matching changes, so that it responds within a second. */
   pageSkippedChanges: 200_000,
   /** A history query for at most this many keys walks their version chains instead of scanning the history. */
   pageChainKeys: 256,
-  /** The total size of the child names in a `raftkv du` response. The first child may exceed it. */
+  /** The limit on the total size of the keys and prefixes listed in a `raftkv du` response. At least one is always listed. */
   childNameBytes: 1024 * 1024,
-  /** The approximate size of a batch in the log feed. */
+  /** The approximate size of the batches in which applied log entries are streamed to a continuous backup. */
   feedMarkBytes: 512 * 1024,
   /** A range deletion writes its tombstones in the background if they would fill this fraction of a segment. */
   postponedSegmentShare: 1 / 2,
@@ -70,7 +73,7 @@ export type Thresholds = Readonly<typeof thresholds>;
  */
 export const THRESHOLDS: Thresholds = thresholds;
 
-/** Calls `run` with other thresholds, for the simulator. No store may be used both inside and outside of `run`. */
+/** Overrides thresholds while `run` executes, for the simulator. No store may be used both inside and outside of `run`. */
 export function withThresholds<R>(others: Partial<Thresholds>, run: () => R): R {
   const former = { ...thresholds };
   Object.assign(thresholds, others);

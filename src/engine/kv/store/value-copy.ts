@@ -6,8 +6,8 @@ import { CHECKSUM, PREVIOUS_ID, MOD_REVISION, NO_VERSION } from "./version-table
 import type { RevisionStore } from "./revision-store.ts";
 
 /**
- * Returns a value that another member needs for a repair, or null if the store lacks it. Compacted values are found
- * until they are freed.
+ * Returns a value that another member needs for a repair, or null if this store lacks it. A compacted value can still
+ * be returned if it has not been freed yet.
  */
 export function readValueForRepair(
   store: RevisionStore,

@@ -1,16 +1,20 @@
 /**
- * A segment has versions of keys, in two files that are only appended to. The values file has the values, one after the other.
- * The keys file has a record for each, so that a start builds the index without reading values:
+ * A segment stores key versions in two append-only files. The values file holds the concatenated values. The keys file
+ * holds one record per version, so that a starting member can build its index without reading values:
  *
  *   modRevision | createRevision | version | lease | value's length | value's CRC-32 | key's length | key
  *   float64       float64          float64   int64   uint32           uint32           uint32
  *
- * Numbers are little-endian. A deletion has the version 0. A checkpoint has the size and the CRC-32 of both files, and says which
- * records are dead. From cluster version 3 on, a record without a key and a createRevision, and with the version 1, has a block of
- * stamps as its value (stamps.ts). It can be anywhere. From cluster version 4 on, one with a higher version has a staged part (staged-parts.ts).
+ * Numbers are little-endian. A deletion has version 0. A checkpoint stores the size and CRC-32 of both files, and lists
+ * the dead records.
  *
- * Segments of changes are in the order of their revisions. A base segment has versions from before the history, in any order,
- * and all of them together have at most one live record of a key.
+ * Internal records have an empty key and createRevision 0. Their `version` field gives the type of the value:
+ *
+ * - 1: a block of stamps (stamps.ts), which can appear in any segment. Since cluster version 3.
+ * - 2 or more: a standby's staged part (staged-parts.ts). Since cluster version 4.
+ *
+ * There are two kinds of segments. Change segments hold the history, in revision order. Base segments hold older
+ * versions, in any order. A key has at most one live record across all base segments.
  */
 import { crc32 } from "node:zlib";
 import { assert, defined } from "../../../base/assert.ts";
@@ -106,11 +110,11 @@ export class ValueSegment {
   isSealed: boolean;
   /** The first damage found, or null. Damaged segments are garbage-collected first. */
   damage: SegmentDamage | null = null;
-  /** Whether garbage collection moved a value out unrepaired, because no member had a copy. */
+  /** Whether garbage collection found a damaged value in this segment that no member could repair. */
   hasLostValues = false;
   /** The store's tracker of damaged values, which is notified when this segment is found damaged. */
   damageTracker: DamagedValues | null = null;
-  /** The revision of the segment's last change, or 0 in a base segment. */
+  /** The revision of the segment's last change. Always 0 if `isBase`, because such segments hold no history. */
   lastRevision: Revision = 0;
   /** The version of each record, or NO_VERSION for a dead one. */
   #versionIds: Uint32Array;
@@ -149,7 +153,7 @@ export class ValueSegment {
     return this.#versionIds[record] ?? NO_VERSION;
   }
 
-  /** Notes the next record, which takes `bytes` in both files together. Returns its number. */
+  /** Registers the next record, and returns its number. `bytes` is its combined size in the keys file and the values file. */
   add(id: VersionId, bytes: number): number {
     if (this.#recordCount === this.#versionIds.length) {
       const ids = new Uint32Array(2 * this.#recordCount);

@@ -7,7 +7,7 @@ import { THRESHOLDS } from "./tuning.ts";
 /** Which fields of each version a response includes. */
 export type IncludedFields = "all" | "keysAndLeases" | "keys";
 
-/** The number of rows prefetched at a time in a long list. It must be a power of 2. */
+/** How many key versions of a long list are prefetched into the CPU cache at a time. Must be a power of 2. */
 const PREFETCH_ROWS = 32;
 
 /** Long lists use a typed array, because a plain array takes twice the memory and leaves much more garbage as it grows. */
@@ -19,7 +19,10 @@ interface LazyVersions {
   readonly search: () => Steps<VersionList>;
 }
 
-/** The live versions in a result, stored as ids. They are readable until the turn ends, or longer under a pin. */
+/**
+ * The key versions that a request returns, stored as ids. The ids stay valid until the turn ends, or for as long as
+ * their revision is pinned.
+ */
 export class VersionList {
   readonly includedFields: IncludedFields;
   readonly #store: StoreReader;
@@ -41,7 +44,10 @@ export class VersionList {
     return this.#content.length;
   }
 
-  /** Resolves a lazy list in steps. Otherwise the first read resolves it synchronously. */
+  /**
+   * Looks up the versions of a lazy list, yielding regularly. If this is not called, the first read does the whole
+   * lookup without yielding.
+   */
   *materialize(): Steps<void> {
     if (!("search" in this.#content)) return;
     const found = yield* this.#content.search();
@@ -69,7 +75,7 @@ export class VersionList {
     return view.moveTo(this.#ids[position] as VersionId);
   }
 
-  /** Returns whether all values have at most `byteLength` bytes. */
+  /** Returns whether no value is longer than `byteLength`. */
   allValuesFitIn(byteLength: number): boolean {
     for (const id of this.#ids) if (this.#store.numericField(id, "valueLength") > byteLength) return false;
     return true;

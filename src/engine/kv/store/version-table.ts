@@ -1,6 +1,6 @@
 /**
- * Everything about the versions of keys but their values: 64 bytes for each, in typed arrays, which the garbage collector does
- * not visit. A version keeps its id until it is freed.
+ * Holds the metadata of all key versions, one 64-byte row per version. The rows live in typed arrays, which the garbage
+ * collector does not scan. A version keeps its id until it is freed.
  */
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 
@@ -8,7 +8,7 @@ export type VersionId = number;
 
 export const NO_VERSION: VersionId = 0;
 
-/** The 64-bit fields of a row: mod revision (0 in a free row), create revision, and version (0 in a deletion). */
+/** The positions of the float64 fields in a row. MOD_REVISION is 0 in an unused row, and KEY_VERSION is 0 for a deletion. */
 export const MOD_REVISION = 0;
 export const CREATE_REVISION = 1;
 export const KEY_VERSION = 2;
@@ -20,7 +20,7 @@ const LEASE_HIGH = 7;
 export const KEY = 8;
 /** The field that links to the key's previous version. In a free row, it links to the next free row. */
 export const PREVIOUS_ID = 9;
-/** The handle of the segment that has the record, and the record's number there. */
+/** The fields that locate the version's record: the segment's handle, and the record's number within that segment. */
 export const SEGMENT = 10;
 export const RECORD_NUMBER = 11;
 /** The fields for the value's offset in its segment, its length and its CRC-32. */

@@ -20,8 +20,8 @@ export interface EncodableVersion extends Omit<KeyVersion, "key" | "value" | "va
 }
 
 /**
- * A reusable view of one version at a time. Allocating an object and a string for each would take a third of a long
- * response's time.
+ * A reusable cursor that exposes one key version at a time. Allocating an object and a key string per version would
+ * take a third of the time to encode a large response.
  */
 export class VersionView implements EncodableVersion {
   readonly key: { bytes: Buffer; start: number; length: number } = { bytes: NO_BYTES, start: 0, length: 0 };
@@ -52,7 +52,10 @@ export class VersionView implements EncodableVersion {
     return this;
   }
 
-  /** Prefetches the rows and keys of some versions. Tight loops let the CPU overlap the cache misses. */
+  /**
+   * Prefetches the metadata and keys of `ids[start..end)` into the CPU cache. Tight loops let the CPU overlap the cache
+   * misses.
+   */
   prefetch(ids: ArrayLike<VersionId>, start: number, end: number): void {
     const { keys, versions } = this.#tables;
     let fetched = 0;

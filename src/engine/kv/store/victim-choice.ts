@@ -4,11 +4,11 @@ import type { ValueSegment } from "./value-segment.ts";
 
 /** A segment is garbage-collected when this fraction of it is dead, so segments take at most 1.5 times their live bytes. */
 const MIN_DEAD_FRACTION = 1 / 3;
-/** Each restart opens new segments. Small ones are merged when there are more than this many. */
+/** Small segments are merged when there are more than this many. They accumulate because every restart opens new segments. */
 const MAX_SMALL_SEGMENTS = 8;
 /**
- * A segment that still holds history is collected only if its dead bytes reach this fraction of the store's live bytes,
- * because compaction will soon discard the rest of it too.
+ * A segment that still holds uncompacted history is collected only if its dead bytes reach this fraction of the store's
+ * live bytes. Waiting is usually cheaper, because a compaction will soon free more of its records.
  */
 const MIN_DEAD_FRACTION_OF_STORE = 1 / 16;
 
@@ -17,13 +17,16 @@ export interface GcVictim {
   readonly handle: number;
   /** The number of the next record to move. */
   nextRecord: number;
-  /** The handle of the segment that receives the victim's changes, or -1 until one is moved. */
+  /** The handle of the new segment to which the uncompacted history is moved, or -1 until that segment is needed. */
   replacementHandle: number;
   /** How many damaged values were replaced by intact copies. */
   repairedValues: number;
 }
 
-/** Returns the segment that is collected next, with its handle; undefined if none is worth it. A damaged one comes first. */
+/**
+ * Chooses the next segment to garbage-collect, preferring a damaged one. Returns [handle, segment], or undefined if no
+ * segment is worth collecting.
+ */
 export function chooseVictim(
   segments: ReadonlyMap<number, ValueSegment>,
   allLiveBytes: number,

@@ -1,9 +1,9 @@
 /**
- * The field numbers of the messages in proto/etcd whose codecs are written by hand, because every read, write, event or renewal passes
- * them. Each constant has the name of its message, and a test checks it against the .proto file.
+ * Field numbers for the hand-written codecs of the most frequent etcd messages: reads, writes, watch events and lease
+ * renewals. Each constant is named after its message in proto/etcd, and a test compares it with the .proto file.
  */
 
-/** The field `header` of every response. */
+/** The field number of `header`, which is the same in every response. */
 export const HEADER = 1;
 export const RESPONSE_HEADER = { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 } as const;
 export const KEY_VALUE = {

@@ -1,6 +1,6 @@
 /**
- * Executes a range request with etcd's semantics for count, revision filters, order and limit. A page in key order
- * visits only its own keys.
+ * Executes a range request with etcd's semantics for count, revision filters, order and limit. A request that is sorted
+ * by key stops scanning at its limit.
  */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
@@ -11,7 +11,7 @@ import { VersionList, type IncludedFields, type VersionIds } from "../store/vers
 import type { RangeOperation, RangeResult } from "./transaction.ts";
 import { sortByValue } from "./value-order.ts";
 
-/** Returns why a revision cannot be read; null if it can. 0 stands for the present one. */
+/** Returns why a revision cannot be read, or null if it is readable. Revision 0 means the current revision. */
 export function revisionRefusal(
   { revision: latest, compactedRevision }: Pick<StoreReader, "revision" | "compactedRevision">,
   revision: Revision,
@@ -21,8 +21,8 @@ export function revisionRefusal(
 }
 
 /**
- * Reads a single-key range, and returns null for any other range. `present` is the revision for the response header,
- * and is the one read unless the operation specifies another.
+ * Executes a range request for a single key. Returns null if the range is not a single key. `present` is the store's
+ * current revision, which goes into the response header and is the default revision to read.
  */
 export function readSingleKey(
   store: StoreReader,
@@ -105,14 +105,14 @@ function* findVersionIds(
  */
 export function shouldReadLazily(store: StoreReader, operation: RangeOperation): boolean {
   const { range, limit, countOnly, sortBy } = operation;
-  // Sorts are not deferred: each needs much memory, and deferred ones could all run at the same time.
+  // Never sort lazily. A sort needs a lot of memory, and many lazy results could be evaluated at the same time.
   if (countOnly || sortBy !== "key" || hasRevisionFilters(operation)) return false;
   return (limit <= 0 || limit > store.stepKeys) && store.count(range) > store.stepKeys;
 }
 
 /**
- * Returns a lazy range result, which only counts the keys until it is read. Followers and log replay never read it, and
- * later entries do not wait for it.
+ * Returns a range result that counts its keys now, but looks them up only when it is read. Later log entries therefore
+ * do not wait for the lookup. Members that send no response, and log replay, skip the lookup entirely.
  */
 export function* lazyRangeResult(
   store: StoreReader,
@@ -134,7 +134,10 @@ export function* lazyRangeResult(
   return { kind: "range", revision: present, versions, more, count };
 }
 
-/** Returns whether the limit applies before any sorting. Without an order, etcd sorts only the first keys. */
+/**
+ * Returns whether the scan can stop at the limit. If a request has a sort target but no sort order or filter, etcd
+ * limits the keys first and sorts them afterwards.
+ */
 function isLimitedBeforeSort(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasRevisionFilters(operation));
 }

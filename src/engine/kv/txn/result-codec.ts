@@ -1,4 +1,4 @@
-/** Encodes the results of operations as the responses of etcd's service KV (proto/etcd/rpc.proto). */
+/** Encodes operation results as responses of etcd's KV service (proto/etcd/rpc.proto). */
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
@@ -23,7 +23,7 @@ const MAX_OPS_WITHOUT_READ_AHEAD = 16;
 
 const writer = new MessageWriter();
 
-/** Returns the response of etcd to an operation, without its header, which each server writes for itself. */
+/** Encodes an operation's result as an etcd response. The header is omitted, because it differs between members. */
 export function encodeResult(result: OperationResult): Buffer {
   writer.clear();
   writeResult(writer, result);
@@ -60,7 +60,7 @@ export function writeResponseOp(out: MessageWriter, result: OperationResult, isA
   const before = out.byteLength;
   writeResult(out, result, isAlone);
   const beforeHeader = out.byteLength;
-  // The header of a transaction within another one is empty, as in etcd.
+  // A nested transaction has an empty response header, as in etcd.
   if (result.kind !== "transaction") out.field(RESPONSE_HEADER.revision, result.revision);
   out.prependFieldHeader(HEADER, beforeHeader);
   out.prependFieldHeader(REQUEST_OP_FIELDS[result.kind], before);
@@ -75,7 +75,7 @@ export function encodeShortResult(result: OperationResult, maxBytes: number): By
   return writer.buffer.toString("latin1", writer.start);
 }
 
-/** Returns the size of what `encodeResult` returns, or else some number above `maxBytes`. It reads no value. */
+/** Computes a result's encoded size without reading any value. Stops counting once the size exceeds `maxBytes`. */
 export function resultBytes(result: OperationResult, maxBytes: number): number {
   if (result.kind === "transaction") {
     let bytes = varintFieldBytes(Number(result.succeeded));
@@ -86,26 +86,27 @@ export function resultBytes(result: OperationResult, maxBytes: number): number {
   let bytes = result.kind === "put" ? 0 : varintFieldBytes(result.count);
   if (result.kind === "range") bytes += varintFieldBytes(Number(result.more));
   const list = result.kind === "range" ? result.versions : result.former;
-  // Each version takes more than a byte, so a long lazy list exceeds the limit without being resolved.
+  // Each version takes at least one byte, so a list this long cannot fit. Returning early avoids evaluating a lazy
+  // list.
   if (list.length > maxBytes) return list.length;
   for (let at = 0; at < list.length && bytes <= maxBytes; at++)
     bytes += versionBytes(list.view(at), list.includedFields);
   return bytes;
 }
 
-/** Returns the encoded size of a ResponseOp, or some number above `maxBytes`. */
+/** Computes the encoded size of a ResponseOp. Stops counting once the size exceeds `maxBytes`. */
 export function responseOpBytes(result: OperationResult, maxBytes: number): number {
   const header = fieldBytes(result.kind === "transaction" ? 0 : varintFieldBytes(result.revision));
   return fieldBytes(fieldBytes(header + resultBytes(result, maxBytes)));
 }
 
-/** Returns all versions of a result. */
+/** Returns every list of key versions in a result, including those of nested transactions. */
 export function versionListsIn(result: OperationResult): readonly VersionList[] {
   if (result.kind === "transaction") return result.results.flatMap(versionListsIn);
   return [result.kind === "range" ? result.versions : result.former];
 }
 
-/** Writes KeyValues from the last to the first. */
+/** Writes versions as a repeated KeyValue field. Starts with the last one, because MessageWriter writes backwards. */
 function writeVersions(out: MessageWriter, field: number, versions: VersionList, isAlone: boolean): void {
   for (let at = versions.length - 1; at >= 0; at--)
     writeVersion(out, field, versions.view(at), versions.includedFields, isAlone && versions.length === 1);
@@ -158,7 +159,7 @@ export function versionBytes(version: EncodableVersion, shown: IncludedFields = 
   return fieldBytes(keyValueBytes(version, shown));
 }
 
-/** Returns the size of a KeyValue. */
+/** Returns the size of a version when it is encoded as an etcd KeyValue. */
 export function keyValueBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
   const { key, valueLength, createRevision, modRevision, lease } = version;
   const texts =

@@ -1,9 +1,8 @@
 /**
- * Decodes and encodes the requests of etcd's service KV (proto/etcd/kv.proto). The log contains a request as its client sent
- * it, and every server computes the answer.
+ * Decodes and encodes the requests of etcd's KV service (proto/etcd/rpc.proto). The log stores each request as the
+ * client sent it, and every member computes the response.
  *
- * Invalid requests are rejected as etcd rejects them, in the same order and with the same texts, on which its
- * clients depend.
+ * Validation runs in the same order as in etcd and uses the same error messages, because etcd's clients depend on them.
  */
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
@@ -26,7 +25,7 @@ import type {
   VersionField,
 } from "./transaction.ts";
 
-/** The number of an operation in RequestOp, and of its result in ResponseOp. */
+/** The protobuf field number of each kind of operation. RequestOp and ResponseOp use the same numbers. */
 export const REQUEST_OP_FIELDS = { range: 1, put: 2, delete: 3, transaction: 4 } as const;
 
 const SORT_ORDERS: readonly SortOrder[] = ["none", "ascending", "descending"];
@@ -34,7 +33,7 @@ const SORT_TARGETS: readonly VersionField[] = ["key", "version", "createRevision
 const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
 const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
-/** The first operand field of a Compare. The others follow in the order of the compare targets. */
+/** A Compare message has one operand field per target. They are numbered from here, in the order of `COMPARE_TARGETS`. */
 const FIRST_OPERAND_FIELD = COMPARE.version;
 
 /** etcd's `range_end` for "all keys from the start key on". */
@@ -50,7 +49,7 @@ export function keyRangeFromEtcd(key: ByteString, rangeEnd: ByteString): KeyRang
   return { start: key, end: rangeEnd === UNBOUNDED_RANGE_END ? null : rangeEnd };
 }
 
-/** Decodes a RequestOp. Throws RaftKvError "invalidArgument", also if it is empty. */
+/** Decodes a RequestOp. Throws RaftKvError "invalidArgument" if it is invalid or empty. */
 export function decodeOperation(
   cursor: MessageCursor,
   maxOperations = MAX_OPERATIONS,
@@ -167,7 +166,10 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
   return { kind: "delete", range: keyRangeFromEtcd(requireKey(key), rangeEnd), wantsFormer };
 }
 
-/** Decodes a TxnRequest. A nested transaction gets what its parent leaves of the operation limit, which also bounds the depth. */
+/**
+ * Decodes a TxnRequest. The operation limit of a nested transaction is its parent's limit minus the parent's own
+ * operations. This also bounds the nesting depth.
+ */
 export function decodeTransaction(
   cursor: MessageCursor,
   maxOperations = MAX_OPERATIONS,
@@ -229,7 +231,7 @@ function sortOptionOf<Name>(names: readonly Name[], number: number): Name {
   return name;
 }
 
-/** Returns an operation as a RequestOp. */
+/** Encodes an operation as a RequestOp. */
 export function encodeOperation(operation: KvOperation): Buffer {
   writer.clear();
   writeOperation(writer, operation);

@@ -1,9 +1,9 @@
 /**
- * Runs a transaction in three phases, so that a refused one changes nothing:
+ * Runs a transaction in three phases, so that a refused transaction changes nothing:
  *
- *   1. Compare, also in the transactions within it. All comparisons see the store as it was before.
- *   2. Check the operations that were chosen.
- *   3. Do them in their order. Ranges see the changes of the operations before them.
+ *   1. Evaluate the comparisons, including nested ones, against the store as it was before the transaction.
+ *   2. Validate the operations of the chosen branches.
+ *   3. Execute those operations in order. A range sees the changes of earlier operations.
  */
 import { defined, unreachable } from "../../../base/assert.ts";
 import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
@@ -91,7 +91,7 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
   return { kind: "done", result: yield* executeBranch(run, decided, operations) };
 }
 
-/** Returns the operations that the comparisons choose. Changes nothing. */
+/** Evaluates a transaction's comparisons, and returns the operations that would run. Does not change the store. */
 export function* chosenOperations(
   run: TxnContext,
   transaction: TxnOperation,
@@ -99,7 +99,7 @@ export function* chosenOperations(
   return flattenOperations(yield* chooseBranch(run, transaction), []);
 }
 
-/** Returns the oldest revision that a transaction names; Infinity if there is none. */
+/** Returns the oldest revision that any range in the operation explicitly requests, or Infinity if none does. */
 export function oldestRevisionOf(operation: KvOperation): Revision {
   if (operation.kind === "range") return operation.revision > 0 ? operation.revision : Infinity;
   if (operation.kind !== "transaction") return Infinity;
@@ -147,8 +147,8 @@ function* matchesWholeRange(run: TxnContext, comparison: TxnComparison): Steps<b
 }
 
 /**
- * Compares a value, and waits for its repair if it is damaged. If no member has a copy, a writing transaction tests
- * equality by length and checksum.
+ * Evaluates a value comparison, and waits for a repair if the stored value is damaged. If no member has an intact copy,
+ * a transaction that writes decides "equal" and "notEqual" from the stored length and checksum.
  */
 function* matchesValue(
   run: TxnContext,
@@ -175,8 +175,8 @@ function* matchesValue(
 }
 
 /**
- * Returns the damaged value to wait for, or rethrows `error`. A log entry waits even for a lost value, because members
- * could otherwise diverge.
+ * Returns `error` if it is a damaged value worth waiting for, and otherwise rethrows it. A transaction that writes
+ * waits even if no intact copy was found, because failing on only this member would make the members diverge.
  */
 function damagedValueToAwait({ writer }: TxnContext, error: unknown): DamagedValue {
   if (error instanceof DamagedValue && (error.mayBeRepaired || (writer !== undefined && error.hasNoCopy)))
@@ -279,7 +279,8 @@ function* executeBranch(
     else if (operation.kind === "put") {
       const value = operation.value ?? (yield* readCurrentValue(store, operation));
       results.push(put(store, requireWriter(run), operation, value));
-      // Puts with `ignore_value` can copy far more data than the request holds, so yield to let storage write it.
+      // Puts with `ignore_value` rewrite the old value, so a small request can buffer a lot of data. Yield so that the
+      // data can be flushed to disk.
       if (operation.value === null && pace.spend(value.length / BYTES_PER_WORK_UNIT)) yield;
     } else if (operation.kind === "delete") {
       const former: VersionId[] = [];
@@ -309,7 +310,10 @@ function* executeBranch(
   return { kind: "transaction", succeeded, results };
 }
 
-/** Reads a range. While applying an entry, a long range is read lazily if no later operation can change its revision. */
+/**
+ * Reads a range. In a transaction that writes, a long range is read lazily, unless a later write in the same
+ * transaction could change the result.
+ */
 function executeRange(
   { store, writer, pace }: TxnContext,
   operation: RangeOperation,
@@ -335,8 +339,8 @@ function* sortedByValue(run: TxnContext, operation: RangeOperation): Steps<Opera
       return yield* readRange(run.store, operation, requireWriter(run).pendingRevision, run.pace);
     } catch (error) {
       if (error instanceof DamagedValue && error.isLossAccepted) {
-        // Skip the sort, which affects only the response. The response fails anyway, because it includes the lost
-        // value.
+        // A value in the range is lost, so the sort cannot finish. Return the whole range unsorted instead. The
+        // transaction's writes then still apply, and only its response fails, on the lost value.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
         return yield* readRange(run.store, unsorted, requireWriter(run).pendingRevision, run.pace);
       }
@@ -345,7 +349,10 @@ function* sortedByValue(run: TxnContext, operation: RangeOperation): Steps<Opera
   }
 }
 
-/** Returns the current value for a put with `ignore_value`. Waits for a damaged value, unless it is lost for good. */
+/**
+ * Returns the current value for a put with `ignore_value`. If the value is damaged, waits for its repair. If it is lost
+ * for good, returns a placeholder.
+ */
 function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
   for (;;) {
     const version = store.at(key, Infinity);

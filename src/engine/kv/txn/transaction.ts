@@ -1,6 +1,6 @@
 /**
- * A transaction compares, and then does one of two lists of operations. It takes effect as a whole, in one revision. These
- * are the transactions of etcd, which proto/etcd/ describes.
+ * The types of etcd's transactions (proto/etcd/). A transaction evaluates its comparisons, and then runs one of two
+ * lists of operations atomically, in a single revision.
  */
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
@@ -51,7 +51,7 @@ export interface RangeOperation {
   readonly countOnly: boolean;
   /** The server may answer from its own state, which may be out of date. */
   readonly serializable: boolean;
-  /** The result has no values. */
+  /** Whether the result omits values. */
   readonly keysOnly: boolean;
   /** Filters on the mod and create revisions. 0 disables a filter. */
   readonly minModRevision: Revision;
@@ -71,7 +71,10 @@ export interface TxnComparison {
   readonly operand: number | bigint | ByteString | ByteRange;
 }
 
-/** The revision in an operation's response header. It advances with the transaction's first change. */
+/**
+ * The revision in an operation's response header. Operations before the transaction's first change report the old
+ * revision, and all others report the new one.
+ */
 interface ResultRevision {
   readonly revision: Revision;
 }

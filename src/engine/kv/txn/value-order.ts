@@ -1,8 +1,9 @@
 /**
- * Sorts versions by their values, which are on disk and may not fit into memory. Each value is compared with one pivot
- * value, and only a summary is kept: its side of the pivot, the length of their common prefix, and its next 24 bytes.
- * Summaries sort like their values. Ties are sorted again with a new pivot, so most values are read once, however long
- * their common prefix is.
+ * Sorts key versions by their values, which are on disk and may not fit into memory. Each value is read, compared with
+ * a pivot value, and reduced to a small summary: whether it is below or above the pivot, the length of the prefix that
+ * it shares with the pivot, and the next 24 bytes. Summaries sort in the same order as the values. Values with equal
+ * summaries are sorted again with a new pivot. Most values are therefore read only once, even if they share a long
+ * prefix.
  *
  * Example: with the pivot "user/50", "user/42" becomes (below, 5, "42"), and "user/57" becomes (above, 6, "7").
  */
@@ -14,8 +15,11 @@ import { THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
 
 /**
- * Values are sorted by fixed-size summaries of eight 32-bit words: the value's rank relative to a pivot value, the 24
- * bytes after their common prefix, and the number of those bytes (25 if the value is longer).
+ * Each value is represented in the sort by a summary of eight 32-bit words:
+ *
+ *   0     the value's rank relative to a pivot value
+ *   1-6   the 24 bytes that follow the prefix shared with the pivot
+ *   7     how many bytes follow that prefix, capped at 25
  */
 const SUMMARY_WORDS = 8;
 const SUMMARY_VALUE_BYTES = 4 * (SUMMARY_WORDS - 2);
@@ -52,7 +56,10 @@ export function* sortByValue(
   }
 }
 
-/** Returns the positions of the summaries, with at least the first `count` and their ties in sorted order. */
+/**
+ * Returns the positions of the summaries in sorted order. Sorting may stop once the first `count` positions, and any
+ * that tie with them, are final.
+ */
 function* sortSummaries(
   summaries: Int32Array,
   direction: number,
@@ -115,7 +122,7 @@ function* summarizeValues(store: StoreReader, ids: VersionIds, pace: WorkBudget)
 function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int32Array, at: number): void {
   const shared = commonPrefixLength(value, pivot, Math.min(length, pivot.length));
   const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
-  // The longer its common prefix with the pivot, the closer a value ranks to it, on either side.
+  // The rank is negative below the pivot and positive above it. A longer common prefix brings it closer to 0.
   summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
   for (let n = 0, word = 0; n < SUMMARY_VALUE_BYTES; n++) {
     word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);
@@ -125,7 +132,7 @@ function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int3
   summaries[at + SUMMARY_WORDS - 1] = Math.min(length - shared, LENGTH_IF_TRUNCATED);
 }
 
-/** Returns how many of their first `length` bytes two buffers share. */
+/** Returns the length of two buffers' common prefix, up to `length`. */
 function commonPrefixLength(a: Buffer, b: Buffer, length: number): number {
   let shared = 0;
   while (shared < length && shared < THRESHOLDS.valueLoopBytes && a[shared] === b[shared]) shared++;

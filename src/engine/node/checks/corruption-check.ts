@@ -1,9 +1,13 @@
 /**
- * The leader compares the states of all members from time to time (rule D2). A round writes nothing to the log unless an alarm changes.
+ * The leader periodically compares the state hashes of all members (rule D2). A check writes to the log only if an
+ * alarm changes.
  *
- *   1. It names the last index of its log. Nobody has applied more, so each member can hash its state there (state-hasher.ts).
- *   2. It asks until each member has answered with its hash, is silent, or had passed the index when the request arrived.
- *   3. It raises and ends alarms (corruption-alarms.ts). A member stops when it applies an alarm that proves it wrong.
+ *   1. The leader asks each member to hash its state at the leader's last log index (state-hasher.ts). No member can
+ *      have applied a later entry yet.
+ *   2. It polls each member until that member returns a hash, fails to respond, or reports that it has passed the
+ *      index.
+ *   3. It raises or clears CORRUPT alarms (corruption-alarms.ts). A member stops when it applies an alarm which shows
+ *      that its own hash differs from the majority's.
  */
 import type { Command } from "../../kv/commands/command.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
@@ -17,11 +21,14 @@ import { UNKNOWN_MEMBER_ID } from "../../kv/cluster-info.ts";
 const POLL_MS = 250;
 const IDLE_POLL_MS = 1000;
 /**
- * After the first state hash arrives, the other members get this long plus four times what the first took. So a slow
- * member cannot block the corruption check.
+ * Keeps a slow member from blocking a corruption check. If the first hash arrives after time T, the check waits at most
+ * this long plus 4 * T for the other hashes.
  */
 const HASH_TIMEOUT_MS = 10_000;
-/** How often a corruption check is retried at once because a member had already applied entries beyond the index to hash. */
+/**
+ * A corruption check is repeated immediately if a member had already passed the log index to hash. This limits the
+ * number of such retries in a row.
+ */
 const MAX_IMMEDIATE_RETRIES = 3;
 /** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */
 const LIVENESS_REQUEST: HashState = { kind: "hashState", index: 0, round: 0 };

@@ -1,6 +1,6 @@
 /**
- * The stall threshold: far above a busy disk's latency, but short enough for a new leader to serve calls before they
- * time out.
+ * A disk write that takes this long counts as stalled. The value is far above a busy disk's latency, but leaves time to
+ * elect a new leader before client calls time out.
  */
 const STALL_THRESHOLD_MS = 3000;
 

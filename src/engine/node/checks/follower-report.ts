@@ -1,9 +1,10 @@
 /**
- * What a follower adds to its replies, so that the leader can tell its own faults from those of its followers (leader-fitness.ts).
+ * Collects the health information that a follower adds to its replies. The leader uses it to distinguish its own faults
+ * from those of its followers (leader-fitness.ts).
  *
- * Heartbeats and their replies use the leader's connections. Forwarded writes and reads use the follower's connections,
- * and a firewall may block only those. So a follower calls its leader once a second, and reports when no call is
- * answered.
+ * Heartbeats travel on connections that the leader opens. Forwarded writes and reads travel on connections that the
+ * follower opens, and a firewall may block only that direction. A follower therefore probes its leader once a second,
+ * and reports when the probes go unanswered.
  */
 import { votersOf } from "../../raft/configuration.ts";
 import { hasMajority } from "../../raft/quorum.ts";
@@ -15,13 +16,16 @@ import type { Transport } from "../transport.ts";
 const LEADER_PROBE_INTERVAL_MS = 1000;
 /** The delay before a failed call to the leader is retried. */
 const RETRY_MS = 200;
-/** The leader is reported unreachable after this long. It exceeds a call's deadline, so one lost call is not enough. */
+/**
+ * A follower reports its leader as unreachable when its probes have gone unanswered for this long. This exceeds a
+ * probe's timeout, so a single lost probe does not trigger the report.
+ */
 const UNREACHABLE_AFTER_MS = 2000;
 const SLOW_WRITE_MS = 500;
 
 /**
- * The state of the periodic test requests by which a follower checks that it can reach one term's leader. Times use
- * FollowerReport's tick-based clock.
+ * Tracks the periodic requests by which a follower tests its connection to the leader of `term`. All times are measured
+ * with `FollowerReport.#nowMs`.
  */
 interface LeaderProbes {
   readonly term: Term;
@@ -77,9 +81,9 @@ export class FollowerReport {
     });
     if (this.#nowMs < calls.nextProbeAtMs) return;
     calls.nextProbeAtMs = Infinity;
-    // Test the connection with ReadIndex if this follower and the leader form a majority, because the leader can then
-    // answer without heartbeats. After a failure, use "versions": every release answers it without waiting for its disk
-    // or state machine, so no answer means that the leader is unreachable.
+    // Probe with ReadIndex if this follower and the leader form a majority, because the leader then needs no heartbeats
+    // to answer. Otherwise, and after a failed probe, send a "versions" request. Every release answers that without
+    // using its disk or state machine, so a missing answer means that the leader is unreachable.
     const voters = votersOf(configuration);
     const isCheap =
       calls.unansweredSinceMs === Infinity &&

@@ -40,12 +40,15 @@ export class HistoryGuard {
   readonly #node: NodeContext;
   readonly #execute: (command: Command) => Promise<CommandOutcome>;
   readonly #logSummaryReader: HistoryReader;
-  /** Distinguishes this process from other runs of the member, which may lead the same term after a disk rollback. */
+  /**
+   * A unique id of this process. The member id and term do not identify a leader, because after a disk rollback the
+   * same member can lead the same term again with a different log.
+   */
   readonly #runId: number;
   #acceptedLeader: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
   readonly #acceptedTermByFollower = new Map<MemberId, Term>();
-  /** For each member with a diverged log, its log checksum. The value is undefined until its CORRUPT alarm is committed. */
+  /** The log checksum of each member whose log has diverged. A member maps to undefined until its CORRUPT alarm is committed. */
   readonly #divergedChecksums = new Map<MemberId, number | undefined>();
   readonly #lastConflictAtMs = new Map<MemberId, number>();
 
@@ -66,7 +69,7 @@ export class HistoryGuard {
     };
   }
 
-  /** Returns whether a member has recently sent a history that conflicts with this member's. */
+  /** Returns whether member `id` has recently sent a log summary that conflicts with the local log. */
   hasRecentConflictWith(id: MemberId): boolean {
     return this.#node.clock.nowMs() < (this.#lastConflictAtMs.get(id) ?? -Infinity) + CONFLICT_EXPIRY_MS;
   }
@@ -130,7 +133,7 @@ export class HistoryGuard {
       this.#acceptedTermByFollower.get(to) === term
         ? undefined
         : { ...this.#logSummaryReader.read(), term, outvoted: this.#divergedChecksums.get(to) };
-    // Spreading the request would cost several times as much.
+    // Copy the fields one by one, because an object spread is several times slower.
     const guarded: AppendEntries = {
       kind,
       term,

@@ -1,13 +1,15 @@
 /**
- * Makes a leader give up leadership when its heartbeats arrive, but it cannot serve (rule E13). It resigns only if the
- * affected followers are a majority of the voters, are reachable, and have free disk space. There are two cases:
+ * Makes a leader resign if it cannot serve clients although its heartbeats get through (rule E13). Two faults are
+ * detected:
  *
- *   - They report that they cannot call the leader (follower-report.ts). The leader transfers its leadership.
- *   - They lack entries and get none, although no data is in transit and their disks are not slow. A transfer of leadership needs
- *     the whole log at the successor, so the leader steps down.
+ * - Followers report that they cannot call the leader (follower-report.ts). The leader then transfers its leadership.
+ * - Followers are behind and make no progress, although no data is in transit and their disks are not slow. The leader
+ *   then steps down, because a transfer would need a follower with the complete log.
  *
- * If all members have the same fault, another leader is no better. So a member that has given up leadership does so again only after
- * one leader has served for a while, or after a minute.
+ * The fault must affect a majority of the voters. Only reachable followers with free disk space count.
+ *
+ * A new leader does not help if all members have the same fault. After resigning, a member therefore does not resign
+ * again until a minute has passed, or some leader has been healthy for a while.
  */
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
@@ -21,7 +23,10 @@ import type { LeaderFault } from "../node-event.ts";
 const CHECK_EVERY_MS = 100;
 /** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
 const STALL_TIMEOUT_MS = 2500;
-/** The cooldown between two resignations ends early once a leader has been healthy for this many times `#stallTimeoutMs`. */
+/**
+ * A leader counts as healthy after this many times `#stallTimeoutMs` without a fault. A member that resigned earlier
+ * may then resign again without waiting for its cooldown.
+ */
 const STALL_TIMEOUTS_UNTIL_HEALTHY = 2;
 /** The minimum time between two resignations of this member, as a multiple of `#stallTimeoutMs`. By default it is one minute. */
 const COOLDOWN_IN_STALL_TIMEOUTS = 24;

@@ -1,20 +1,20 @@
 /**
- * Tells the core when the leader's process is evidently gone, so that a crash does not cost an election timeout (rule E12).
+ * Detects that the leader's process has exited, so that an election can start before the election timeout (rule E12).
  *
- * A follower holds an idle connection to its leader. The system closes it when the process ends, but not when the process
- * is slow or paused. The evidence is one of these:
+ * Each follower keeps an idle connection to the leader. The operating system closes it when the leader's process exits,
+ * but not when the process is slow or paused. The leader is considered gone in any of these cases:
  *
- *   - The connection has just closed, and a new one is refused.
- *   - The connection has closed, and the server answers that it does not lead. It has restarted.
- *   - A connection is refused, and a heartbeat is overdue. A refusal alone proves nothing: a firewall or a full port may
- *     refuse all followers of every new leader.
+ * - The connection has just closed, and a new one is refused.
+ * - The connection has closed, and the member replies that it is not the leader, so it must have restarted.
+ * - A connection is refused, and a heartbeat is overdue. A refusal alone is not enough, because a firewall or a
+ *   connection limit could then depose every new leader.
  */
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { RaftOptions } from "../../raft/options.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { ConnectionEnd, Transport } from "../transport.ts";
 
-/** How often to retry the idle connection that monitors the leader, as long as the leader's heartbeats still arrive. */
+/** The interval between attempts to reopen the idle connection to the leader, while its heartbeats still arrive. */
 const RETRY_MS = 1000;
 
 interface WatchedLeader {
@@ -65,9 +65,9 @@ export class LeaderWatch {
   }
 
   /**
-   * Returns whether a refused connection would now count as evidence of a leader crash: a heartbeat is overdue, or the
-   * monitoring connection closed within the last few ticks. Those ticks are needed because a dead leader's last
-   * messages can arrive after the first refusal, and make this member follow it again.
+   * Returns true if a heartbeat is overdue, or if the connection to the leader closed within the last few ticks. A
+   * refused connection then counts as a crash. The suspicion lasts several ticks, because delayed messages from a dead
+   * leader can make this member follow it again, and the crash must then be reported again.
    */
   #isLeaderCrashSuspected({ disconnectedAtTick }: WatchedLeader): boolean {
     const { raft, raftOptions } = this.#parts;
@@ -89,7 +89,7 @@ export class LeaderWatch {
     if (end === "refused" && this.#isLeaderCrashSuspected(watched)) this.#reportLeaderGone(watched);
     if (end !== "closed") return;
     watched.disconnectedAtTick = this.#nowTick;
-    // At most one attempt per tick, in case the leader closes every connection at once.
+    // Reconnect at most once per tick, to avoid a busy loop if the leader closes every connection immediately.
     if (watched.connectedAtTick < this.#nowTick) this.#connect(watched);
     this.#parts.transport.send(watched.id, { kind: "readIndex" }, (reply) => {
       if (reply?.kind === "readIndexReply" && reply.readIndex === null) this.#reportLeaderGone(watched);

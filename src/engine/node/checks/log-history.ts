@@ -1,4 +1,4 @@
-/** Summarizes a member's log, and compares two summaries to detect diverged histories (rule D5). */
+/** Summarizes a member's log, and compares two summaries to detect logs that have diverged (rule D5). */
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
 import { LineageRecorder, MAX_LINEAGE_SAMPLES, sampleChecksumAt } from "../../kv/state/lineage.ts";
@@ -8,7 +8,10 @@ import type { NodeContext } from "../node-parts.ts";
 
 const MAX_TERMS = 256;
 
-/** Builds this member's log summary, by extending the applied state's lineage over the unapplied entries. */
+/**
+ * Builds the summary of this member's log that peers use to detect divergence. Its checksums cover both applied and
+ * unapplied entries.
+ */
 export class HistoryReader {
   readonly #node: Pick<NodeContext, "raft" | "machine">;
   /** Caches the lineage (running checksum) over the unapplied entries, so that each entry is read only once. */
@@ -36,8 +39,8 @@ export class HistoryReader {
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
     let index = isValid ? tail.index : machine.appliedIndex;
-    // Add the unapplied entries to the log's running checksum, if the cluster version has that checksum. The entries
-    // must be in memory, which they are not during log replay or just before a snapshot is installed.
+    // Add the unapplied entries to the log's running checksum, if the cluster version supports it. Skip this if the
+    // entries are not in memory, as during log replay or just before a snapshot is installed.
     if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= firstCachedIndex)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
     this.#unappliedLineageCache = { index, term: raft.termAt(index), recorder };
@@ -59,7 +62,7 @@ export class HistoryReader {
   }
 }
 
-/** Returns whether two logs have committed different entries, or differ up to an entry with the same index and term. */
+/** Returns true if two logs have committed different entries, or violate Raft's Log Matching property. */
 export function haveLogsDiverged(a: LogHistory, b: LogHistory): boolean {
   return (
     logsDifferUpTo(a, b, Math.min(a.commitIndex, b.commitIndex)) ||
@@ -71,8 +74,11 @@ export function haveLogsDiverged(a: LogHistory, b: LogHistory): boolean {
 }
 
 /**
- * Returns whether a member must not follow a leader: their logs are forked, or the leader lacks entries that are committed or of its
- * own term. Missing entries prove data loss only if the leader's summary is newer than the member's, because the leader's log keeps growing.
+ * Returns whether a member must refuse to follow a leader. That is the case if their logs have diverged, or if the
+ * leader has lost entries. A leader must have all of the member's committed entries, and all entries of its own term.
+ *
+ * An outdated summary of the leader can also lack entries. The result therefore proves a loss only if `leader` was read
+ * after `member`.
  */
 export function conflictsWithLeaderLog(member: LogHistory, leader: LogHistory): boolean {
   if (haveLogsDiverged(member, leader)) return true;
@@ -98,7 +104,10 @@ function termAt({ terms }: LogHistory, index: LogIndex): Term | null {
   return terms.find(({ first, last }) => first <= index && index <= last)?.term ?? null;
 }
 
-/** Returns the lineage checksum at an index: 0 before the lineage began, and null if that sample was dropped. */
+/**
+ * Returns the checksum of the last lineage sample at or before `index`. Returns 0 if sampling began after `index`, and
+ * null if the sample may have been discarded.
+ */
 function checksumAt({ waypoints }: LogHistory, index: LogIndex): number | null {
   return sampleChecksumAt(waypoints, index) || (waypoints.length < MAX_LINEAGE_SAMPLES ? 0 : null);
 }

@@ -10,7 +10,7 @@ import type { MemberId } from "../../raft/entry.ts";
 export type StallCause = "disk" | "commit";
 
 export class NodeHealth {
-  /** When this member last led, or had a message from a leader; null if it never has. */
+  /** The last time at which this member was the leader or heard from one. Null if neither has happened yet. */
   leaderSeenMs: number | null = null;
   readonly #context: NodeContext;
   readonly #proposer: Proposer;
@@ -58,7 +58,7 @@ export class NodeHealth {
     return this.#context.storage.snapshotInfo?.totalBytes ?? 0;
   }
 
-  /** Whether the disk is nearly full, apart from the reserve file. */
+  /** Whether the disk is nearly full. The space held by the emergency reserve file does not count as free. */
   get isDiskShort(): boolean {
     return this.#context.diskSpace.isNearlyFull;
   }
@@ -67,7 +67,7 @@ export class NodeHealth {
     return this.#context.machine.size;
   }
 
-  /** Writes of clients: how many wait to be committed, and how many have ended with an unknown outcome. */
+  /** The number of client writes that are waiting to commit (`pending`), and that ended with an unknown outcome (`failed`). */
   get proposals(): { readonly pending: number; readonly failed: number } {
     return { pending: this.#proposer.writes.count, failed: this.#proposer.writes.unknownCount };
   }

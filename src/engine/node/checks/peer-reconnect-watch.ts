@@ -1,7 +1,7 @@
 /**
- * Starts an election early when a peer becomes reachable and there is no leader, as after a restart or a partition
- * (rule E15). The election timeout protects a slow leader, so it need not be awaited here. If a leader does exist, its
- * followers deny the pre-vote.
+ * Starts an election early when a peer becomes reachable and no leader is known, as after a restart or a partition
+ * (rule E15). Skipping the election timeout cannot disrupt an existing leader, because its followers would deny the
+ * pre-vote.
  */
 import { votersOf } from "../../raft/configuration.ts";
 import type { Term } from "../../raft/entry.ts";
@@ -10,8 +10,8 @@ import type { NodeContext } from "../node-parts.ts";
 import type { Transport } from "../transport.ts";
 
 /**
- * No early election starts for this long after startup, so that the member can first find out whether it is a duplicate
- * or its cluster was replaced.
+ * No early election starts for this long after startup. That gives the member time to detect that another process uses
+ * its id, or that its cluster has been replaced.
  */
 const STARTUP_DELAY_MS = 150;
 
@@ -25,8 +25,8 @@ export class PeerReconnectWatch {
   #term: Term;
   #hasVoted: boolean;
   /**
-   * The number of reachable peers at the last poll. An increase triggers an election, so it is set to Infinity to
-   * prevent one while there is a leader or a candidate.
+   * The number of reachable peers at the last poll. An increase triggers an early election. Setting this to Infinity
+   * disables the trigger while there is a leader or a candidate.
    */
   #reachablePeerCount = 0;
   /**
@@ -61,7 +61,8 @@ export class PeerReconnectWatch {
     if (leaderId !== null || this.#campaignDelayTicks > 0) return;
     const before = this.#reachablePeerCount;
     this.#reachablePeerCount = transport.reachPeers?.() ?? 0;
-    // Wait for a reachable majority: a candidate that cannot win would deny the pre-votes of those that can.
+    // Campaign only if a majority is reachable. Otherwise this member could not win, and as a candidate it would deny
+    // its pre-vote to members that can.
     if (
       this.#reachablePeerCount <= before ||
       2 * (this.#reachablePeerCount + 1) <= votersOf(configuration).length
@@ -72,8 +73,9 @@ export class PeerReconnectWatch {
   }
 
   /**
-   * Gives the candidate of a new term a short time to win before this member campaigns. The time is short because a
-   * candidate that does not get this member's vote has an older log, and may lose.
+   * Briefly delays this member's campaign, so that the candidate that started the new term can win. `tick` extends the
+   * delay if this member votes for the candidate. Otherwise the candidate's log is behind and it may lose, so a long
+   * wait would be wasted.
    */
   #delayCampaignForNewTerm(term: Term): void {
     this.#term = term;

@@ -25,7 +25,10 @@ export class KeyIndex {
   readonly #versions: VersionTable;
   /** The leaves of the index. Each holds pairs of a KeyRef and the key's latest VersionId, sorted by key. */
   readonly #leaves: Uint32Array[] = [new Uint32Array(2 * MAX_KEYS_PER_LEAF)];
-  /** The leaves' lower bounds have a separate table, which keeps them together in the CPU cache. */
+  /**
+   * Holds the key bytes of each leaf's lower bound. A table of their own keeps these keys close together, which reduces
+   * CPU cache misses.
+   */
   readonly #lowerBoundKeys = new KeyTable();
   /** The inclusive lower bound of each leaf's keys. The first leaf's bound is never read. */
   readonly #leafLowerBounds: KeyRef[] = [0];
@@ -76,8 +79,7 @@ export class KeyIndex {
   #search(key: ByteString): IndexPosition {
     const bounds = this.#leafLowerBounds;
     let number = 0;
-    // Comparisons skip the prefix that the key shares with both search bounds, because all keys between them share it
-    // too.
+    // Every key between the two search bounds starts with the bounds' common prefix, so comparisons skip that prefix.
     let sharedBelow = 0;
     let sharedAbove = 0;
     for (let end = bounds.length; end - number > 1;) {
@@ -116,8 +118,8 @@ export class KeyIndex {
   }
 
   /**
-   * Returns the latest version of the key that the last `seek` looked for, or NO_VERSION if it is absent. `place` is
-   * that seek's result.
+   * Returns the latest version of the key that was last passed to `seek`, or NO_VERSION if the key is not in the index.
+   * `place` must be the position that `seek` returned.
    */
   versionAtSeek(place: IndexPosition): VersionId {
     return this.#lastSeekFoundKey ? this.latestVersionAt(place) : NO_VERSION;
@@ -160,7 +162,10 @@ export class KeyIndex {
     if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
   }
 
-  /** Fills an empty index with pairs of a key and its latest version, in the order of the keys. Each leaf keeps free slots. */
+  /**
+   * Bulk-loads an empty index from (KeyRef, latest VersionId) pairs that are sorted by key. Leaves are filled to three
+   * quarters, to leave room for inserts.
+   */
   fill(pairs: Uint32Array): void {
     const leafKeys = Math.floor((3 / 4) * this.leafKeys);
     this.#lastSeekKey = null;
@@ -199,9 +204,9 @@ export class KeyIndex {
   }
 
   /**
-   * Calls `visit` for the first `maxKeys` keys of the range, or for the last ones, backwards. `visit` may `replace`, and ends
-   * the visit by returning false. Returns the rest of the range; null if there is none. Keys that have not changed from
-   * the revision `since` on may be left out.
+   * Calls `visit` for up to `maxKeys` keys of the range, in descending order if `isBackwards`. Keys last changed before
+   * revision `since` may be skipped. The callback may call `replace`, and can stop the scan by returning false. Returns
+   * the unvisited rest of the range if `maxKeys` was reached, and otherwise null.
    */
   visit(
     range: KeyRange,
@@ -230,7 +235,7 @@ export class KeyIndex {
     }
   }
 
-  /** Counts the keys in a range. `live` excludes deleted keys, while `all` includes those that are still in the index. */
+  /** Counts the keys in a range. `live` counts existing keys, and `all` also counts deleted keys that are still in the index. */
   count(range: KeyRange): { readonly live: number; readonly all: number } {
     const [start, end] = this.#positionsOf(range);
     if (end <= start) return { live: 0, all: 0 };

@@ -1,6 +1,7 @@
 /**
- * Finds old versions of keys that have very many. A reader that walks far along a chain records a pointer to every 16th version, and later readers
- * start at the nearest one. So a put pays nothing, and only chains that are read take memory: about a byte for each version.
+ * Speeds up reads at old revisions of keys that have many versions. A key's versions form a linked list. A read that
+ * walks far along the list saves a pointer to every 16th version, and later reads start at the nearest pointer. Puts do
+ * no extra work, and the pointers take about one byte per version walked.
  */
 import { binarySearchFirst } from "../../../../base/bisect.ts";
 import type { Revision } from "../../key-version.ts";

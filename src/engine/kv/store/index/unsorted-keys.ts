@@ -13,7 +13,10 @@ export type KeyId = number;
 const SLOTS_PER_RECORD = 1.5;
 
 export class UnsortedKeys {
-  /** Each key's reference and latest version, indexed by KeyId. The caller updates `latestVersionIds`, which starts as NO_VERSION. */
+  /**
+   * `keyRefs` and `latestVersionIds` are both indexed by KeyId. A key's latest version is NO_VERSION until the caller
+   * sets it.
+   */
   readonly keyRefs: Uint32Array;
   readonly latestVersionIds: Uint32Array;
   readonly #keys: KeyTable;
@@ -96,8 +99,8 @@ export class UnsortedKeys {
   }
 
   /**
-   * Returns pairs whose first elements are the key numbers in key order. Sorts by the first 4 bytes in which keys
-   * differ, and then sorts each run of ties by the next 4.
+   * Sorts the KeyIds by key, and returns them in the even elements of an array. Keys are sorted by the first 4 bytes
+   * after their common prefix. Each group of ties is then sorted again in the same way.
    */
   #sortKeyIds(): Uint32Array {
     const count = this.#count;
@@ -155,7 +158,10 @@ export class UnsortedKeys {
     return Math.max(shared, known);
   }
 
-  /** Stores each key's 4 bytes at `depth`, zero-padded, as its sort word. If all keys end before that, stores their lengths. */
+  /**
+   * Sets each key's 32-bit sort value to its 4 bytes at offset `depth`, padded with zeros. If no key is longer than
+   * `depth`, the key lengths are used instead.
+   */
   #loadSortWords(halves: Uint32Array, first: number, end: number, depth: number): void {
     const keys = this.#keys;
     let longest = 0;

@@ -1,10 +1,10 @@
 /**
- * Deletes keys in batches. A range deletion blocks later writes, so it has its own tight loops: sharing the code of
- * puts would make the JIT recompile that code.
+ * Deletes keys in batches. A range deletion blocks later writes, so it must be fast. It has its own loops, because
+ * sharing code with puts would make the JIT recompile that code.
  *
- * A deletion large enough to fill about a segment first updates only the index. It reserves a segment, and writes its
- * records in the background. That is safe because the log keeps the entry until the next checkpoint, which waits for
- * all records. Nothing is freed or garbage-collected between the commit and the last record.
+ * A very large deletion updates only the index at first. It reserves a segment, and writes its tombstones there in the
+ * background. This is crash-safe: the deletion stays in the Raft log until the next checkpoint, and a checkpoint waits
+ * for all tombstones. Nothing is freed or garbage-collected until the last tombstone is written.
  */
 import { NO_LEASE, type Revision } from "../../key-version.ts";
 import type { ChangeNumber } from "../history.ts";
@@ -19,7 +19,10 @@ import type { WorkBudget, Steps } from "../../steps.ts";
 /** Called with the last live version of each deleted key. */
 type OnDeleted = (former: VersionId) => void;
 
-/** The deletions [`next`, `end`) whose records are yet to be written to the segment `handle`. */
+/**
+ * The deletions whose tombstones have yet to be written to the segment `segmentHandle`. Their change numbers are in
+ * [next, end).
+ */
 interface DeferredRecords {
   next: ChangeNumber;
   end: ChangeNumber;
@@ -40,7 +43,7 @@ export class KeyDeleter {
     return this.#deferredTombstones !== null;
   }
 
-  /** Deletes the live keys at these index positions. Returns how many there were. */
+  /** Deletes the live keys at the given index positions. Returns the number of keys deleted. */
   remove(places: readonly IndexPosition[], revision: Revision, deleted: OnDeleted): number {
     const { history } = this.#store;
     const first = history.end;
@@ -57,7 +60,10 @@ export class KeyDeleter {
     return history.end - first;
   }
 
-  /** Starts to defer writing tombstones until after `endRangeDeletion`, if the rest of the deleted range has many keys. */
+  /**
+   * Prepares to delete the keys in `rest`. If there are many, their tombstones are not written to disk until after
+   * `endRangeDeletion`.
+   */
   *beginRangeDeletion(rest: KeyRange, pace: WorkBudget): Steps<void> {
     const { history, segments } = this.#store;
     const recordBytes = RECORD_HEAD_BYTES * this.#store.count(rest);
@@ -92,7 +98,10 @@ export class KeyDeleter {
     return true;
   }
 
-  /** Adds deletions to the index and the history. They point to the segment `handle` until their records are written. */
+  /**
+   * Adds tombstones to the in-memory index and history. `handle` is their provisional segment, until their records are
+   * written.
+   */
   #addTombstonesToIndex(
     places: readonly IndexPosition[],
     revision: Revision,
@@ -102,7 +111,7 @@ export class KeyDeleter {
     const store = this.#store;
     const { index, versions, history } = store;
     let fetched = 0;
-    // Prefetch the scattered rows. A tight loop lets the CPU overlap the cache misses.
+    // Prefetch each key's metadata into the CPU cache. A tight loop lets the CPU overlap the cache misses.
     for (let at = 0; at < places.length; at++)
       fetched ^= versions.prefetch(index.latestVersionAt(places[at] as IndexPosition));
     prefetchSink[0] = fetched;
@@ -123,7 +132,10 @@ export class KeyDeleter {
     }
   }
 
-  /** Writes deletion records. Returns the reserved segment in which to continue, or null if none was reserved. */
+  /**
+   * Writes the tombstones of the changes in [first, end) to the `reserved` segment, or to the active segment if
+   * `reserved` is null. Returns the value to pass as `reserved` next time, which changes when a segment fills up.
+   */
   #writeTombstones(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;
     for (let start = first; start < end; start += THRESHOLDS.deletionBatchKeys) {

@@ -7,7 +7,7 @@ import type { WritableStore } from "./writable-store.ts";
 export class Reclaimer {
   readonly #store: WritableStore;
   readonly #deletions: KeyDeleter;
-  /** For all changes before this number, the replaced version has been freed. */
+  /** How far freeing has progressed through the history. The versions that earlier changes replaced have been freed. */
   #freedUpToChange = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter) {
@@ -20,8 +20,9 @@ export class Reclaimer {
   }
 
   /**
-   * Runs one step of maintenance: writes deferred deletion records, frees compacted versions, or collects segments, in
-   * that priority. Returns what it did, or null. Throws DamagedValue only in a store without repair from other members.
+   * Runs one step of the first task that has work: writing deferred tombstones, freeing compacted versions, or
+   * garbage-collecting a segment. Returns which task ran, or null if none did. Throws DamagedValue only if the store is
+   * not set up to repair values from other members.
    */
   reclaimStep(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
     if (this.#deletions.writeDeferredBatch()) return "recorded";
@@ -58,7 +59,8 @@ export class Reclaimer {
     ) {
       const id = history.versionIdOf(this.#freedUpToChange++);
       const former = versions.get(id, PREVIOUS_ID);
-      // Keep a replaced version of the same revision, because it is still part of the history.
+      // If a key changed twice in revision `end`, keep the first version too, because that revision stays in the
+      // history.
       if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION) < end)
         this.freePreviousVersion(id);
     }
@@ -72,7 +74,10 @@ export class Reclaimer {
     this.#freeVersion(former);
   }
 
-  /** Frees a tombstone and its key. If the key was written again, the tombstone is freed with that later change instead. */
+  /**
+   * Frees a tombstone and its key. Does nothing if the key was created again: the tombstone is then freed when that put
+   * is compacted.
+   */
   #freeDeletion(id: VersionId): void {
     const key = this.#store.versions.get(id, KEY);
     const place = this.#store.index.seek(this.#store.keys.text(key));

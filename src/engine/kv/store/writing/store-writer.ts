@@ -50,12 +50,12 @@ export class StoreWriter {
     return this.#keyCount;
   }
 
-  /** The revision that a running transaction has reached: the next one as soon as it has changed something. */
+  /** The revision that the store would have if the running transaction committed now. */
   get pendingRevision(): Revision {
     return this.#revision + Number(this.#txnChangeCount > 0);
   }
 
-  /** Sets a key in the next revision. The transaction ends with `commit`. */
+  /** Sets a key in the next revision. Readers see the change only after `commit`. */
   put(key: ByteString, value: ByteString | ByteRange | LostValue, lease: LeaseId): void {
     const { versions } = this.#store;
     const place = this.#store.index.seek(key);
@@ -72,7 +72,11 @@ export class StoreWriter {
     this.#store.counts.putBytes += key.length + value.length;
   }
 
-  /** Sets a key at revision 1 without history, so frozen views see it too. After revision 1, this is an ordinary put. */
+  /**
+   * Sets a key as part of the store's initial content at revision 1, without a history event. The revision does not
+   * advance, so existing point-in-time views see the key too. Once the store is past revision 1, this is an ordinary
+   * put.
+   */
   putWithoutHistory(key: ByteString, value: ByteString): void {
     if (this.pendingRevision > 1) return this.put(key, value, NO_LEASE);
     const id = this.restore(
@@ -114,7 +118,10 @@ export class StoreWriter {
     this.#keyCountAfterTxn -= count;
   }
 
-  /** Commits a transaction. The revision advances only if something changed, and gets a stamp only if there is an author. */
+  /**
+   * Commits the running transaction. The revision advances only if something changed. Its time and author are recorded
+   * unless `author` is null.
+   */
   commit(author: ByteString | null = null): void {
     if (this.#txnChangeCount > 0) this.#store.stamps.add(this.#revision + 1, this.#txnChangeCount, author);
     this.#revision = this.pendingRevision;
@@ -123,8 +130,9 @@ export class StoreWriter {
   }
 
   /**
-   * Adds a version to a store that is being loaded. Changes must arrive in revision order, after their key's base
-   * version. If the record is already on disk, `value` is a callback that sets its location.
+   * Adds a key version to a store that is being loaded. `isChange` also adds it to the history. Such changes must
+   * arrive in revision order, and after any older version of their key. If the value is already on disk, pass a
+   * callback that sets its location as `value`.
    */
   restore(
     key: ByteString,
@@ -141,7 +149,10 @@ export class StoreWriter {
     return id;
   }
 
-  /** Adds a version like `restore`, but leaves the index to the caller, which also supplies the key's previous version. */
+  /**
+   * Adds a key version to a store that is being loaded, without using or updating the key index. `former` is the key's
+   * previous version.
+   */
   restoreUnindexed(
     former: VersionId,
     key: KeyRef,
