@@ -1,6 +1,7 @@
 /**
- * Everything that decides how a server runs. `raftkv --mode server`, `raftkv etcd` and a frontend's servers differ only in these
- * values. To add an option, give it a field and a value in DEFAULT_OPTIONS: then only the commands that set it change.
+ * The options that decide how a server runs. `raftkv --mode server`, `raftkv etcd` and the servers that a frontend
+ * starts differ only in these values. Give a new option a default in DEFAULT_OPTIONS, so that only the commands that
+ * set it must change.
  */
 import type { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import type { FsyncMonitor } from "../api/metrics/sync-watch.ts";
@@ -44,7 +45,7 @@ interface RequiredOptions {
   readonly config: Config;
   readonly id: MemberId;
   readonly stateDirectory: string;
-  /** The port for the other servers. It serves clients, too. */
+  /** The peer port, which also serves clients. */
   readonly listening: PeerListenOptions;
   /** Opens the connections to other servers. */
   readonly dialer: Dialer;
@@ -58,7 +59,7 @@ interface RequiredOptions {
 interface DefaultedOptions extends PortPolicy {
   /** Whether the flags allow the member to bootstrap, join, rejoin or force a cluster. */
   readonly intent: Intent;
-  /** The files of a stopped member of etcd, which are converted first; null: the directory has none. */
+  /** etcd's files in the data directory, which are converted before the member starts. null if there are none. */
   readonly conversion: Conversion | null;
   /** Whether --restore was given, even if the member ends up not restoring anything. */
   readonly asksForRestore: boolean;
@@ -69,13 +70,13 @@ interface DefaultedOptions extends PortPolicy {
   readonly clientPorts: readonly ClientPort[];
   /** The allowed Origin and Host headers of HTTP requests. */
   readonly sites: SiteAllowlist;
-  /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
+  /** This server's name and client URLs in the member list. They default to "server-ID" and the address of the peer port. */
   readonly description: Partial<PublishedAttributes>;
-  /** Where the flags say that other members are, "host:port". */
+  /** The addresses ("host:port") of the other members, as given in the flags. */
   readonly contacts: readonly string[];
   /** Address overrides for peers that this server cannot reach at their listed address, such as those behind a tunnel. */
   readonly via: readonly PeerAddress[];
-  /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
+  /** The file with the cluster's shared secret. If null, the server uses the copy in its state directory (shared-secret.ts). */
   readonly secretPath: string | null;
   /** This member's peer certificate. Its key usage decides which other certificates are accepted as a peer's. */
   readonly ownCertificate: X509Certificate | null;
@@ -84,7 +85,7 @@ interface DefaultedOptions extends PortPolicy {
   /** Whether the data directory gets a placeholder for etcd's `member` directory (placeholder-db.ts). */
   readonly hasPlaceholderDb: boolean;
   readonly requestLimits: RequestLimits;
-  /** How many learners clients of etcd may add while this server leads. */
+  /** The limit on learners that are added through etcd's API. The leader's value applies. */
   readonly maxLearners: number;
   /** The settings for authentication tokens. The default lifetime comes from `config`. */
   readonly tokens: TokenOptions & { readonly lifetimeMs?: number };
@@ -104,7 +105,7 @@ interface DefaultedOptions extends PortPolicy {
 
 export interface ServerOptions extends RequiredOptions, DefaultedOptions {}
 
-/** The options before the member's id is known, which may come from its files or its cluster. */
+/** The server options without the member id, for use before the id is read from disk or obtained from the cluster. */
 export type MemberOptions = Omit<ServerOptions, "id">;
 
 /** The process-wide components that all stages of a start share. */
@@ -161,11 +162,11 @@ export const DEFAULT_OPTIONS: DefaultedOptions = {
   progressMs: undefined,
 };
 
-/** Where the peer port listens. The first host must be an address of this machine. Any other host is skipped if it is not. */
+/** Where the peer port listens. A host that is not an address of this machine is skipped, but the first host is required. */
 export interface PeerListenOptions {
   readonly hosts: readonly string[];
   readonly port: number;
-  /** The address comes from config.ini, not from --listen. */
+  /** Whether the address comes from config.ini instead of --listen. */
   readonly isDefaultAddress: boolean;
   readonly tls: ServerTls | null;
   /** Additional peer ports, with another number or scheme. */

@@ -1,4 +1,4 @@
-/** Keeps the addresses of the other members outside the log and the checkpoint. */
+/** Saves the other members' addresses in a separate file, which can be read without the log or the checkpoint. */
 import { dirname } from "node:path";
 import { nullIfExpected } from "../base/errors.ts";
 import { waitForNextPoll, type Clock } from "../base/clock.ts";
@@ -14,8 +14,9 @@ const ADDRESS_POLL_MS = 1000;
 
 interface SavedPeerAddresses {
   /**
-   * The other members' addresses, for a rebuild after damage to the log (lifecycle/steps/rebuilding.ts). A member that
-   * bootstrapped alone has them in neither its state file nor its flags. Empty if the state file lists them.
+   * The other members' addresses, which are needed to rebuild a damaged log (lifecycle/steps/rebuilding.ts). The list
+   * is filled only if this member bootstrapped the cluster alone, because then neither its state file nor its flags
+   * name any peers.
    */
   readonly peers: readonly string[];
   /** The last IP address of each member's host name, for a start while DNS is down. */

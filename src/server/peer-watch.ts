@@ -40,7 +40,7 @@ interface PeerObservation {
   failingSinceMs: number | null;
   /** The failure causes logged since the peer last answered. */
   readonly loggedCauses: Set<string>;
-  /** When the DNS lookup of the peer's name last failed, and was last retried; null while no failure is being reported. */
+  /** When the DNS lookup of the peer last failed and was last retried. null unless a DNS failure is being reported. */
   dnsFailure: { failedAtMs: number; retriedAtMs: number } | null;
   /**
    * The last connection to the peer for which this member has announced its IP address. A new connection triggers a new

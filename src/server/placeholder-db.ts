@@ -10,8 +10,8 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OS_SYSTEM } from "./system.ts";
 
 /**
- * Sets the server's files aside, or brings them back, if etcd's `member` directory was removed or put back. Rejects
- * like `reconcileWithPlaceholderDb`.
+ * Sets the server's files aside if etcd's `member` directory was removed. Restores the files if that directory was put
+ * back. Rejects with the errors of `reconcileWithPlaceholderDb`.
  */
 export async function reconcileWithMemberDirectory(
   fs: FileSystem,
@@ -31,8 +31,8 @@ export async function reconcileWithMemberDirectory(
 }
 
 /**
- * Writes a placeholder for etcd's `member` directory, once the cluster version is above the first. Until then a
- * downgrade to release 0.1 must work, and that release refuses the placeholder.
+ * Writes a placeholder for etcd's `member` directory once the cluster version exceeds `FIRST_VERSION`. Until then a
+ * downgrade to release 0.1 must remain possible, and release 0.1 refuses a data directory with the placeholder.
  */
 export class PlaceholderDb {
   readonly #fs: FileSystem;
@@ -48,7 +48,7 @@ export class PlaceholderDb {
     this.#log = log;
   }
 
-  /** Starts writing the placeholder when it is due. Returns that write, which never rejects, or null before then. */
+  /** Writes the placeholder once, when the cluster version allows it. Returns null until then. The promise never rejects. */
   update(): Promise<void> | null {
     if (this.#writePromise === null && this.#machine.clusterInfo.version > FIRST_VERSION)
       this.#writePromise = this.#write();

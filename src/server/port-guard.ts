@@ -5,7 +5,10 @@ import { acceptsOnlyCertificates, acceptsOnlyTls, type TlsPorts } from "../net/t
 export interface PortPolicy {
   /** Whether other machines can connect without TLS, in which case remote peers cannot be authenticated. */
   readonly isOpen: boolean;
-  /** Whether every admitted client may manage the cluster until authentication is enabled. Otherwise, with TLS, only root may. */
+  /**
+   * Whether any client may manage the cluster while authentication is disabled. If false, a cluster with TLS allows
+   * only root to do so.
+   */
   readonly trustsClients: boolean;
 }
 

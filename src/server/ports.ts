@@ -29,11 +29,11 @@ interface ServedPort {
 }
 
 export class Ports {
-  /** The port at which the other servers call this one. */
+  /** The RPC server on the peer port. */
   readonly peerServer: RpcServer;
   readonly #openPorts: OpenPorts;
   readonly #servedPorts: ServedPort[] = [];
-  /** The port of each open server. The system has chosen it if 0 was given. */
+  /** The port number on which each server listens. It differs from the configured number if that is 0. */
   readonly #portNumbers = new Map<RpcServer, number>();
 
   constructor(process: MemberProcess, files: MemberFiles, engine: Engine, services: Services) {
@@ -85,7 +85,7 @@ export class Ports {
       add({ ...at, guard: clientPortGuard(guard, at) }, "client", position);
   }
 
-  /** Takes over the ports that are open, and opens the others. Rejects with RaftKvError "io" if that fails. */
+  /** Starts serving on all ports, reusing any that were opened earlier in the start. Rejects with RaftKvError "io" on failure. */
   async open(): Promise<void> {
     for (const { server, portOptions, listener } of this.#servedPorts)
       this.#portNumbers.set(server, await listener.serve(server, portOptions, "starting"));

@@ -23,7 +23,10 @@ interface Membership {
   readonly clusterId: string;
 }
 
-/** Resolves when this server has caught up with a leader, and the cluster lists it correctly; or when `stop` is aborted. */
+/**
+ * Publishes this server's name and client URLs, and calls `onReady` once the server has caught up and the member list
+ * shows them. Returns early if `stop` is aborted.
+ */
 export async function publishMemberAttributes(
   membership: Membership,
   stop: AbortSignal,
@@ -39,8 +42,8 @@ export async function publishMemberAttributes(
 
 /**
  * Logs etcd's "established TCP streaming connection" message for the first peers that respond. Bitnami's entry script
- * takes it as proof that this member has not been removed. So it is logged only once the member has a leader, which a
- * removed member never gets.
+ * treats the message as proof that this member has not been removed. This function therefore first waits for a leader,
+ * because no leader contacts a removed member.
  */
 export async function logFirstPeerConnections(membership: Membership, stop: AbortSignal): Promise<void> {
   const { node, members, clock, clusterId, log } = membership;
@@ -100,18 +103,18 @@ export async function waitUntilRemoved(membership: Membership, stop: AbortSignal
   while (!stop.aborted && !(await isRemoved(membership)))
     await waitForNextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
-  // Deleting only `member`, as for etcd, is not always enough: a data directory from release 0.1 has no such
-  // placeholder (placeholder-db.ts).
+  // With etcd it is enough to delete the `member` subdirectory. The message asks for more, because a data directory
+  // from release 0.1 has no `member` subdirectory (placeholder-db.ts).
   membership.log.warn(
     "this member has been removed from the cluster. To add it again, empty its whole data directory",
-    // Bitnami's entry script waits for this text of etcd.
+    // Bitnami's entry script waits for this exact etcd message.
     { error: "the member has been permanently removed from the cluster" },
   );
 }
 
 /**
- * Asks the peers whether this leaderless server was removed. A leader does not send a removed server the entry that
- * removes it.
+ * Asks the peers whether this server was removed, if it has no leader. The server cannot tell from its own log, because
+ * the leader does not send it the entry that removes it.
  */
 async function isRemoved({ node, addresses, clusterId, authenticator }: Membership): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();

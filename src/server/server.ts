@@ -1,5 +1,5 @@
 /**
- * Makes a member serve when lifecycle/ has decided so, in four stages. Each returns what the later ones use:
+ * Starts a member, once the code in lifecycle/ has decided that it may serve. There are four stages:
  *
  *   1. Open the files (files.ts), and rebuild them if they are damaged (lifecycle/steps/rebuilding.ts).
  *   2. Create the engine (engine.ts, engine-parts.ts).
@@ -72,17 +72,20 @@ import { IncomingClusterCalls } from "./lifecycle/facts/callers.ts";
 import { appendOperatorAdvice } from "./lifecycle/next-step.ts";
 
 export interface ServingMember {
-  /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
+  /**
+   * Resolves after `stop`, or when the member is removed and `stopsWhenRemoved` is set. Rejects after a fatal error,
+   * such as a failed fsync.
+   */
   readonly stopped: Promise<void>;
   /** Resolves when the server has caught up with a leader and published its name and URLs, or has stopped. */
   untilReady(): Promise<void>;
   /** Returns whether the server still has to be added to its cluster. */
   isJoining(): boolean;
-  /** Transfers leadership first, if this server leads. Then answers the calls in flight. */
+  /** Stops the server gracefully. A leader first transfers leadership, and in-flight calls are allowed to finish. */
   stop(): Promise<void>;
 }
 
-/** How long a leader that stops waits for the first entry of its successor. */
+/** How long a stopping leader waits for the new leader's first log entry. */
 const NEW_LEADER_TIMEOUT_MS = 300;
 /** The longest that a starting member queues client calls while it looks for a leader. */
 const FIRST_LEADER_TIMEOUT_MS = 5000;
@@ -98,9 +101,12 @@ export interface ServingParts {
 export interface MemberSupervision {
   /** Called before the Raft node starts. Rejects with NeedsRebuildError if the process must restart instead. */
   prepare(): Promise<void>;
-  /** Resolves to why the process must start again, or to null when `stop` is aborted. Rejects if it must end. */
+  /**
+   * Resolves to the reason when the process must restart, or to null when `stop` is aborted. Rejects if the process
+   * must exit.
+   */
   run(stop: AbortSignal): Promise<string | null>;
-  /** Resolves when the member may stop after SIGTERM. `drain` sends its clients to other members. */
+  /** Resolves when the member may stop after SIGTERM. `drain` drains the client ports, so that clients move to other members. */
   beforeStop(drain: () => Promise<void>): Promise<void>;
 }
 
@@ -176,7 +182,7 @@ export async function startServer(
     unwatchCertificates();
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
-      // Keep the ports open until the new leader has connected, which a completed linearizable read shows.
+      // Keep the ports open until the new leader has connected. A completed linearizable read proves that it has.
       if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_TIMEOUT_MS)]);
       await ports.drain();
     });
@@ -207,8 +213,8 @@ export async function startServer(
   files.diskSpace.onMeasured(null);
   log.info("serving", { hosts: listening.hosts, port: ports.peerPort, pid: process.pid, version });
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
-  // The cluster may list an outdated name or URLs for this member if it was added through etcd's API, or has published
-  // them at an earlier start.
+  // The member list may show an outdated name or URLs in two cases: this member was added through etcd's API, or it
+  // published its attributes at an earlier start.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   supervision.run(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
@@ -312,7 +318,7 @@ export function createMemberComponents(
   };
 }
 
-/** Rejects when another directory has taken the place of the member's, which an idle member would not notice. */
+/** Polls the member's directory, and rejects if it was replaced. Without polling, an idle member would not notice. */
 async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSignal): Promise<void> {
   for (; !stop.aborted; await waitForNextPoll(clock, DIRECTORY_CHECK_MS)) {
     try {
@@ -357,7 +363,7 @@ function handleNodeFailure(
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverFiles(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
-        // An open file was deleted or replaced. Check for damage before closing the storage, which restores a deleted
+        // An open file was deleted or replaced. Check for damage first, because closing the storage restores a deleted
         // log file. If nothing is damaged, exit instead of restarting: the files may have been replaced by an older
         // copy.
         const damage = await findDamage(fs, files, options.id).finally(() => storage.close(true));
@@ -378,8 +384,8 @@ function handleNodeFailure(
 }
 
 /**
- * Warns if the cluster lists this server at another address than it listens on. That is no error, because a machine can
- * have two addresses.
+ * Warns if this server's address in the member list differs from its listen address. This is only a warning, because a
+ * machine can have several addresses.
  */
 function checkAddress({ options, log, addresses }: MemberProcess, node: Node): void {
   const own = memberOf(node.status().configuration, options.id);

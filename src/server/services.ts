@@ -45,7 +45,7 @@ export interface Services {
   readonly rights: Authorizer;
   readonly members: Members;
   readonly finishedCalls: FinishedCalls;
-  /** The queue that schedules calls at the peer port, and long-running work of all clients. */
+  /** The peer port's call queue. Long-running client calls from all ports are scheduled on it too. */
   readonly queue: TurnQueue;
   readonly keyValueStore: Handlers<"KeyValueStore">;
   readonly frontEnd: MemberFrontEnd;
@@ -54,7 +54,7 @@ export interface Services {
   readonly timeSeries: SeriesRecorder;
   /** Whether peers authenticate with the cluster's shared secret. */
   readonly requiresClusterSecret: boolean;
-  /** Rejects with GrpcError if a member could no longer call its peers once authentication is enabled. */
+  /** Checks that the members can still call each other after authentication is enabled. Rejects with GrpcError otherwise. */
   readonly checkPeers: () => Promise<void>;
   readonly stop: () => void;
 }
@@ -84,8 +84,7 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
-    // This server's own address is checked too, because peers cannot authenticate by the secret at an address other
-    // than localhost.
+    // This server's own address is checked too, because authentication with the shared secret works only on localhost.
     if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
       await checkPeers(
         authenticator,
@@ -105,8 +104,8 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock,
-    // The leader uses the time that it derives from all members' clocks. Followers do not know those clocks, and use
-    // their own.
+    // The leader derives the time from all members' clocks. A follower lacks those readings, so it uses its local
+    // clock.
     timeOfDay: () => (node.status().role === "leader" ? node.time.now() : null) ?? timeOfDay(),
     queue,
     authenticator,
@@ -213,7 +212,7 @@ function buildAccess(
   return { guard, users, tokens, rights, requiresClusterSecret: needsSecret };
 }
 
-/** Returns what the services of raft.proto need. */
+/** Builds the dependencies of the handlers for RaftKV's own API (raft.proto). */
 function nativeApiContext(
   server: MemberProcess,
   { fs, identity }: MemberFiles,

@@ -1,10 +1,10 @@
 /**
- * Deletes a member's set-aside files once every value of the data that replaces them has been verified (rule P15). They
- * are kept for a day, so that an operator can undo a repair, unless their space is needed. A sole voter deletes only
- * garbage-collected segments, because no majority confirms that it has every write.
+ * Deletes a member's set-aside files, after verifying every value in the files that replaced them (rule P15). Unless
+ * disk space is low, set-aside files are kept for a day, so that an operator can undo a repair. A sole voter deletes
+ * only garbage-collected segments, because no other member can confirm that its current files are complete.
  *
- * Files that may have writes which the cluster lacks are never deleted. `raftkv check` reports them until an operator
- * removes them.
+ * Files that may contain writes missing from the cluster are never deleted. `raftkv check` reports them until an
+ * operator removes them.
  */
 import { remoteFileSource } from "../api/peer/member-files.ts";
 import { nullIfExpected } from "../base/errors.ts";
@@ -55,11 +55,11 @@ export class SetAsideFileCleaner {
   readonly #member: MemberFiles;
   readonly #engine: Pick<Engine, "node" | "machine">;
   readonly #files: ServerFiles;
-  /** When this process has first seen each directory. */
+  /** When this process first saw each set-aside directory, by path. */
   readonly #firstSeenAtMs = new Map<string, number>();
   /** The segments already verified in the current pass over the checkpoint. */
   readonly #verifiedSegments = new Set<string>();
-  /** Whether the member's values were all found intact, so that it needs none from the set-aside files. */
+  /** Whether all values in the member's current files were found intact, so that no repair needs the set-aside files. */
   #areOwnValuesVerified = false;
   /** The set-aside directories, by path. */
   #directories = new Map<string, SetAsideDirectory>();
@@ -88,7 +88,8 @@ export class SetAsideFileCleaner {
     };
     for (const name of (await fs.listDirectory(stateDir)) ?? []) {
       const match = SET_ASIDE_DIRECTORY_NAME.exec(name);
-      // Skip directories of other current members, which share the state directory under a frontend.
+      // Skip directories that belong to other current members. Members that a frontend starts share one state
+      // directory.
       const owner = Number(match?.[1] ?? serverId);
       if (match === null || (owner !== serverId && memberOf(configuration, owner) !== null)) continue;
       add(`${stateDir}/${name}`, "writes", name.startsWith("raftkv-replaced-") ? null : identity.clusterId);
@@ -115,7 +116,7 @@ export class SetAsideFileCleaner {
       );
   }
 
-  /** Deletes the directories that are due and verified as redundant. Resolves to the delay until the next step. */
+  /** Deletes the set-aside directories that are no longer needed. Resolves to the milliseconds to wait before the next call. */
   async #deleteRedundantDirectories(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#member;
     const { log, system, incidents } = this.#process;
@@ -156,8 +157,8 @@ export class SetAsideFileCleaner {
     if (!isProven || stop.aborted) return RETRY_MS;
     this.#areOwnValuesVerified = !abstains;
     this.#verifiedSegments.clear();
-    // Check again whether each directory may be deleted. The member has applied more entries meanwhile, which may
-    // reveal that the files have writes which the cluster lacks.
+    // Check `mayDelete` again. Entries applied during the verification may have revealed that a directory contains
+    // writes missing from the cluster.
     for (const aside of unwanted.filter(mayDelete)) {
       if (removed.includes(aside)) await deleteRemovedMemberFiles(fs, aside);
       else await discardSetAside(fs, aside, "verifiedCopy");

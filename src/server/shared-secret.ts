@@ -1,8 +1,9 @@
 /**
- * How servers with separate state directories and without certificates get the same secret (auth/cluster-secret.ts).
+ * Gives a new server the cluster's shared secret (auth/cluster-secret.ts), if the servers have separate state
+ * directories and no certificates.
  *
- * A new server learns where a member keeps its secret, and copies that file. So the operating system decides who gets the secret,
- * and a program of another user cannot fetch it while authentication is still disabled.
+ * The new server asks a member for the path of its secret file, and copies that file. File permissions therefore
+ * protect the secret from other users' programs, even while authentication is disabled.
  */
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
@@ -13,7 +14,10 @@ import type { NewServer } from "./lifecycle/steps/new-server.ts";
 /** The warning is logged only once, because a joining server retries many times per second. */
 let hasWarned = false;
 
-/** Copies the secret of the member at `address`, unless the new server has one. A failure is logged: it matters only with authentication. */
+/**
+ * Copies the cluster secret from the member at `address`, unless the new server already has it. A failure is only
+ * logged, because the secret is not needed until authentication is enabled.
+ */
 export async function fetchSecret(
   { fs, stateDirectory, id, secretPath, authenticator, system }: NewServer,
   address: string,

@@ -1,4 +1,4 @@
-/** A member's interface to the operating system. The simulator supplies its own, and a Dialer for the network. */
+/** A member's interface to the operating system, apart from outgoing connections (see `Dialer`). The simulator replaces both. */
 import { randomBytes, randomUUID } from "node:crypto";
 import { readdir, stat, statfs } from "node:fs/promises";
 import { totalmem } from "node:os";
@@ -33,7 +33,7 @@ export interface System {
   /** Returns the CPU time that this process has used. */
   readonly cpuUs: () => number;
   readonly clock: Clock;
-  /** Returns the time of day in milliseconds. It can go back. */
+  /** Returns the wall-clock time in milliseconds, which can jump backwards. */
   readonly timeOfDay: () => number;
   /** Returns a random integer from `min` to `max`, both included. */
   readonly randomInt: (min: number, max: number) => number;

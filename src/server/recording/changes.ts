@@ -1,4 +1,7 @@
-/** Describes the entries of the log that change users, roles, members, limits and alarms, or compact. A text never has a password or a value. */
+/**
+ * Turns administrative log entries into journal events: compactions, and changes to users, roles, members, limits and
+ * alarms. An event never contains a password or the value of a key.
+ */
 import type { NewEvent } from "../../api/journal/journal.ts";
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import { LIMIT_MEASURES } from "../../engine/kv/limits.ts";
@@ -21,7 +24,7 @@ export function changeEvent(
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
   if (command.kind === "clusterInfo") return clusterInfoEvent(command, members);
-  // Skip automatic compactions. Unlike a client's request, they have no `routed` ids for detecting retries.
+  // Skip automatic compactions. Only a compaction that a client requested has request ids in `routed`.
   if (command.routed === null) return null;
   return {
     kind: "compacted",
@@ -64,8 +67,8 @@ function authText(change: AuthChange): string {
 }
 
 /**
- * Returns the journal event for a change of cluster metadata; null for standby updates and what members publish about
- * themselves.
+ * Returns the journal event for a change of cluster metadata. Returns null for a standby update, and when a member
+ * publishes its own attributes.
  */
 function clusterInfoEvent(
   { change, author }: ClusterInfoCommand & CommandStamp,

@@ -1,4 +1,4 @@
-/** Records the changes of a member's disk and clock, and of the continuous backups. */
+/** Records journal events for disk problems, clock jumps, process pauses and the health of continuous backups. */
 import { formatEventDuration } from "../../api/journal/event-texts.ts";
 import { archiveWarnings, archiveGapNote } from "../../health/archives.ts";
 import type { RecordingParts } from "./leadership.ts";
@@ -9,8 +9,8 @@ export const RECORDER_POLL_MS = 500;
 /** The smallest clock jump or process pause that is recorded. */
 const MIN_CLOCK_JUMP_MS = 2000;
 /**
- * How long a state must last to be recorded: a full disk has space briefly after each deletion, and a backup agent
- * needs seconds to find a new leader.
+ * How long a new state must last before it is recorded. This prevents flapping, for example when a deletion briefly
+ * frees space on a full disk, or while a backup agent looks for a new leader.
  */
 const MIN_STATE_DURATION_MS = 5000;
 
@@ -20,7 +20,7 @@ export class ConditionRecorder {
   #timeOfDayMs: number;
   /** When the disk was last seen full; null if the journal says that it has space. */
   #diskLastFullAtMs: number | null = null;
-  /** The last seen state of each archive, by name. `sinceMs` is Infinity once it is in the journal. */
+  /** The last seen state of each archive, by name. `sinceMs` is set to Infinity once the state has been recorded. */
   readonly #archives = new Map<string, { readonly cause: string; sinceMs: number }>();
 
   constructor(parts: RecordingParts) {
@@ -48,7 +48,10 @@ export class ConditionRecorder {
     }
   }
 
-  /** Records changes since the last poll. With `isLast`, at shutdown, free disk space is recorded without the usual delay. */
+  /**
+   * Records the changes since the last poll. Pass `isLast` at shutdown, so that recovery from a full disk is recorded
+   * without the usual delay.
+   */
   poll(isLast: boolean = false): void {
     const { node, journal, clock } = this.#parts;
     const { diskFull, role } = node.status();

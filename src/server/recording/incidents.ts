@@ -11,8 +11,8 @@ import type { System } from "../system.ts";
 import type { ClaimArgs, JournalEvent, Vitals } from "../../../proto/raft.ts";
 
 /**
- * How long `raftkv check` reports that another cluster lists this address as its member. That cluster repeats its Claim
- * RPC every five seconds while it runs.
+ * How long `raftkv check` keeps reporting an address conflict after the last Claim RPC. Another cluster that lists a
+ * member at this address sends that RPC every five seconds.
  */
 const ADDRESS_CONFLICT_TTL_MS = 15_000;
 
@@ -29,7 +29,10 @@ const DATA_LOSS_START_KINDS: ReadonlySet<string> = new Set([
   "startedFromCopy",
 ]);
 
-/** A set-aside directory that needs an operator: it may have writes that the cluster lacks, or shows that a log lost its end. */
+/**
+ * A set-aside directory that an operator should inspect. "writes" means that it may hold writes that the cluster lacks.
+ * "lostEnd" means that entries were lost from the end of a log.
+ */
 export interface DirectoryNeedingReview {
   readonly path: string;
   readonly kind: "writes" | "lostEnd";
@@ -83,7 +86,7 @@ export class Incidents {
     this.#conflictingCluster = { claimedBy: clusterId, claimedAt, atMs: this.#system.clock.nowMs() };
   }
 
-  /** Records that another running cluster has replaced the same cluster as this one. */
+  /** Records a split brain: this cluster and another running cluster were both created to replace the same lost cluster. */
   recordCompetingCluster(clusterId: string, members: readonly { readonly address: string }[]): void {
     const claimedAt = members.map(({ address }) => address).join();
     this.#conflictingCluster = {

@@ -58,7 +58,10 @@ export class LeadershipRecorder {
   /** The last leader that this member knew. */
   #leader: { readonly id: MemberId; readonly term: Term } | null = null;
   #leaderLoss: LeaderLoss | null;
-  /** When this member was last elected, and since when the former leader was unreachable, if it was. */
+  /**
+   * This member's last election win. If the previous leader had stopped responding, `silent` maps its id to the time of
+   * the last contact.
+   */
   #election: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */
   readonly #isUnreachableByMember = new Map<MemberId, boolean>();
@@ -79,8 +82,8 @@ export class LeadershipRecorder {
         return this.#onLeaderLost("gone");
       case "becamePreCandidate":
         return this.#onLeaderLost("silent");
-      // Only a leadership transfer skips the pre-vote. In any other election, the pre-vote has already set the cause,
-      // and this call changes nothing.
+      // A member that becomes a candidate without a pre-vote is the target of a leadership transfer. After a pre-vote,
+      // the cause is already set, and this call changes nothing.
       case "becameCandidate":
         return this.#onLeaderLost("transfer");
       case "becameFollower":
@@ -120,8 +123,8 @@ export class LeadershipRecorder {
   }
 
   /**
-   * Records which voters are unreachable while there is no leader, which normally does that. If this member turns out
-   * to be the partitioned one, the events are dropped when the members' journals are merged.
+   * Records which voters are unreachable. The leader normally records this, but there is no leader now. If this member
+   * itself turns out to be partitioned, these events are dropped when the members' journals are merged.
    */
   async #recordUnreachableVoters({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
     const { journal, findUnreachableVoters } = this.#parts;
@@ -216,7 +219,7 @@ export class LeadershipRecorder {
     if (election === null) return;
     for (const [member, { silentMs, hasReplied }] of node.health.followers) {
       const isSilent = silentMs >= outageThresholdMs;
-      // A member that has just been added, and has never run, is no outage.
+      // Do not report an outage for a member that was just added and has never run.
       if (
         silentMs === Infinity ||
         (!isSilent && !hasReplied) ||

@@ -11,8 +11,8 @@ export function journalledLogger(log: Logger, journal: Journal): Logger {
     (message: string, fields: LogFields = {}, kind: LoggedEvent = otherwise): void => {
       log[level](message, fields);
       if (kind === null) return;
-      // Repeated warnings with the same topic are merged into one journal event. Keep different peers, connection
-      // errors, limits and files apart.
+      // Warnings with the same `topic` are merged into one journal event. The topic includes these fields so that
+      // warnings about different peers, connection errors, limits or files remain separate.
       const { to, cause, what, path, measure, prefix, user } = fields;
       const topic = [
         message,

@@ -113,7 +113,7 @@ export class JournalRecorder {
     this.#pollingRecorders?.leadership.onNodeEvent(event);
   }
 
-  /** Records why the member ends: `failure`, or a clean stop for null. Only the first call counts. */
+  /** Records why the member is stopping. Pass null for a clean stop. Later calls are ignored. */
   end(failure: unknown): void {
     if (this.#hasEnded || this.#pollingRecorders === null) return;
     this.#hasEnded = true;
@@ -139,7 +139,7 @@ export class JournalRecorder {
     ]);
   }
 
-  /** Records an applied command. The event is not sent to peers, because each derives the same one from the entry. */
+  /** Records the event for an applied command. It is not broadcast, because every member applies the same entry. */
   #recordChange(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
     const { journal } = this.#server;
     // An entry without a timestamp would be dated now, but may be years old. Record it only if this member is the
@@ -156,8 +156,8 @@ export class JournalRecorder {
   }
 
   /**
-   * Records a membership change. Its entry has no time or author, so only the leader or the member that got the request
-   * records it.
+   * Records a membership change. Configuration entries carry no time or author. The event is therefore recorded only by
+   * the leader and by the member that received the request.
    */
   #recordMembershipChange(entry: Entry, before: Configuration, after: Configuration): void {
     const [kind, event] = memberChange(before, after) ?? [];
@@ -207,8 +207,8 @@ export class JournalRecorder {
 }
 
 /**
- * Returns the event for a first start after a forced cluster, a recovery order or a restore, which another process may
- * have performed.
+ * Returns the journal event for the first start of a restored cluster, or of a cluster that replaces a lost one.
+ * Otherwise returns null. The event is inferred from the files, because another process may have created them.
  */
 function firstStartEvent({
   identity,
@@ -223,7 +223,8 @@ function firstStartEvent({
   const former = identity.formerClusters?.at(-1);
   if (former !== undefined)
     return { kind: "replacedCluster", text: `began a new cluster in place of cluster ${former}` };
-  // Empty member attributes indicate a restore, because a conversion from etcd keeps them.
+  // The initial snapshot comes from either a restore or a conversion from etcd. Only a restore leaves the member
+  // attributes empty.
   const isRestored = snapshot !== null && snapshot.state.clusterInfo.members.size === 0;
   return isRestored ? { kind: "restored", text: "began with a restored backup" } : null;
 }

@@ -21,8 +21,8 @@ const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */
 const RECENT_REVISION_COUNT = 12;
 /**
- * How long it may take until a time after the last write becomes restorable. It is long because, after a partition, the
- * backup agent waits up to 30 s for its lost calls.
+ * How long the archive of an idle cluster may take to support a restore to the current time. The timeout is long
+ * because, after a partition, the backup agent waits up to 30 s for replies that were lost.
  */
 const IDLE_TIME_RESTORABLE_TIMEOUT_MS = 45_000;
 const IDLE_TIME_POLL_INTERVAL_MS = 3500;
@@ -71,7 +71,10 @@ export class RestoreAuditor {
     ]);
   }
 
-  /** Checks that a time after the last write becomes restorable (rule K3). No fault may be active, and no write in flight. */
+  /**
+   * Checks that the archive of an idle cluster eventually supports a restore to the current time (rule K3). No fault
+   * may be active, and no write may be in flight.
+   */
   async checkIdleTimeRestorable(archive: SimArchive): Promise<void> {
     const present = await this.readServedState(this.#site.machines[0]);
     const timeMs = trueTimeMs(this.#site.environment.timeline);
@@ -92,7 +95,10 @@ export class RestoreAuditor {
     check("Green means proven", false, () => `${archive.name} does not cover the quiet time ${timeMs}`);
   }
 
-  /** Checks restores after each recent object is damaged or deleted. Uses a copy, so that no agent repairs the object. */
+  /**
+   * Damages or deletes each recent object in turn, and checks the restores. Works on copies of the archive, so that the
+   * backup agent cannot repair the objects.
+   */
   async checkDamagedCopies(archive: SimArchive): Promise<void> {
     const present = await this.readServedState(this.#site.machines[0]);
     const latest = await this.#restore(archive.openCopy(), null, null);
@@ -110,7 +116,10 @@ export class RestoreAuditor {
     }
   }
 
-  /** Adds log objects of another history to copies of the archive. No restore may join the two histories (rule K6). */
+  /**
+   * Checks that a restore never combines two diverged logs (rule K6). Each log object to test is taken from `other`, a
+   * diverged archive, and added to a copy of `archive`.
+   */
   async checkMixedCopies(archive: SimArchive, other: StoredObjects): Promise<void> {
     const logs = [...other].filter(([name]) => name.includes("/log/") && !archive.store.objects.has(name));
     const present = await this.readServedState(this.#site.machines[0]);
@@ -126,8 +135,8 @@ export class RestoreAuditor {
   }
 
   /**
-   * Restores `revision`. If the archive has diverged histories that differ there, a restore must be refused unless it
-   * names one of them (rule K3).
+   * Checks a restore to `revision`. After a rollback, the archive can hold several histories with different data at
+   * that revision. A restore that does not select one of them must then be refused (rule K3).
    */
   async #checkRestoreAtRevision(archiveReader: ArchiveReadContext, revision: number): Promise<void> {
     const point: ArchivePoint = { kind: "revision", revision };
@@ -157,8 +166,8 @@ export class RestoreAuditor {
   }
 
   /**
-   * Checks that the last log entry which the archive and the cluster appear to have in common restores to an ancestor
-   * of the cluster's state. `undo --from` relies on that.
+   * Uses lineage checksums to find the last log entry that the archive and the cluster share. Checks that a restore to
+   * that entry gives an earlier state of the running cluster, as `undo --from` assumes.
    */
   async #checkLineage(archiveReader: ArchiveReadContext): Promise<void> {
     const { machines, authenticator, environment } = this.#site;
@@ -180,9 +189,9 @@ export class RestoreAuditor {
   }
 
   /**
-   * Resolves to whether the restored archive contains every write that led to `present` and was applied before
-   * `untilMs`. Tries the histories in `ids`. By default, first tries a restore that names no history, and if that is
-   * refused, tries each history.
+   * Resolves to whether a restore of the archive contains all writes of the state `present` that were applied before
+   * `untilMs`. `ids` lists the values of --from-cluster to try, where null omits the flag. The default is null,
+   * followed by every id in the archive.
    */
   async archiveContainsWrites(
     archiveReader: ArchiveReadContext,
@@ -200,7 +209,10 @@ export class RestoreAuditor {
     return false;
   }
 
-  /** Resolves to the latest history of the running cluster that restores the present state; to null if there is none. */
+  /**
+   * Searches the archived histories of the running cluster, newest first, for one that restores to the cluster's
+   * current state. Resolves to null if none does.
+   */
   async findCurrentHistory(archiveReader: ArchiveReadContext): Promise<HistoryCatalogue | null> {
     const present = await this.readServedState(this.#site.machines[0]);
     if (present === null) return null;
@@ -214,8 +226,8 @@ export class RestoreAuditor {
   }
 
   /**
-   * Restores history `id` at `point`, and checks that a member once had the resulting state. Resolves to null if the
-   * restore is refused.
+   * Restores the archive to `point`, and checks that some member once had the resulting state. `id` selects one of the
+   * archive's histories. Resolves to null if the restore is refused.
    */
   async #restore(
     archiveReader: ArchiveReadContext,

@@ -19,11 +19,11 @@ import { forgetReplacedClusters, runVerifiedHealthCheck } from "./check-command.
 import { checkGapReport } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
 
-/** The number of keys that the rounds overwrite. They are separate from the keys of `Clients`, which are written once. */
+/** The number of keys that `#writeRandomKeys` overwrites. `Clients` uses other keys, and writes each only once. */
 const OVERWRITTEN_KEY_COUNT = 24;
 const WRONG_ENCRYPTION_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
-/** Most safeguards of an archive protect against these faults, so they are injected three times as often. */
+/** Faults that are injected three times as often as the others, because they exercise most of the archive's safeguards. */
 const FREQUENT_FAULTS = ["allRolledBack", "archivesMixed", "clockJump"] as const;
 
 export class BackupRounds {
@@ -217,7 +217,10 @@ export class BackupRounds {
     },
   };
 
-  /** Rolls all members back to older volume copies. Sometimes the agent stays down while they write a new history. */
+  /**
+   * Rolls all members back to older copies of their volumes, and writes new keys. Half of the time, the backup agent is
+   * down throughout.
+   */
   async #rollBackAllMembers(archive: SimArchive): Promise<void> {
     const site = this.#site;
     const copies = await copyVolumes(site, site.machines);
@@ -230,7 +233,10 @@ export class BackupRounds {
     if (isAway) archive.startAgent();
   }
 
-  /** Rolls back the archive together with the members, so two archives have different histories in the same folder. */
+  /**
+   * Rolls back both the archive and the members, and writes new keys. Then checks restores from a mix of the objects
+   * written before and after the rollback.
+   */
   async #rollBackWithArchive(archive: SimArchive): Promise<void> {
     const site = this.#site;
     const objects = archive.copyObjects();
@@ -275,7 +281,7 @@ export class BackupRounds {
     archive.recordDamage();
   }
 
-  /** Writes a few keys. Each value is unique, so two histories have no state in common after they diverge. */
+  /** Writes a few keys. Each value is unique, so writes after a rollback cannot recreate a state that was rolled back. */
   async #writeRandomKeys(): Promise<void> {
     const site = this.#site;
     const { random } = site.environment;

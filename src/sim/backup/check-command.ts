@@ -18,8 +18,9 @@ const FORGET_ARCHIVE_TIMEOUT_MS = 2000;
 const MAX_AGENT_SILENCE_MS = 6000;
 
 /**
- * Runs `raftkv check`, and resolves to the problems that it reports. If it reports none, verifies that members and
- * archives really are healthy, and resolves to a message for each archive that cannot be verified yet.
+ * Runs `raftkv check`, and resolves to the problems that it reports. If there are none, this function verifies that the
+ * members and archives really are healthy. The result then has one message for each archive that cannot be verified
+ * yet.
  */
 export async function runVerifiedHealthCheck(
   site: Site,
@@ -119,7 +120,7 @@ export function memberStatuses(site: Site): Promise<readonly MemberStatus[]> {
   );
 }
 
-/** Runs `raftkv backup forget` for each cluster that an empty one has replaced, as `check` advises. */
+/** Runs `raftkv backup forget`, as `check` advises, for each lost cluster that was replaced by an empty cluster. */
 export async function forgetReplacedClusters(site: Site): Promise<void> {
   const [machine] = site.machines;
   const { clusterId = "", archives = [] } = (await site.statusOf(machine)) ?? {};

@@ -28,7 +28,7 @@ export class FaultyStore implements ObjectStore {
   isDown = false;
   /** Every put fails. */
   isFull = false;
-  /** The clock of the storage. */
+  /** The clock that supplies the modification times of objects. */
   nowMs: () => number = () => 0;
   /** Runs before each call. It may wait, throw, or change the objects. */
   beforeCall: (operation: StoreOperation, name: string) => void | Promise<void> = () => {};

@@ -11,8 +11,8 @@ import { memberStatuses } from "./check-command.ts";
 import type { SimArchive } from "./sim-archive.ts";
 
 /**
- * The deadline for reporting a gap, in which the agent lists the archive four times. The deadline is below the shortest
- * retention, so a gap cannot expire unreported.
+ * How long `raftkv check` may take to report a gap. The backup agent lists the archive four times in this period. It is
+ * shorter than any retention period, so a gap cannot expire before it is reported.
  */
 const GAP_REPORT_TIMEOUT_MS = 12_000;
 const POLL_INTERVAL_MS = 1000;

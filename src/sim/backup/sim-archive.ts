@@ -1,4 +1,4 @@
-/** An archive in memory, and the processes of the real agents that write it. */
+/** Simulates an archive in memory, and runs the production backup agents that write to it. */
 import { Authenticator } from "../../auth/identity.ts";
 import { BackupAgent } from "../../backup/agent/agent.ts";
 import { RemoteSources } from "../../backup/agent/sources.ts";
@@ -25,11 +25,11 @@ export class SimArchive {
   readonly store: FaultyStore;
   readonly unreadableObjects: Set<string> = new Set();
   refusesDeletes = false;
-  /** A number that simulates the encryption key, because real encryption runs on other threads. */
+  /** Stands in for the encryption key. Real encryption runs on other threads, so the simulator cannot use it. */
   encryptionKeyId = 0;
   /** When objects were last damaged. `check` need not report the damage before the next test restore. */
   damagedAtMs = -Infinity;
-  /** When the last agent has ended; Infinity while one runs. */
+  /** When the last backup agent stopped. Infinity while any agent is running. */
   noAgentSinceMs = Infinity;
   /** Whether the archived log may have a gap, because objects were removed or swapped, or a backup agent had to skip entries. */
   mayHaveGap = false;
@@ -39,7 +39,7 @@ export class SimArchive {
   readonly #site: Site;
   readonly #wallMs: () => number;
 
-  /** `wallMs` is the clock of the agents. */
+  /** `wallMs` returns the wall-clock time that the backup agents see. */
   constructor(site: Site, name: string, wallMs: () => number) {
     [this.#site, this.name, this.#wallMs] = [site, name, wallMs];
     this.store = new FaultyStore(site.environment.random.int(0, 2 ** 30));
@@ -120,7 +120,7 @@ export class SimArchive {
     return new Map(Array.from(this.store.objects, ([name, object]) => [name, { ...object }]));
   }
 
-  /** Mounts another volume, and returns the objects of the former one. */
+  /** Simulates mounting another volume that holds `objects`. Returns the objects of the previous volume. */
   mount(objects: StoredObjects): StoredObjects {
     const former = this.store.objects;
     // Agents detect a remount by the identity of this map. Copy it, so that mounting an earlier volume again is

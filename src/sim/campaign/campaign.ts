@@ -15,7 +15,10 @@ export interface CampaignOptions {
   readonly replay: boolean;
 }
 
-/** If `signal` is aborted, reports on the seeds that are done. Rejects with RaftKvError when a worker crashes. */
+/**
+ * Runs the seeds and reports the results. If `signal` is aborted, the report covers the seeds finished so far. Rejects
+ * with RaftKvError if a worker crashes.
+ */
 export async function runCampaign(options: CampaignOptions, signal: AbortSignal): Promise<SimulationReport> {
   const { from, seeds, replay } = options;
   const tally = new CampaignTally();

@@ -1,4 +1,4 @@
-/** Explains a violation: which property, what happened last, a smaller run that violates it too, and how to replay it. */
+/** Builds the report of a violation: the violated property, the last events, a smaller failing run, and the replay command. */
 import type { Violation } from "../checks/violation.ts";
 import { settingsDifference, describeSettings } from "../settings-text.ts";
 import { settingsFromSeed, type SimulationSettings } from "../settings.ts";
@@ -34,7 +34,7 @@ export async function findSmallerRun(
   const { seed, settings, events } = run.result;
   let searchedEvents = 0;
   const attempt = async (candidateSeed: number, candidate: SimulationSettings) => {
-    // Gives the event loop a turn, so that signals arrive.
+    // Yield to the event loop, so that signal handlers can run.
     await Bun.sleep(0);
     if (signal.aborted || searchedEvents > MINIMISER_EVENT_BUDGET) return null;
     const result = simulate({ seed: candidateSeed, settings: candidate });

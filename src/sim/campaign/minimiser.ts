@@ -1,10 +1,10 @@
 /**
- * Looks for a smaller run that violates the same property: fewer servers, clients, keys and faults, and a shorter time. It
- * removes or shrinks one thing at a time for as long as the violation remains (delta debugging, Zeller and Hildebrandt,
+ * Looks for a smaller run that violates the same property: fewer servers, clients, keys and faults, and a shorter time.
+ * It shrinks one setting at a time for as long as the violation remains (delta debugging, Zeller and Hildebrandt,
  * 2002).
  *
- * With other settings the same seed gives another run, in which a rare coincidence may not happen. So the following seeds
- * are tried as well.
+ * Changing a setting changes the whole run, so the original seed may no longer hit a rare race. The search therefore
+ * also tries the next few seeds.
  */
 import type { Property } from "../checks/violation.ts";
 import {
@@ -24,7 +24,7 @@ export interface FailingRun {
 export type CandidateRunner = (seed: number, settings: SimulationSettings) => Promise<Property | null>;
 
 export interface MinimisedRun {
-  /** The failing seed or one of the following ones. */
+  /** The seed of the smaller run. It can differ from the original seed, because the search also tries the next few seeds. */
   readonly seed: number;
   readonly settings: SimulationSettings;
   readonly attempts: number;
@@ -131,13 +131,13 @@ function settingsVariants<Name extends keyof SimulationSettings>(
   return values.map((value) => Object.assign({}, settings, { [name]: value }));
 }
 
-/** Returns a quarter, a half and three quarters of the time, in multiples of the minimum. */
+/** Returns a quarter, a half and three quarters of `durationUs`, rounded up to multiples of `MIN_FAULT_PHASE_US`. */
 function shorterDurations(durationUs: number): readonly number[] {
   const steps = [0.25, 0.5, 0.75].map((share) => Math.ceil((durationUs * share) / MIN_FAULT_PHASE_US));
   return [...new Set(steps)].map((step) => step * MIN_FAULT_PHASE_US).filter((us) => us < durationUs);
 }
 
-/** Returns whole numbers from 1 to `value` - 1, in ascending order. */
+/** Returns up to five candidate counts between 1 and `value` - 1, in ascending order. */
 function smallerCounts(value: number): readonly number[] {
   const candidates = [1, Math.ceil(value / 4), Math.ceil(value / 2), Math.ceil((value * 3) / 4), value - 1];
   return [...new Set(candidates)].filter((candidate) => candidate >= 1 && candidate < value);

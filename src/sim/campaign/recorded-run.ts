@@ -15,7 +15,7 @@ interface Phase {
 export interface RecordedRun {
   readonly result: SimulationResult;
   readonly phases: readonly Phase[];
-  /** The last events before the end, without routine ones, oldest first. */
+  /** The last events of the run, oldest first. Heartbeats and other routine messages are omitted. */
   readonly lastEvents: readonly string[];
   /** All events; empty if they were not asked for. */
   readonly trace: readonly string[];
@@ -36,7 +36,7 @@ export function recordRun(seed: number, settings: SimulationSettings, withTrace 
   return { result, phases, lastEvents: lastEvents.describe(), trace };
 }
 
-/** Keeps the last events. Equal messages in a row count as one event. */
+/** Keeps the most recent trace events, and collapses consecutive messages of the same kind into one. */
 class RecentEventBuffer {
   readonly #collapsedEvents: { event: TraceEvent; count: number }[] = [];
 
@@ -67,7 +67,7 @@ function isSameKindOfMessage(a: TraceEvent, b: TraceEvent): boolean {
   );
 }
 
-/** Returns the command that shows the run again. */
+/** Returns the command line that replays the run with a trace. */
 export function replayCommand({ seed, settings }: SimulationResult): string {
   const changes = settingsDifference(settings, settingsFromSeed(seed));
   const option = Object.keys(changes).length === 0 ? "" : ` --settings '${JSON.stringify(changes)}'`;

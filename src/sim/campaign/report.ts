@@ -1,4 +1,4 @@
-/** The report of a campaign, as text and as JSON. */
+/** Formats the results of a campaign (a simulation of many seeds) as text and as JSON. */
 import type { CampaignTally } from "./tally.ts";
 
 /** The result of `raftkv simulate`, in both output formats. */
@@ -111,7 +111,10 @@ function formatCount(number: number): string {
   return number.toLocaleString("en");
 }
 
-/** Everything but `seconds` and `seedsPerSecond` depends only on the seeds and the build. */
+/**
+ * Returns the report for JSON output. All fields except `seconds` and `seedsPerSecond` are deterministic for the same
+ * seeds and build.
+ */
 export function campaignJson({ tally, from, seeds, seconds }: CampaignSummary): object {
   const {
     totals,

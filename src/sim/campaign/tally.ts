@@ -1,10 +1,10 @@
-/** The sums over many runs. They do not depend on the order in which the runs end. */
+/** Adds up the results of many simulation runs. The totals do not depend on the order in which the runs finish. */
 import { hash } from "node:crypto";
 import type { Property } from "../checks/violation.ts";
 import { FAULT_KINDS, FAULT_PAIRS, type FaultKind, type FaultPair } from "../faults/fault-kinds.ts";
 import type { SimulationResult } from "../result.ts";
 
-/** What is kept of one run, in a form that can be sent between processes. */
+/** The summary of one run, which a worker process sends to its parent as JSON. */
 export interface SeedReport {
   readonly seed: number;
   /** A hash of all events of the run. */
@@ -23,7 +23,7 @@ export interface SeedReport {
   readonly replayHash: string | null;
 }
 
-/** `replay` is a second run of the same seed, or null. */
+/** Summarises a run. `replay` is the result of running the same seed again, or null if it ran only once. */
 export function seedReport(result: SimulationResult, replay: SimulationResult | null): SeedReport {
   const { seed, events, virtualUs, elections, operations, enabled, faults, violation } = result;
   return {
@@ -66,8 +66,8 @@ export interface Totals {
 }
 
 /**
- * A fault that is enabled in this many seeds and never happens is a bug in the simulator. Even the rarest one happens in
- * several percent of the seeds that enable it: at 4 %, the chance that 500 of them miss it is below 10^-8.
+ * If this many seeds enable a fault and none injects it, the simulator has a bug. Even the rarest fault happens in
+ * several percent of the seeds that enable it. At 4 %, the chance that 500 seeds all miss it is below 10^-8.
  */
 const MIN_SEEDS_FOR_FAULT_COVERAGE = 500;
 
@@ -118,7 +118,7 @@ export class CampaignTally {
     return this.#totals;
   }
 
-  /** A hash of the hashes of all seeds. Two builds with the same hash behave the same in all of them. */
+  /** A combined hash of all seeds' traces. If two builds produce the same hash, they behaved identically for every seed. */
   get hash(): string {
     const lines = [...this.#traceHashBySeed].toSorted(([a], [b]) => a - b).map((line) => line.join(" "));
     return hash("sha256", lines.join("\n")).slice(0, 16);

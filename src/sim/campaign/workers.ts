@@ -5,7 +5,7 @@
  *   stdin    "17\n"         run seed 17 after those that were requested before
  *   stdout   "{…}\n"        the report of a seed, in the order of the requests
  *
- * A worker ends when its stdin is closed, and so also when the campaign is killed.
+ * A worker exits when its stdin closes, so killing the parent process also ends the workers.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
@@ -14,7 +14,7 @@ import type { SeedReport } from "./tally.ts";
 /** The subcommand of a worker. `--help` does not list it. */
 export const SIMULATE_WORKER_COMMAND = "simulate-worker";
 
-/** Yields the lines of a stream as they arrive. Text after the last newline is not a line. */
+/** Yields the lines of a stream as they arrive. Text after the last newline is dropped. */
 export async function* readStreamLines(stream: ReadableStream<Uint8Array>): AsyncGenerator<string> {
   const decoder = new TextDecoder();
   let rest = "";
@@ -38,12 +38,12 @@ export interface WorkerPoolOptions {
   readonly signal: AbortSignal;
 }
 
-/** How many seeds a worker has at a time, so that it never waits for the next one. */
+/** How many seeds are sent to a worker at a time, so that it never waits for its next seed. */
 const MAX_INFLIGHT_SEEDS_PER_WORKER = 2;
 
 /**
- * Environment variables of a worker, unless they are set already. A simulation allocates all the time, so the worker uses huge
- * pages, keeps freed memory, and collects garbage less often. That takes 18 % less CPU time, and 400 MB instead of 230.
+ * The default environment variables of a worker. Simulations allocate heavily, so workers use huge pages, keep freed
+ * memory, and collect garbage less often. That saves 18 % of CPU time, but raises memory use from 230 to 400 MB.
  */
 const WORKER_ENVIRONMENT = {
   MIMALLOC_ALLOW_THP: "1",
@@ -80,7 +80,7 @@ class SeedWorker {
     const { program = selfCommand(), replay } = options;
     const command = [...program, SIMULATE_WORKER_COMMAND, ...(replay ? ["--replay"] : [])];
     const streams = { stdin: "pipe", stdout: "pipe", stderr: "inherit" } as const;
-    // Detached, so that Ctrl-C reaches only the campaign, which reports what it has and then kills the workers.
+    // Detach the worker, so that Ctrl-C reaches only this process, which reports partial results and kills the workers.
     this.#process = Bun.spawn(command, {
       ...streams,
       env: { ...WORKER_ENVIRONMENT, ...env },
@@ -139,7 +139,7 @@ class SeedWorker {
       stdin.write(line);
       await stdin.flush();
     } catch {
-      // The worker has ended. `run` notices that at the end of its stdout.
+      // The worker has exited. `run` handles that when the worker's stdout closes.
     }
   }
 }

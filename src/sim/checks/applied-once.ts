@@ -17,7 +17,7 @@ type ApplyResultKind = ApplyResult["kind"];
 interface FrontendCalls {
   /** Maps the number of each call that took effect to its position among the applied calls of all frontends. */
   readonly applied: Map<number, number>;
-  /** The frontend sends no call below this number again. */
+  /** The lowest call number that the frontend may still retry. */
   pending: number;
 }
 
@@ -40,7 +40,7 @@ export class ExactlyOnceChecker {
     this.#retryWindow = retryWindow;
   }
 
-  /** Returns the entry that wrote a value; undefined: none did. */
+  /** Returns the index of the log entry that wrote `value`, or undefined if no entry did. */
   indexThatWrote(value: string): LogIndex | undefined {
     return this.#logIndexByValue.get(value);
   }
@@ -65,8 +65,8 @@ export class ExactlyOnceChecker {
   }
 
   /**
-   * Returns the results that the next command of the log may have, and records the command. `result` is the actual
-   * result, which decides how the model continues if several are allowed.
+   * Returns the results that are allowed for the next command in the log, and updates the model. If several are
+   * allowed, the model follows `result`, which is what the server actually returned.
    */
   allowedResults(command: Command, result: ApplyResultKind): readonly ApplyResultKind[] {
     const { kind, request, routed } = command;
@@ -96,7 +96,7 @@ export class ExactlyOnceChecker {
     return { dedupResults: later ? ["expired"] : [], mayTakeEffect: true };
   }
 
-  /** Returns whether the servers may have forgotten the call that was the `order`-th to take effect. */
+  /** Returns whether a call may have left the servers' retry window. `order` is its position among all applied calls. */
   #mayBeEvicted(order: number): boolean {
     return this.#appliedCallCount - order >= this.#retryWindow;
   }

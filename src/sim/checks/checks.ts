@@ -1,7 +1,7 @@
 /**
- * Checks the properties of the whole cluster while it runs. Every property has a file of its own; this one passes on what
- * the servers do. The checks see all servers at once, and keep their own records of what was voted, written, committed and
- * applied, instead of trusting what the servers report.
+ * Checks the safety properties of the whole cluster during a simulation. This file passes each server event to the
+ * checkers of the individual properties. The checkers see all servers at once. They do not trust the servers, and keep
+ * independent records of votes, disk writes, commits and applied entries.
  */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
@@ -82,7 +82,7 @@ export class Checks {
     this.membershipAnswers = new MembershipResponseChecker(this.committedLog, this.configurations);
   }
 
-  /** Checks the state that server `id` recovered at its start. `damaged`: its files were damaged since it last ran. */
+  /** Checks the state that server `id` recovered at its start. `damaged` is true if its files were damaged since it last ran. */
   onServerStarted(id: MemberId, recovered: RecoveredStorage, damaged: boolean): void {
     this.#statuses.delete(id);
     this.elections.onServerStarted(id);
@@ -114,8 +114,8 @@ export class Checks {
   }
 
   /**
-   * Returns whether there is only one other voter, and that voter has all committed entries. Every leader then needs
-   * its vote, so server `id` may keep voting after losing its log tail (rule P17).
+   * Returns whether the cluster has exactly one voter besides `id`, and that voter has all committed entries. No leader
+   * can then be elected without that voter, so `id` may safely keep voting after losing its log tail (rule P17).
    */
   #otherVoterHasAllEntries(id: MemberId): boolean {
     const [other, ...more] = votersOf(this.configurations.committed).filter((voter) => voter !== id);
@@ -124,7 +124,7 @@ export class Checks {
     return this.expectedDiskOf(other).hasDurableEntry(lastIndex, this.committedLog.termAt(lastIndex) ?? 0);
   }
 
-  /** Server `id` has lost its disk and gets new files under its old id. */
+  /** Records that server `id` has lost its disk, and rejoins with new files. */
   onDiskReplaced(id: MemberId, hardState: HardState): void {
     this.configurations.forgetServer(id);
     this.elections.onDiskReplaced(id, hardState);
@@ -160,7 +160,7 @@ export class Checks {
     if (request.kind === "requestVote") this.elections.onVote(id, request, id);
   }
 
-  /** Checks that the vote or the entries that a reply of server `id` acknowledges are durable. */
+  /** Checks that server `id` grants a vote or acknowledges entries only after making them durable. */
   checkReply(id: MemberId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
       if (reply.voteGranted) this.elections.onVote(id, request, request.candidateId);
@@ -230,8 +230,8 @@ export class Checks {
   }
 
   /**
-   * Returns a view of the node in which entries evicted from memory are taken from the committed log. Their copies on
-   * disk are checked when the node reads them.
+   * Returns a view of the node that can also read entries evicted from its memory. The view takes those entries from
+   * `committedLog`. The node's copies on disk are checked separately, by `checkEntryFromDisk`.
    */
   fullLogView(node: ObservedNode): ObservedNode {
     return {
@@ -274,7 +274,7 @@ export class Checks {
   }
 }
 
-/** A server that is in a later term accepts nothing from the leader of an earlier one (Raft figure 2). */
+/** Checks that a server accepts no entries or snapshots from the leader of an earlier term (Raft figure 2). */
 function checkAcceptedInCurrentTerm(
   id: MemberId,
   { kind, term }: { kind: string; term: Term },

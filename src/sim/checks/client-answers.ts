@@ -15,7 +15,7 @@ export class ClientResponseChecker {
     this.#exactlyOnce = appliedOnce;
   }
 
-  /** Every write that was acknowledged so far is at or before this entry. */
+  /** The highest log index of any write that has been acknowledged to a client. */
   get acknowledgedIndex(): LogIndex {
     return this.#acknowledgedIndex;
   }
@@ -30,8 +30,8 @@ export class ClientResponseChecker {
       check("Committed before acknowledged", index !== undefined, () => {
         return `a client is told that ${key} = ${value} is written, but no server has applied it`;
       });
-      // A retry may have committed the write through the next leader. A deposed leader must not acknowledge it before
-      // applying it.
+      // Even if a retry has committed the write through a new leader, the old leader must apply the write itself before
+      // acknowledging it.
       check("Committed before acknowledged", (index ?? 0) <= appliedIndex, () => {
         return `server ${id} reports that ${key} = ${value} is written, which is entry ${index}, but has applied only ${appliedIndex}`;
       });

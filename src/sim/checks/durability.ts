@@ -16,9 +16,9 @@ export class DurabilityChecker {
   }
 
   /**
-   * Checks that the position which server `id` acknowledges is durable. `isStale` is true if the server has entered a
-   * later term since it created the reply. It may then have truncated the entries, which is as harmless as a reply that
-   * the network delays.
+   * Checks that the entry which server `id` acknowledges is durable. `isStale` means that the server has entered a
+   * later term since it created the reply. In that case the entry may have been truncated since. That is safe, because
+   * the same can happen while a reply is delayed in the network.
    */
   checkAck(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
     const disk = this.#expectedDiskOf(id);

@@ -9,7 +9,7 @@ import { check } from "./violation.ts";
 
 /** Which entries a disk holds. */
 interface DiskContent {
-  /** The term of each entry, from index 1, also of entries that were discarded from the log. */
+  /** The term of each entry from index 1, including entries that were compacted away. */
   readonly terms: readonly Term[];
   /** A durable snapshot contains the entries up to this index. */
   readonly snapshotIndex: LogIndex;
@@ -19,25 +19,25 @@ interface DiskContent {
 const UNKNOWN_TERM: Term = 0;
 
 /**
- * What the disk of one server must hold at least, derived from what its store was asked to write and has reported as
- * durable. The files are not read, so the checks catch a store that reports writes as durable too early.
+ * Models the minimum that one server's disk must contain. The model is built from the writes that the storage layer has
+ * reported as durable. It never reads the files, so the checks can catch writes that are reported as durable too early.
  */
 export class ExpectedDisk {
   #terms: Term[] = [];
   #snapshotIndex: LogIndex = 0;
   /** The index of a snapshot that is being installed. The log after it may already be gone. */
   #installingSnapshotIndex: LogIndex | null = null;
-  /** The entryKey of every entry that was ever durable, also of entries truncated since. */
+  /** The `entryKey` of every entry that was ever durable, including entries that were truncated later. */
   readonly #everDurableEntries = new Set<number>();
   #hardState: HardState;
-  /** The latest hard state that the store was asked to write. It may be on the disk without having been reported. */
+  /** The latest hard state that the store was asked to write. It may reach the disk before the store reports it as durable. */
   #requestedHardState: HardState;
   /**
    * The contents of the disks that this server has lost. They are kept until it has caught up, because a leader may
    * still count their entries towards a quorum.
    */
   #lostDisks: readonly DiskContent[] = [];
-  /** The end of the log was lost since the last start. */
+  /** Whether the end of the log was lost since the server last started. */
   #hasLostLogTail = false;
 
   /**
@@ -58,7 +58,7 @@ export class ExpectedDisk {
     return this.#installingSnapshotIndex !== null;
   }
 
-  /** The last durable entry. */
+  /** The index of the last durable entry. */
   get lastIndex(): LogIndex {
     return this.#terms.length;
   }
@@ -93,7 +93,7 @@ export class ExpectedDisk {
     return this.hasDurableEntry(index, term) || this.#everDurableEntries.has(entryKey(index, term));
   }
 
-  /** The store begins to write. From now on, entries that it truncates may be gone. */
+  /** Records the start of a disk write. Entries that the write truncates no longer count as durable. */
   onPersistBegin({ hardState, writes }: PendingDiskWrites): void {
     this.#requestedHardState = hardState ?? this.#requestedHardState;
     for (const write of writes) {
@@ -102,7 +102,7 @@ export class ExpectedDisk {
     }
   }
 
-  /** The store reports that everything it was asked to write is durable. */
+  /** Records that the store has reported these writes as durable. */
   onPersisted({ hardState, writes }: PendingDiskWrites): void {
     if (this.#hardState.abstainsUntil !== null && hardState?.abstainsUntil === null) this.#lostDisks = [];
     this.#hardState = hardState ?? this.#hardState;
@@ -152,8 +152,8 @@ export class ExpectedDisk {
   /**
    * Checks what a server recovered at its start, and counts all of it as durable from now on.
    *
-   * If a fault removed the log's tail, the log may end earlier than expected, but not before the snapshot. The server
-   * cannot notice that loss: only a later record shows that a record was durable, and the later records are gone too.
+   * After an injected loss of the log's tail, a shorter log is accepted, as long as it reaches the snapshot. The server
+   * cannot detect such a loss, because no later record remains to show that the missing records were durable.
    */
   onRecovered(found: RecoveredStorage, damaged: boolean): void {
     const { hardState, snapshot, log } = found;
@@ -242,8 +242,8 @@ export class ExpectedDisk {
    */
   #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
-    // A server that has joined or rejoined abstains until its log reaches both the index and the term, so either one
-    // being ahead of the old log suffices.
+    // A server that has joined or rejoined abstains until its log reaches both the index and the term in
+    // `abstainsUntil`. It is therefore enough if either exceeds that of the last durable entry.
     if (hasLostEnd !== true)
       return abstainsUntil.index > this.lastIndex || abstainsUntil.term > this.lastTerm;
     return !isLessUpToDate(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });
@@ -256,7 +256,7 @@ export class ExpectedDisk {
     this.onLogTailLost();
   }
 
-  /** The disk was lost, and the server got new files with this hard state. */
+  /** Records that the server has lost its disk, and now has an empty log and this hard state. */
   onDiskReplaced(hardState: HardState): void {
     this.#rememberLostDisk();
     this.#hasLostLogTail = false;

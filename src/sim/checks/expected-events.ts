@@ -27,7 +27,7 @@ export class ExpectedEvents {
   readonly #model: StoreModel;
   readonly #filter: WatchFilter;
   #nextRevision: Revision;
-  /** The index, in the model's history, of the first change that the watch may not have received. */
+  /** The position in `StoreModel.history.changes` at which the search for the next expected event starts. */
   #nextChangeIndex = 0;
 
   constructor(model: StoreModel, filter: WatchFilter, startRevision: Revision) {
@@ -46,7 +46,7 @@ export class ExpectedEvents {
     return this.#nextExpectedChange() === null;
   }
 
-  /** Throws a Violation if these are not the next events. `revision` is in their header. */
+  /** Throws a Violation unless `events` are the next expected events. `revision` comes from the response header. */
   checkEvents(events: readonly ReceivedWatchEvent[], revision: Revision): void {
     for (const event of events) {
       this.#checkEvent(event);

@@ -24,7 +24,7 @@ interface LeaseLifetime {
   readonly grantedAt: TimeAndRevision;
   /** The earliest time at which the lease may expire. */
   earliestExpiryUs: number;
-  /** The earlier values of `promisedUs`, and when a renewal has replaced each. */
+  /** The earlier values of `earliestExpiryUs`, each with the time at which a renewal replaced it. */
   readonly previousExpiries: { readonly earliestExpiryUs: number; readonly replacedUs: number }[];
   /** When the lease ended, with the revision before its keys were deleted; null while it exists. */
   endedAt: (TimeAndRevision & { readonly hasExpired: boolean }) | null;
@@ -67,7 +67,8 @@ export class LeaseChecker {
     }
     const life = command.kind === "revokeLease" ? this.#lifetimesOf(command.lease).at(-1) : undefined;
     if (command.kind !== "revokeLease" || life === undefined) return;
-    // A client's revocation carries routing ids. A revocation without them is an expiry by the leader.
+    // Only a revocation that a client requested has request ids in `routed`. Otherwise the leader has expired the
+    // lease.
     life.endedAt = { ...moment, hasExpired: command.routed === null };
     this.#checkExpiry(command.lease, life);
   }
@@ -154,8 +155,8 @@ export class LeaseChecker {
 
   #checkRemainingTtl(lease: LeaseId, maxSeconds: number, sent: TimeAndRevision, what: string): void {
     const life = this.#lifetimeSpanningCall(lease, sent);
-    // Use the expiry time from when the call was sent, because the server may have handled a concurrent renewal after
-    // the call.
+    // Use the expiry time that applied when the request was sent. A renewal that was acknowledged since then may have
+    // reached the server after this request.
     const promisedUs =
       (life?.previousExpiries.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.earliestExpiryUs ??
       0;

@@ -30,7 +30,7 @@ import { check } from "./violation.ts";
 export class ObservedStateMachine extends KvStateMachine {
   readonly #id: MemberId;
   readonly #checks: Checks;
-  /** How often a snapshot has replaced the state, or readers lost the revisions that they had pinned against compaction. */
+  /** Counts the events that invalidate pinned revisions, such as a snapshot replacing the state. */
   historyLossCount = 0;
   /** The command that is being applied over several steps, if any. */
   #commandInProgress: Command | null = null;
@@ -106,7 +106,7 @@ export class ObservedStateMachine extends KvStateMachine {
     );
   }
 
-  /** A batch takes effect as a whole. Of several writes to a key, the last one counts. */
+  /** Checks that all writes of a batch took effect. If the batch writes a key several times, the last write wins. */
   #checkBatch(index: LogIndex, { writes }: PutManyCommand): void {
     for (const [key, value] of new Map(writes.map(({ key, value }) => [key, value]))) {
       const found = this.get(key);
@@ -142,7 +142,7 @@ export interface StorageObserver {
   readonly node: () => ObservedNode;
   readonly faults: FaultCounter;
   readonly files: ServerFiles;
-  /** Returns what a power loss would leave now; null if the files were damaged on purpose. */
+  /** Returns the files as they would be after a power loss now. Returns null if the simulator has damaged them on purpose. */
   readonly durableFiles: () => FileSystem | null;
   /** Called when the store has reported that a group of writes is durable. */
   readonly onPersisted: () => void;
@@ -242,7 +242,7 @@ function observeSnapshotWriter(
   };
 }
 
-/** Calls `onFinish` with the members that the received snapshot names. */
+/** Wraps an incoming snapshot, so that `onFinish` gets its membership configuration when the transfer completes. */
 function observeIncomingSnapshot(
   incoming: IncomingSnapshot,
   faults: FaultCounter,
@@ -330,7 +330,7 @@ function termToAdoptFromReply(reply: PeerReply | null): Term {
     case "timeoutNowReply":
       return reply.term;
     case "requestVoteReply":
-      // A granted pre-vote has the term that was asked about, which no server has entered yet.
+      // A granted pre-vote echoes the candidate's proposed term, which the candidate has not entered yet.
       return reply.voteGranted ? 0 : reply.term;
     default:
       // Other replies require no immediate term change. The Raft core handles the reply to a snapshot chunk

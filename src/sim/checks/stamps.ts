@@ -17,8 +17,8 @@ export const CLOCK_JUMP_TARGETS_MS: readonly number[] = [START_WALL_TIME_MS + 1.
 
 export class StampCheck {
   /**
-   * Whether the time and author of some revisions may be missing. They are stored like values, and a member has failed
-   * to repair a damaged value.
+   * Whether some revisions may lack their time and author. Stamps are stored like values, so they can be lost when a
+   * member fails to repair a damaged value.
    */
   mayHaveLostStamps = false;
   hasClockSteppedBack = false;
@@ -57,7 +57,7 @@ export class StampCheck {
     return this.#timestampMsByIndex.findLast((timeMs, at) => at <= index && timeMs !== undefined) ?? 0;
   }
 
-  /** Returns the time that the log gives a revision; 0 if it has none. */
+  /** Returns the expected timestamp of `revision`, or 0 if it has none. */
   revisionTimeMs(revision: Revision): number {
     return this.#expectedStamps.get(revision)?.timeMs ?? 0;
   }

@@ -1,4 +1,7 @@
-/** The digest by which the simulator and tests compare states. Unlike the hash of kv/state/state-hash.ts, it is free to change. */
+/**
+ * Computes the digests with which the simulator and tests compare states. Their format may change at any time, unlike
+ * the hash in kv/state/state-hash.ts.
+ */
 import { hash } from "node:crypto";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import type { Leases } from "../../engine/kv/leases.ts";
@@ -6,8 +9,8 @@ import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
 /**
- * Returns the index, the revision, the compacted revision and a digest of each part, joined by "-". It reads the whole state, except
- * the remembered answers to the entries in `lostAnswers`.
+ * Returns a digest of the whole state: the applied index, the revision, the compacted revision and a hash of each
+ * component, joined by "-". Cached responses for the log indexes in `lostAnswers` are left out.
  */
 export function stateDigest(
   { appliedIndex, store, retries, auth, clusterInfo }: KvState,

@@ -24,9 +24,9 @@ interface AppliedCommand {
 export class StateMachineSafety {
   readonly #committedLog: CommittedLog;
   readonly #referenceStateMachine: KvStateMachine;
-  /** What `#referenceStateMachine` has applied, from entry 1 on; null: an entry without a command. */
+  /** The commands that `#referenceStateMachine` has applied, from index 1. null stands for an entry without a command. */
   readonly #commands: (Command | null)[] = [];
-  /** The revision and the compacted revision after each entry; the first are those of the empty state. */
+  /** The revision and the compacted revision after each entry, by log index. Index 0 describes the empty store. */
   readonly #revisionsByIndex: string[] = [];
   /**
    * State machines that replay the log to verify snapshots, by descending applied index. They are kept so that later
@@ -70,8 +70,8 @@ export class StateMachineSafety {
   }
 
   /**
-   * Excludes an entry's cached response from state comparisons. One server could not cache it because a value is lost,
-   * while other servers may have it.
+   * Excludes the cached response for entry `index` from state comparisons. Called when a server cannot cache the
+   * response because it has lost a value to disk damage. Other servers may still have the response.
    */
   onResponseLost(index: LogIndex): void {
     this.#lostResponseIndexes.add(index);
@@ -109,8 +109,8 @@ export class StateMachineSafety {
   }
 
   /**
-   * Applies a command to the reference state machine and the model, unless another server has reached it before.
-   * Returns true if this call applied it, and it was neither refused nor a retry.
+   * Applies a command to the reference state machine and the model, when the first server begins to apply it. Returns
+   * true if the command took effect. Returns false for a refused command, a retry, and all later servers.
    */
   onApplyBegin(index: LogIndex, command: Command): boolean {
     if (index !== this.#referenceStateMachine.appliedIndex + 1) return false;
@@ -149,7 +149,10 @@ export class StateMachineSafety {
     return kind === "applied";
   }
 
-  /** Server `id` applied a command. Returns whether it is the first server to do so. */
+  /**
+   * Checks that server `id` applied the same command, with the same result, as the other servers. Returns whether it is
+   * the first to apply this index.
+   */
   onApplied(id: MemberId, index: LogIndex, command: Command, { kind: result }: ApplyResult): boolean {
     const known = this.#appliedCommands.get(index);
     if (known === undefined) {

@@ -15,7 +15,10 @@ export function changesMatchModel(store: Store, { changes }: KeyHistory, first: 
   return areSameVersions([...store.history.between(first, store.revision)], expected);
 }
 
-/** Returns whether a store has the keys of its compacted revision, and every change from there on. */
+/**
+ * Returns whether the store matches the model at its compacted revision, at its current revision, and in all changes
+ * between them.
+ */
 export function historyMatchesModel(store: Store, history: KeyHistory): boolean {
   const { revision, compactedRevision } = store;
   return (

@@ -2,8 +2,8 @@
  * Checks that a member resends a timed-out write when it sends other writes (rule F7). Clients cannot check this: they
  * would only see a timeout, which faults cause as well.
  *
- * Example with a link timeout of 500 ms: write A is forwarded at 0 ms. Write B begins at 600 ms and is applied, so the
- * member would have applied A too if A had reached the log. A must be resent with the next writes.
+ * Example with a link timeout of 500 ms: a member forwards write A at 0 ms and write B at 600 ms. B is applied but A is
+ * not, which shows that A never reached the log. The member must resend A with its next writes.
  */
 import type { Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -27,7 +27,10 @@ interface WaitingWrite {
   state: "sent" | "overtaken" | "leftBehind";
 }
 
-/** Wraps `writes.write` with the check. It detects each attempt by its call of `writer.isAllowed`. */
+/**
+ * Wraps `writes.write` to check that lost writes are resent. The wrapper sees each send, because `writer.isAllowed` is
+ * called before it.
+ */
 export function observeWrites(
   writes: Pick<WriteRouting, "write">,
   { id, clock, linkTimeoutMs, fail }: WriteObserver,
@@ -52,8 +55,8 @@ export function observeWrites(
       check("Pending requests are answered", own.state !== "leftBehind", () => {
         return `server ${id} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.lastAttemptAtMs)} ms, while later writes were applied`;
       });
-      // Only a write that this member routed shows that older writes were overtaken. A frontend's write may have
-      // reached the log earlier, through another member.
+      // Ignore writes from a frontend. They may have reached the log earlier through another member, so their success
+      // does not show that this member's older writes were lost.
       if (kind !== "done" || command.routed !== null) return;
       for (const each of all) {
         if (each.state === "sent" && each.lastAttemptAtMs + linkTimeoutMs + 1 < beganMs)

@@ -1,7 +1,7 @@
 /**
- * The moments at which a crash is most likely to show a bug, and which random crashes seldom hit: a server has just
- * voted, become a candidate or leader, truncated its log or installed a snapshot, and no other server knows yet; or it is
- * between two steps of a write to its disk.
+ * Defines crash points: moments at which a crash is likely to expose a bug, but which random crashes seldom hit. Some
+ * directly follow a Raft event that no other server knows of yet, such as a vote, an election win or a log truncation.
+ * The others lie between two file operations of a disk write.
  */
 import type { FileOperation } from "../world/memory-file-system.ts";
 
@@ -38,11 +38,11 @@ export type CrashPoint =
   | "voted"
   | (typeof CRASHABLE_RAFT_EVENTS)[number]
   | (typeof LOG_AND_STATE_OPERATIONS)[number]
-  /** A step of writing a snapshot of the server's own state. */
+  /** A file operation while the server takes a snapshot. */
   | `snapshot ${(typeof SNAPSHOT_FILE_OPERATIONS)[number]}`
-  /** A step of writing, sending, receiving or deleting a value segment. */
+  /** A file operation while the server writes, sends, receives or deletes a segment. */
   | `segment ${(typeof SEGMENT_FILE_OPERATIONS)[number]}`
-  /** A step of writing a snapshot that the leader sends. */
+  /** A file operation while the server receives a snapshot from the leader. */
   | `received ${(typeof SNAPSHOT_FILE_OPERATIONS)[number]}`;
 
 export const CRASH_POINTS: readonly [CrashPoint, ...CrashPoint[]] = [

@@ -11,8 +11,9 @@ const REPAIR_TIMEOUT_US = 30_000_000;
 const POLL_INTERVAL_US = 1_000_000;
 
 /**
- * Damages several values, each at all members but one, so that no member is intact. Then a transaction compares the
- * values, and some members restart. All must recover the values without an operator (rules G6, G7, G11).
+ * Damages values so that every member has damage, and each value is intact on only one member. Then it may run a
+ * transaction that compares the values, and restart some members. All members must repair the values without an
+ * operator (rules G6, G7, G11).
  */
 export function damageValues(healed: HealedCluster): void {
   const { random, timeline } = healed.cluster;
@@ -71,7 +72,7 @@ function executeAtLeader(healed: HealedCluster, command: Command): boolean {
   return outcome?.kind === "done" && outcome.result.kind === "applied";
 }
 
-/** Returns a transaction that changes a key only if all values are right. */
+/** Returns a transaction that writes a key only if each of `keys` has its expected value. */
 function comparisonTxn(keys: readonly string[]): Command {
   const compare = keys.map(
     (key) =>

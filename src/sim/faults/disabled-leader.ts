@@ -1,13 +1,17 @@
 import { check } from "../checks/violation.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** The time within which a disabled leader must step down: five seconds by the slowest clock. */
+/** The time within which a leader with a partial network failure must step down: five seconds on the slowest clock. */
 const STEP_DOWN_TIMEOUT_US = 5_500_000;
 
-/** Checks that a leader steps down if its heartbeats arrive but its entries do not, or no server can call it (rule E13). */
+/**
+ * Checks that a leader is replaced after a partial network failure (rule E13). The failure either blocks its incoming
+ * connections, or drops its log entries while heartbeats still arrive.
+ */
 export function disableLeader(healed: HealedCluster): void {
   const { network, random } = healed.cluster;
-  // Wait first: a leader that stepped down during the random faults does so again only after a cool-down.
+  // Wait for the cool-down between voluntary step-downs to end. The leader may have stepped down during the random
+  // faults.
   healed.run(STEP_DOWN_TIMEOUT_US);
   const picked = healed.pickFollower();
   if (picked === null) return;

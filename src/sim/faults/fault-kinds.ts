@@ -1,4 +1,4 @@
-/** The names of everything that a simulation can inject or provoke, and how often each happened in one run. */
+/** Lists the faults and rare events of a simulation, and counts how often each happens in a run. */
 
 import type { Timeline } from "../world/timeline.ts";
 
@@ -19,7 +19,10 @@ export const RANDOM_FAULTS = [
   "totalPowerLoss",
   /** A server gets SIGSTOP, and SIGCONT later. */
   "pause",
-  /** A crash at the next critical moment, or a full disk if that is enabled; see crash-points.ts. */
+  /**
+   * A server crashes at a chosen event, such as just after a vote (crash-points.ts). If "diskFull" is enabled, its disk
+   * may fill up instead.
+   */
   "crashPoint",
   "bitFlip",
   "truncation",
@@ -138,8 +141,8 @@ export const BACKUP_FAULTS = [
   "clusterReplaced",
 ] as const;
 /**
- * The faults that hit a standby cluster while it copies its source (standby/standby-rounds.ts). "follower" means the
- * standby's agent, and "load" its bulk copy of all keys.
+ * The faults that hit a standby cluster while it copies its source (standby/standby-rounds.ts). In these names,
+ * "follower" means the standby's agent, and "load" means a bulk copy of all keys.
  */
 export const STANDBY_REPLICATION_FAULTS = [
   "followerKilled",
@@ -187,7 +190,7 @@ export const NETWORK_FAULTS = [
   "connectionsReset",
   "rebooted",
 ] as const;
-/** The scenarios of a resizing run. Each round of faults and recovery has one (resizing/resizing-rounds.ts). */
+/** The scenarios that test cluster resizing. Each round of resizing/resizing-rounds.ts runs one of them. */
 export const RESIZING_EVENTS = [
   "resized",
   "scaledToZero",
@@ -237,8 +240,8 @@ export type LifecycleEventKind = LifecycleFault | Outage | (typeof ROUND_OUTCOME
 export const PARTITION_FAULTS: readonly RandomFault[] = ["partition", "oneWayPartition", "partialPartition"];
 
 /**
- * Everything that a run counts. Beside the faults, it counts rare situations that the faults should lead to: what never
- * happened was not tested.
+ * All events that a run counts. Besides faults, these include rare situations that the faults should provoke, so that
+ * the report shows which of them were tested.
  */
 export const FAULT_KINDS = [
   "messageLost",
@@ -257,9 +260,9 @@ export const FAULT_KINDS = [
   /** An entry took more than one turn to apply. */
   "appliedInSteps",
   "segmentDeleted",
-  /** A checkpoint was taken at the index of the one before it, to free disk space. */
+  /** A server took a second checkpoint at the same log index, to free disk space. */
   "checkpointRepeated",
-  /** A follower did not need a segment of the leader's checkpoint, because it had the same one. */
+  /** During a snapshot transfer, a follower skipped a segment that it already had. */
   "segmentReused",
   /** A leader read entries from its disk for a follower, in place of sending a checkpoint. */
   "oldEntriesSent",
@@ -304,7 +307,7 @@ const OVERLAP_TRACKED_KINDS: readonly FaultKind[] = [...RANDOM_FAULTS, "snapshot
 /** Two of OVERLAP_TRACKED_KINDS, as "kill + pause". */
 export type FaultPair = `${FaultKind} + ${FaultKind}`;
 
-/** Every pair, in the order of FAULT_KINDS. */
+/** All pairs of `OVERLAP_TRACKED_KINDS`. */
 export const FAULT_PAIRS: readonly FaultPair[] = OVERLAP_TRACKED_KINDS.flatMap((first, i) =>
   OVERLAP_TRACKED_KINDS.slice(i + 1).map((second): FaultPair => `${first} + ${second}`),
 );
@@ -343,7 +346,7 @@ export class FaultCounter {
     return this.#counts.get(kind) ?? 0;
   }
 
-  /** The pairs that happened. */
+  /** The pairs of faults that overlapped in this run. */
   get overlappingPairs(): readonly FaultPair[] {
     return [...this.#overlappingPairs];
   }

@@ -22,7 +22,7 @@ export interface DamageTarget {
   readonly random: Random;
 }
 
-/** Damages something. Returns what it did, for the trace; null: there was no file to damage. */
+/** Damages a server's files. Returns a description for the trace, or null if nothing was damaged. */
 export type DamageInjector = (parts: DamageTarget) => string | null;
 
 interface FileChange {
@@ -30,7 +30,7 @@ interface FileChange {
   readonly newContent: Uint8Array;
 }
 
-/** How often a flipped bit is near the end of the log. */
+/** The probability that `flipBit` targets the end of the log. */
 const LOG_END_FLIP_CHANCE = 0.2;
 
 /** Flips one bit of one file. */
@@ -82,8 +82,8 @@ export const truncateFile: DamageInjector = (parts) =>
   );
 
 /**
- * Cuts off the end of the log, often within the last records, or lets whole sectors there read as NULs, as if they had
- * never been written.
+ * Simulates lost writes at the end of the log. Either truncates the last log file, or zeroes it from a sector boundary
+ * onwards.
  */
 export const loseLogTail: DamageInjector = (parts) => {
   const { random } = parts;
@@ -128,7 +128,7 @@ export const damageSegment: DamageInjector = (parts) => {
   });
 };
 
-/** Returns whether a start would accept the files of a server. */
+/** Returns whether the server's files pass the checks that it runs at startup. */
 export function areFilesValid(disk: SimDisk, id: MemberId): boolean {
   const files = serverFiles(STATE_DIRECTORY, id);
   return runSynchronously(() => readServer(disk.files, files, id).catch(() => null)) !== null;
@@ -231,7 +231,7 @@ function changeFile(
   const { files } = disk;
   const whole = path === null ? null : runSynchronously(() => files.readFile(path));
   if (path === null || whole === null) return null;
-  // Damage to the padding of the log does no harm, and no server need notice it.
+  // Leave out the padding of a log file. Damage there is harmless, so a server is not required to detect it.
   const bytes = isLogFile(basename(path)) ? stripLogPadding(whole) : whole;
   const result = bytes.length === 0 ? null : change(bytes);
   if (result === null) return null;
@@ -258,9 +258,9 @@ function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange 
 }
 
 /**
- * Returns whether a flip at `at`, together with an earlier flip, would damage both the content and the END marker of a
- * log file's last record. A server cannot tell that from a torn write (storage/log/log-file.ts), so `loseLogTail` covers
- * the case.
+ * Returns whether flipping a bit at offset `at` would make a log file's last record look like a torn write
+ * (storage/log/log-file.ts). That happens when two flips together damage both the record's content and its terminator.
+ * Such losses are tested by `loseLogTail` instead.
  */
 function flipLooksLikeTornWrite(bytes: Buffer, at: number): boolean {
   const last = bytes.length - 1;
@@ -271,7 +271,10 @@ function flipLooksLikeTornWrite(bytes: Buffer, at: number): boolean {
     : at >= start - 1 && at < last && hasContent;
 }
 
-/** Runs an operation on a disk without delays and returns its result: the operation waits only for microtasks. */
+/**
+ * Runs an asynchronous file operation to completion, and returns its result. The operation must wait only for
+ * microtasks, so the simulated disk must have no latency.
+ */
 export function runSynchronously<T>(operation: () => Promise<T>): T {
   const results: { readonly value: T }[] = [];
   void operation().then((value) => results.push({ value }));
@@ -280,8 +283,8 @@ export function runSynchronously<T>(operation: () => Promise<T>): T {
 }
 
 /**
- * The servers whose files were damaged or lost and that have not caught up since. A majority of the voters must always be
- * undamaged, so that an intact copy of every committed entry is left. Without one, no system could recover.
+ * The servers whose files were damaged or lost, and that have not caught up since. The simulator keeps a majority of
+ * voters out of this set. Otherwise it could destroy every copy of a committed entry, and recovery would be impossible.
  */
 export class DamagedServers {
   readonly #ids = new Set<MemberId>();
@@ -298,7 +301,7 @@ export class DamagedServers {
     this.#ids.delete(id);
   }
 
-  /** Returns whether a majority of the voters is intact, also if server `next` is damaged as well. */
+  /** Returns whether a majority of the voters is undamaged. Server `next`, if given, is counted as damaged too. */
   hasIntactMajority(configuration: Configuration, next: MemberId | null = null): boolean {
     const voters = votersOf(configuration);
     const intact = voters.filter((voter) => voter !== next && !this.#ids.has(voter));

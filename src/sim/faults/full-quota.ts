@@ -29,8 +29,8 @@ export function fillQuota(healed: HealedCluster): void {
     );
   const commit = (content: CommandContent): unknown =>
     healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
-  // The times and authors of revisions are stored in blocks. Write until a new block begins, because a block that fills
-  // up during this test could exhaust the quota by itself.
+  // Stamps (the time and author of each revision) are stored in blocks. A block that is completed during this test
+  // could exhaust the quota by itself. Keep writing until the test's revisions fit in the current block.
   while (blockStartOf(model.revision + EXPECTED_REVISION_COUNT) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });
@@ -44,7 +44,8 @@ export function fillQuota(healed: HealedCluster): void {
   let puts = 0;
   while (!(put(puts) instanceof GrpcError)) {
     puts += 1;
-    // Allow one extra put per member: a lagging member may admit it, but has caught up by the time it answers.
+    // Allow one put over the quota per member. A lagging member may admit a put because it sees an outdated store size.
+    // It does so only once, because it has caught up when it answers.
     check(
       "Alarms",
       (puts - servers.length) * VALUE_BYTES <= quotaBytes,

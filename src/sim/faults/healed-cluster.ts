@@ -19,7 +19,7 @@ import type { RandomFaults } from "./random-faults.ts";
 export const CONVERGENCE_TIMEOUT_US = 20 * 300_000;
 /** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
 const DISK_OPS_PER_LOG_FILE = 9;
-/** The disk operations with which a value segment is made durable, sent, received and loaded. */
+/** The number of disk operations needed to sync, send, receive and load one segment. */
 const DISK_OPS_PER_VALUE_SEGMENT = 24;
 /** The mean size of an entry in the log. */
 const MEAN_ENTRY_BYTES = 300;
@@ -104,8 +104,8 @@ export class HealedCluster {
   }
 
   /**
-   * Rebuilds or rejoins the members that refused to start with damaged files. Below cluster version 4, two such members
-   * block each other.
+   * Makes each member that refused to start with damaged files rebuild them or rejoin. Success is required only if all
+   * other voters are running, because below cluster version 4 two damaged members block each other.
    */
   repairDamagedMembers(): void {
     for (const { id } of this.configuration) {
@@ -155,7 +155,10 @@ export class HealedCluster {
     return this.#parts.runUntil(durationUs, isDone);
   }
 
-  /** Runs the simulation until the promise is settled. Returns null if that takes too long, or without a promise. */
+  /**
+   * Runs the simulation until `promise` settles, and returns its value. Returns null on timeout, or if `promise` is
+   * undefined.
+   */
   runUntilSettled<T>(promise: Promise<T> | undefined): T | null {
     const outcomes: { readonly value: T }[] = [];
     promise?.then((value) => outcomes.push({ value }), this.cluster.fail);
@@ -210,7 +213,10 @@ export class HealedCluster {
     );
   }
 
-  /** Picks a follower that the cluster can do without. Returns null if there is none, or no leader. */
+  /**
+   * Picks a random follower that can fail without breaking the quorum. Returns null if there is none, or if there is no
+   * leader.
+   */
   pickFollower(): { readonly leader: ServerWithNode; readonly follower: ServerWithNode } | null {
     const { leader, voters } = this;
     const followers = voters.filter(({ server }) => server !== leader?.server);
@@ -260,7 +266,7 @@ export class HealedCluster {
     );
   }
 
-  /** How long it may take to send everything to a server that has nothing, one message and one segment at a time. */
+  /** The longest time that an empty server may need to catch up, if messages and segments are sent one at a time. */
   get maxCatchUpUs(): number {
     const { servers, settings } = this.cluster;
     const { network, disk, snapshot, maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
@@ -282,7 +288,7 @@ export class HealedCluster {
     );
   }
 
-  /** How long a rebuild may take to read the logs of the others. It reads each file twice, with a round trip each time. */
+  /** The longest time that a rebuild may need to fetch the other members' logs. Each log file takes two round trips. */
   get maxLogFetchUs(): number {
     const { servers, settings, checks } = this.cluster;
     const files = servers.map(({ id, disk }) =>
@@ -299,8 +305,9 @@ export class HealedCluster {
   }
 
   /**
-   * Whether all running members follow one leader, take part in elections, have the same log on disk and have applied it,
-   * while no disk counts as full, no late message is on its way, and neither a client nor an operator waits for an answer.
+   * Whether the cluster has settled. All running members must follow one leader, and must have synced and applied its
+   * whole log. No member may be abstaining or have a full disk. No delayed message, client call or operator request may
+   * be outstanding.
    */
   get hasConverged(): boolean {
     const { clients, directClients, randomFaults, cluster } = this.#parts;
@@ -349,7 +356,7 @@ export class HealedCluster {
   }
 }
 
-/** Returns the mean of Random.skewed. */
+/** Returns the mean of latencies that are drawn from this range with `Random.skewed`. */
 function meanLatencyUs({ latencyMinUs, latencyMaxUs }: DiskSettings | NetworkSettings): number {
   return latencyMinUs + (latencyMaxUs - latencyMinUs) / 5;
 }

@@ -29,8 +29,8 @@ import { commitAtLeader } from "./targeted/limits.ts";
 /** How long the cluster may settle between attempts: several election timeouts. */
 const SETTLE_TIME_US = 1_200_000;
 /**
- * How many snapshots may be needed until the log is compacted. The leader keeps its log while it sends a snapshot to a
- * dead follower, but gives that up within this many rounds.
+ * How many snapshots may be needed before the log is compacted. The leader cannot compact its log while it sends a
+ * snapshot to a dead follower, but abandons that transfer within this many rounds.
  */
 const MAX_SNAPSHOT_ROUNDS = 6;
 /** How many times a leak check may fail before that counts as a violation. */
@@ -77,7 +77,7 @@ function checkSnapshotsOnDemand(healed: HealedCluster): void {
   }
 }
 
-/** Takes snapshots until every log is as short as the settings ask for. */
+/** Checks that repeated snapshots shrink every member's log to the configured length. */
 function checkLogLengths(healed: HealedCluster): void {
   const { settings, fail } = healed.cluster;
   const { everyEntries, keepEntries } = settings.snapshot;
@@ -111,9 +111,9 @@ function checkLogLengths(healed: HealedCluster): void {
 }
 
 /**
- * Checks that a server keeps no unused files, which would fill the disk until its next start, and leaks no file
- * handles. It may keep open the last log file and each segment's values. For each member that is down, the leader may
- * also keep a snapshot and one segment open, and retain old log files.
+ * Checks that no server leaks files or file handles. Leaked files would use disk space until the next restart. A server
+ * may keep its last log file and its segments open. For each member that is down, the leader may also keep a snapshot
+ * and one segment open, and retain old log files.
  */
 function checkNoLeakedFiles(healed: HealedCluster): void {
   const transfers = healed.configuration.length - healed.members.length;
@@ -146,7 +146,7 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
     });
   let needless = retryUntilNoProblems(healed, findNeedless);
   if (needless.length > 0 && transfers > 0) {
-    // Wait until snapshot transfers to stopped followers time out, because they keep their segment files until then.
+    // A snapshot transfer to a stopped follower keeps its segment files until it times out, so wait for that timeout.
     healed.run(MAX_SILENCE_MS * 1000);
     needless = retryUntilNoProblems(healed, findNeedless);
   }
@@ -157,7 +157,7 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
   );
 }
 
-/** The leader must compact the history until it is within its limits. */
+/** Checks that the leader compacts the revision history until it is within the configured limits. */
 function checkHistoryLimits(healed: HealedCluster): void {
   const { revisions, bytes } = healed.cluster.settings.history;
   const tooLong = (): readonly string[] =>
@@ -165,7 +165,7 @@ function checkHistoryLimits(healed: HealedCluster): void {
       if (state.kind !== "running") return [];
       const { history, revision } = state.machine.store;
       const isFull = history.length > revisions || history.byteLength > bytes;
-      // The last transaction stays, even if it exceeds the limits by itself.
+      // The latest revision is never compacted, even if its changes alone exceed the limits.
       const isTooLong = isFull && history.revisionAtOffset(0) !== revision;
       return isTooLong ? [`server ${id} has ${history.length} changes of ${history.byteLength} bytes`] : [];
     });
@@ -180,7 +180,7 @@ function checkHistoryLimits(healed: HealedCluster): void {
   });
 }
 
-/** The leader must compact what is older than the retention. */
+/** Checks that the leader compacts all revisions that are outside the auto-compaction retention. */
 function checkRetention(healed: HealedCluster, retention: AutoCompactionRetention): void {
   const { model } = healed.cluster.checks.stateMachine;
   const due = model.revision - (retention.mode === "revision" ? retention.revisions : 0);
@@ -207,9 +207,9 @@ function checkQueueCapacity(healed: HealedCluster): void {
 }
 
 /**
- * Retries `find` until it reports no problems, and returns those left after the last attempt. Problems can be
- * temporary: the leader may just have expired a lease, or a snapshot may be due. An attempt is not counted while the
- * stores shrink, because on a nearly full disk each garbage collection waits for a checkpoint.
+ * Calls `find` until it reports no problems or the attempts run out, and returns its last result. Problems can be
+ * temporary, for example while a lease expires or a snapshot is due. Attempts are not counted while the stores keep
+ * shrinking, because garbage collection on a nearly full disk needs many checkpoints.
  */
 function retryUntilNoProblems(
   healed: HealedCluster,

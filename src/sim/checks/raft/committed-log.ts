@@ -1,12 +1,12 @@
 import type { Entry, LogIndex, Term } from "../../../engine/raft/entry.ts";
 
-/** Every entry that some server has committed, in log order, also those that all servers have discarded since. */
+/** Every entry that any server has committed, in log order. Unlike the servers' logs, this one is never compacted. */
 export class CommittedLog {
   readonly #entries: Entry[] = [];
   /** For each entry, the term in which it was committed. These terms never fall. */
   readonly #commitTerms: Term[] = [];
 
-  /** Adds the next entry. A server in `term` has committed it. */
+  /** Appends the next committed entry. `term` is the current term of the server that committed it. */
   add(entry: Entry, term: Term): void {
     this.#entries.push(entry);
     this.#commitTerms.push(term);
@@ -20,7 +20,7 @@ export class CommittedLog {
     return this.#entries[index - 1];
   }
 
-  /** Returns the term of a committed entry; undefined if nothing is committed at `index`, or if it is 0. */
+  /** Returns the term of the committed entry at `index`, or undefined if there is none. */
   termAt(index: LogIndex): Term | undefined {
     return this.#entries[index - 1]?.term;
   }

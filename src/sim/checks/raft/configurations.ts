@@ -25,8 +25,8 @@ interface ServerConfigurations {
 }
 
 /**
- * The configurations of the cluster: the committed ones, and the latest one in the log of each server. They are read from
- * the entries of the logs, and not from what the servers report as their configuration.
+ * Tracks the cluster's committed membership configurations, and the latest configuration in each server's log. It reads
+ * the log entries instead of trusting the configuration that a server reports.
  */
 export class ConfigurationTracker {
   /** The committed configurations by ascending index, starting with the bootstrap configuration. */
@@ -53,7 +53,7 @@ export class ConfigurationTracker {
     return this.#committedConfigurations.findLast((placed) => placed.index <= index)?.configuration ?? [];
   }
 
-  /** Adds a committed entry. Every entry comes once, in log order. */
+  /** Records a committed entry. Call it once per entry, in log order. */
   onCommitted({ index, payload }: Entry): void {
     this.#commitIndex = index;
     if (payload.kind === "configuration")
@@ -101,7 +101,7 @@ export class ConfigurationTracker {
     view.lastScannedPosition = { index: lastLogIndex, term: node.termAt(lastLogIndex) ?? 0 };
   }
 
-  /** Returns the latest configuration in the log of server `id`, committed or not. The server must use it. */
+  /** Returns the configuration that server `id` must use: the latest one in its log, whether committed or not. */
   latestConfigurationOf(id: MemberId): IndexedConfiguration {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return NO_CONFIGURATION;
@@ -154,7 +154,7 @@ export class ConfigurationTracker {
     return votersOf(this.latestConfigurationOf(id).configuration);
   }
 
-  /** Returns whether a server is a member, or some log has a later configuration with it. */
+  /** Returns whether server `id` is in the committed configuration, or in a newer configuration in any server's log. */
   mayBecomeMember(id: MemberId): boolean {
     const { index } = this.#committedConfigurations.at(-1) ?? { index: 0 };
     const later = [...this.#configurationsByServer.keys()]
@@ -165,7 +165,10 @@ export class ConfigurationTracker {
     );
   }
 
-  /** The committed configuration, and those that each server uses or may use after a crash. Each of them may become the committed one. */
+  /**
+   * All configurations that are in effect or may still be committed. This includes truncated ones, which a crash can
+   * bring back.
+   */
   get possibleConfigurations(): readonly Configuration[] {
     const latest = [...this.#configurationsByServer.keys()].map((id) => this.latestConfigurationOf(id));
     const truncated = this.#truncatedConfigurations.filter(({ index }) => index > this.#commitIndex);
@@ -173,7 +176,7 @@ export class ConfigurationTracker {
   }
 }
 
-/** Returns "[0 1 2 (3)]": the voters, and in brackets the non-voters. */
+/** Formats a configuration like "[0 1 2 (3)]", with learners in parentheses. */
 export function describeConfiguration(configuration: Configuration): string {
   const ids = configuration.map(({ id, voter }) => (voter ? `${id}` : `(${id})`));
   return `[${ids.join(" ")}]`;

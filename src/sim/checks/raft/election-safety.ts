@@ -1,7 +1,7 @@
 /**
- * Election Safety (Raft §5.2): at most one leader per term, elected by a majority. That needs more than the paper says,
- * and all of it is checked here: a server votes once per term, its vote is durable before it is sent, and a server that
- * lost its disk takes part in no election until it has caught up (rule P9).
+ * Checks Election Safety (Raft §5.2): each term has at most one leader, elected by a majority. Also checks the rules
+ * behind it: a server votes once per term, a vote is durable before it is sent, and a server that lost its disk
+ * abstains until it has caught up (rule P9).
  */
 import type { LogIndex, MemberId, Term } from "../../../engine/raft/entry.ts";
 import type { HardState } from "../../../engine/raft/hard-state.ts";
@@ -55,8 +55,9 @@ export class ElectionSafety {
   }
 
   /**
-   * Forgets the votes that server `id` cast for itself in terms above the term of its new files. No other server knows
-   * those terms, and the campaigns ended with the process, so it may vote in them again.
+   * Called when server `id` loses its disk and restarts in `currentTerm`. Forgets the votes that it cast for itself in
+   * higher terms. Voting in those terms again is safe: no other server knows of them, and the candidacies ended with
+   * the old process.
    */
   onDiskReplaced(id: MemberId, { currentTerm }: HardState): void {
     for (const [vote, candidate] of this.#votes) {
@@ -65,12 +66,15 @@ export class ElectionSafety {
     }
   }
 
-  /** Server `id`, which had lost its disk, reports that it votes again. */
+  /** Records that server `id` has caught up after losing its disk, and may vote again. */
   onCaughtUp(id: MemberId): void {
     this.#caughtUpServers.add(id);
   }
 
-  /** Checks that a server which lost its disk votes again only when it holds all that it may have acknowledged (rule P9). */
+  /**
+   * Checks that a server that lost its disk stops abstaining only once it has every entry that it may have acknowledged
+   * before (rule P9).
+   */
   onPersistBegin(id: MemberId, hardState: HardState | null): void {
     const disk = this.#expectedDiskOf(id);
     const { abstainsUntil } = disk.hardState;
@@ -97,7 +101,8 @@ export class ElectionSafety {
 
   /** Checks a vote that server `id` grants to `candidate`. Sending a RequestVote counts as a vote for itself. */
   onVote(id: MemberId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: MemberId): void {
-    // A server that has lost only its log tail may vote for a candidate whose log covers that tail (rule P17).
+    // A server that lost only the end of its log may still vote for a candidate whose log is at least as up to date as
+    // the lost entries (rule P17).
     const { hasLostEnd, abstainsUntil: end } = this.#expectedDiskOf(id).hardState;
     const hasEnd =
       end !== null && (lastLogTerm === end.term ? lastLogIndex >= end.index : lastLogTerm > end.term);
@@ -159,7 +164,7 @@ export class ElectionSafety {
 
   #votedFor(voter: MemberId, candidate: MemberId, term: Term): boolean {
     if (this.#votes.get(`${voter}/${term}`) === candidate) return true;
-    // The only voter of a cluster sends no request for votes, but its own vote is durable.
+    // A sole voter sends no RequestVote, so `#votes` lacks its vote. Look at its hard state instead.
     const { currentTerm, votedFor } = this.#expectedDiskOf(voter).hardState;
     return voter === candidate && currentTerm === term && votedFor === candidate;
   }

@@ -12,8 +12,8 @@ export class LeaderCompleteness {
   }
 
   /**
-   * Checks that a new leader has every entry committed in earlier terms. Later terms are left out: a server that was
-   * paused while its votes arrived may win its term long after they have committed entries.
+   * Checks that a new leader has every entry committed in earlier terms. Entries from later terms are not required.
+   * They can exist if the server was paused before it counted its votes, and another leader was elected meanwhile.
    */
   onBecameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
     for (const { index, term } of this.#committedLog.committedBefore(currentTerm)) {

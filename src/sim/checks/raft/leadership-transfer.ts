@@ -1,6 +1,4 @@
-/**
- * Leadership transfer (dissertation §3.10). That a transfer ends in time is checked in timeouts.ts.
- */
+/** Checks the safety of leadership transfers (dissertation §3.10). timeouts.ts checks that they finish in time. */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { TimeoutNow } from "../../../engine/raft/message.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
@@ -15,7 +13,10 @@ export class LeadershipTransferChecker {
     this.#expectedDiskOf = diskOf;
   }
 
-  /** A leader asks server `to` to take over. `to` must have the whole log: otherwise it cannot win. */
+  /**
+   * Checks that a leader sends TimeoutNow only to a server that has its whole log. Otherwise the target could not win
+   * the election.
+   */
   onTimeoutNowSent(node: ObservedNode, to: MemberId): void {
     const { id, lastLogIndex } = node.status();
     const term = node.termAt(lastLogIndex) ?? 0;
@@ -32,7 +33,7 @@ export class LeadershipTransferChecker {
     });
   }
 
-  /** The log of a leader does not grow during a transfer, so that the other server can catch up. */
+  /** Checks that a leader appends nothing during a leadership transfer, so that the target can catch up. */
   afterStep(before: RaftStatus, after: RaftStatus): void {
     const transfers = before.transferTo !== null && before.transferTo === after.transferTo;
     const grew = after.lastLogIndex > before.lastLogIndex;

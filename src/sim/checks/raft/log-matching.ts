@@ -63,7 +63,7 @@ export function isSameCommand(a: Command, b: Command): boolean {
   );
 }
 
-/** Returns the writes and all ids of a command. */
+/** Formats a command's writes and request ids for an error message. */
 export function describeCommand(command: Command): string {
   const { request, routed } = command;
   return [

@@ -17,7 +17,7 @@ import type { CommittedLog } from "./committed-log.ts";
 import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import { check } from "../violation.ts";
 
-/** A server that operators ask for changes. */
+/** A simulated server that receives requests for membership changes. */
 interface MembershipChangeTarget {
   readonly id: MemberId;
   readonly node: {
@@ -37,7 +37,7 @@ export class MembershipResponseChecker {
     this.#configurations = configurations;
   }
 
-  /** Asks a server for a change and checks its answer. Returns null if the server does not run. */
+  /** Requests a membership change from `server`, and checks the response. Resolves to null if the server is down. */
   async requestChange(
     server: MembershipChangeTarget,
     change: ConfigurationChange,

@@ -1,6 +1,6 @@
 /**
- * What must hold for a single server at any time, and between two of its states. The simulator and the tests of the core
- * call these functions after every step. Each returns one sentence per violation.
+ * The Raft invariants of a single server's state and state transitions. The simulator and the tests of the consensus
+ * core call these functions after every event. Each function returns one message per violation.
  */
 import type { Entry, LogIndex, Term } from "../../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
@@ -8,9 +8,9 @@ import type { RaftStatus } from "../../../engine/raft/raft.ts";
 /** What the checks read from a running server. `Node` implements it. */
 export interface ObservedNode {
   status(): RaftStatus;
-  /** Returns an entry from firstLogIndex to lastLogIndex. */
+  /** Returns the entry at `index`, which must be between `firstLogIndex` and `lastLogIndex`. */
   entryAt(index: LogIndex): Entry;
-  /** Returns null before the log and after its end. */
+  /** Returns the term of the entry at `index`, or null if the index is outside the log. */
   termAt(index: LogIndex): Term | null;
 }
 

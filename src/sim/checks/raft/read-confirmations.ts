@@ -25,7 +25,7 @@ export class ReadIndexChecker {
     return this.#sentRequestCount;
   }
 
-  /** Server `id` sends a request. Returns the function to call with the reply. */
+  /** Records that server `id` sends a request. Returns the function to call with the reply. */
   onSend(id: MemberId, to: MemberId, request: PeerRequest): (reply: PeerReply | null) => void {
     this.#sentRequestCount += 1;
     const sequence = this.#sentRequestCount;
@@ -40,7 +40,8 @@ export class ReadIndexChecker {
 
   /**
    * Checks that a majority confirmed the server's leadership before it answered a ReadIndex request. `sentBefore` is
-   * the value of `sent` when the request arrived. `hasLed` is true if the server was leader then, or is now.
+   * the value of `sentRequestCount` when the request arrived. `hasLed` is true if the server was leader then, or is
+   * now.
    */
   checkConfirmation(
     { id, configuration, currentTerm }: RaftStatus,

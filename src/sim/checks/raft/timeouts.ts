@@ -19,11 +19,14 @@ const EVENT_LOOP_SLACK_US = 1000;
 /** A running server, as these checks see it. */
 export interface TimeoutCheckedServer {
   readonly id: MemberId;
-  /** Whether snapshot chunks are queued. The Raft core has not yet seen them as contact with the leader. */
+  /**
+   * Whether snapshot chunks are queued. Queued chunks have not reached the Raft core, so they have not reset its
+   * election timer.
+   */
   readonly isReceivingSnapshot: boolean;
   /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
   countPendingClientCalls(untilUs: number): number;
-  /** Returns the number of unanswered peer requests from before `untilUs` that need a disk write, for entries or a vote. */
+  /** Counts the unanswered peer requests that arrived before `untilUs` and must write entries or a vote to disk. */
   countPendingPeerWrites(untilUs: number): number;
 }
 
@@ -57,7 +60,7 @@ export class TimeoutChecker {
     this.#timestampsOf(id).electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
-  /** Server `id` runs again after a pause. */
+  /** Records that server `id` has resumed after a pause. */
   onServerResumed(id: MemberId): void {
     const times = this.#timestampsOf(id);
     times.resumedAtUs = this.#timeline.nowUs;
@@ -73,12 +76,11 @@ export class TimeoutChecker {
     this.#timestampsOf(id).electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
-  /** Server `id` got a response from `from`. */
   onPeerResponse(id: MemberId, from: MemberId): void {
     this.#timestampsOf(id).lastResponseUsByPeer.set(from, this.#timeline.nowUs);
   }
 
-  /** A server has handled a request. Returns whether that must have reset its election timer. */
+  /** Records that a server has handled `request`. Returns whether the request should have reset the server's election timer. */
   onRequest(request: PeerRequest, status: RaftStatus): boolean {
     const isReset = resetsElectionTimer(request, status);
     if (isReset) this.#timestampsOf(status.id).electionTimerResetAtUs = this.#timeline.nowUs;
@@ -102,7 +104,7 @@ export class TimeoutChecker {
     return responding.length >= majority(voters.length);
   }
 
-  /** Checks a server's deadlines after each event. `abstains`: its durable state forbids it to take part in elections. */
+  /** Checks a server's deadlines after each event. `abstains` is true if its hard state excludes it from elections. */
   afterStep(server: TimeoutCheckedServer, status: RaftStatus, abstains: boolean): void {
     const times = this.#timestampsOf(server.id);
     if (status.role === "leader") {
@@ -215,7 +217,10 @@ export class TimeoutChecker {
   }
 }
 
-/** Returns whether the request is from the leader or was granted a vote. Only these reset the election timer. */
+/**
+ * Returns whether the request resets the election timer. Only the current leader's entries or snapshot chunks and a
+ * granted vote do.
+ */
 function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, leaderId }: RaftStatus): boolean {
   switch (request.kind) {
     case "requestVote":

@@ -3,7 +3,10 @@ import { check } from "../../checks/violation.ts";
 import { areFilesValid } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
-/** The time allowed to find damage: a scrub pass that has just missed it, the pause, and the next pass. */
+/**
+ * The time allowed to detect damage. It covers two passes of the background scrubber and the pause between them,
+ * because the first pass may just miss the damage.
+ */
 const DETECTION_TIMEOUT_US = 30_000_000;
 const POLL_INTERVAL_US = 1_000_000;
 

@@ -1,4 +1,4 @@
-/** Members with damaged files rebuild them from each other, without an operator (rule P14). */
+/** Checks that members rebuild their damaged files from each other's copies, without an operator (rule P14). */
 import { defined } from "../../../base/assert.ts";
 import { readServer } from "../../../engine/storage/recovery/server-recovery.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
@@ -13,8 +13,8 @@ const REBUILD_TIMEOUT_US = 10_000_000;
 const RETRY_INTERVAL_US = 250_000;
 
 /**
- * Lets one voter fall behind, then crashes all other voters and damages a different log record or the snapshot at each.
- * They must rebuild their files from each other.
+ * Lets one voter fall behind, and then crashes all other voters. Damages each crashed voter in a different place,
+ * either a log record or its snapshot. The damaged voters must rebuild their files from each other.
  */
 export function damageMajority(healed: HealedCluster): void {
   const { cluster } = healed;
@@ -61,7 +61,7 @@ function readStoredFiles({ disk, id }: SimServer): Awaited<ReturnType<typeof rea
   return runSynchronously(() => readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id, 0, true));
 }
 
-/** Flips a bit in the snapshot, or in the record of an entry. Does nothing if there is none. */
+/** Flips a bit in the server's snapshot, or in the log entry with index `what`. Does nothing if the target does not exist. */
 function corruptSnapshotOrEntry(server: SimServer, what: "snapshot" | number | undefined): void {
   const { state, log } = readStoredFiles(server);
   const logFile = log.logFiles.findLast(({ firstIndex }) => typeof what === "number" && firstIndex <= what);

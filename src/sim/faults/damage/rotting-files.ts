@@ -19,8 +19,8 @@ export function rotFiles(healed: HealedCluster): void {
   healed.beginPhase("a file of every member is damaged while it runs: each must replace it by itself");
   const { members } = healed;
   for (const { server } of members) flipBitInLiveFile(healed, server);
-  // Always keep writing at cluster version 1: the repair takes a snapshot, which that version does only after a new
-  // entry.
+  // At cluster version 1, the repair needs ongoing writes. A repair takes a snapshot, and version 1 takes snapshots
+  // only after a new entry.
   const writes = members.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
   const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.maxCatchUpUs;
   for (let damaged = members; damaged.length > 0;) {
@@ -40,7 +40,7 @@ export function rotFiles(healed: HealedCluster): void {
   damageValues(healed);
 }
 
-/** Flips a bit in the state file, or in a file that it names. */
+/** Flips a bit in the server's state file, its current snapshot or one of its log files. */
 function flipBitInLiveFile({ cluster }: HealedCluster, server: SimServer): void {
   const { random } = cluster;
   const { disk, id } = server;
