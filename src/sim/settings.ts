@@ -29,8 +29,8 @@ import {
 /** Times are in microseconds. Probabilities are from 0 to 1; 0 disables a fault. */
 export interface SimulationSettings {
   /**
-   * The faults to inject when simulating whole server processes. Such a run uses only the size and latency settings. If
-   * null, only the engine is simulated.
+   * If not null, the run simulates whole server processes and injects these faults. It ignores all other settings
+   * except sizes and latencies. If null, only the engine is simulated.
    */
   readonly lifecycle: readonly LifecycleFault[] | null;
   /** The number of members with which the cluster is bootstrapped. */
@@ -43,10 +43,13 @@ export interface SimulationSettings {
   readonly thinkTimeUs: number;
   /** The share of the writes that are batches of a few keys. */
   readonly batchShare: number;
-  /** The probability that a write through etcd's API is a compare-and-swap. `deleteShare` of the rest are deletes. */
+  /**
+   * The probability that a write through etcd's API is a compare-and-swap. Any other such write is a delete with
+   * probability `deleteShare`.
+   */
   readonly swapShare: number;
   readonly deleteShare: number;
-  /** The probability that a write which is neither a swap nor a delete puts a key with `ignore_value`. */
+  /** The probability that a plain Put sets `ignore_value`, which keeps the key's current value. */
   readonly touchShare: number;
   /** How long random faults happen before everything is healed. */
   readonly faultPhaseUs: number;
@@ -54,7 +57,7 @@ export interface SimulationSettings {
   readonly disk: DiskSettings;
   /** The mean time between two groups of random faults. */
   readonly faultEveryUs: number;
-  /** How many of `faults` begin almost together, each time. Many bugs need two or three faults at once. */
+  /** The number of random faults in one group, which start almost simultaneously. Many bugs need two or three faults at once. */
   readonly faultsAtOnce: number;
   readonly faults: readonly RandomFault[];
   /** The faults to inject one at a time, in this order, after the random faults have healed. If null, the seed chooses them. */
@@ -90,8 +93,8 @@ export interface SimulationSettings {
   /** The number of clients that change users and roles. */
   readonly administrators: number;
   /**
-   * The number of clients that log in as users. If it is not 0, root enables authentication, and keeps changing their
-   * permissions and limits.
+   * The number of clients that log in as non-root users. If there are any, a root client enables authentication and
+   * keeps changing those users' permissions and limits.
    */
   readonly tenants: number;
   /** The number of clients that use the Lock and Election services. */
@@ -99,15 +102,24 @@ export interface SimulationSettings {
   /** The number of clients that send random operations on key ranges, with values of up to about `maxValueBytes`. */
   readonly rangeClients: number;
   readonly maxValueBytes: number;
-  /** The factor by which lease time is sped up, so that a short run can test the checkpoints of long TTLs. */
+  /**
+   * The factor by which the lease clock is sped up. Only long leases have their remaining TTL checkpointed, and at
+   * normal speed a run is too short to test that.
+   */
   readonly leaseSpeed: number;
   /** The number of frontends. The clients share them. */
   readonly frontends: number;
   /** The probability that a frontend is restarted before a call. */
   readonly frontendRestart: number;
-  /** How many requests, and how many calls of frontends, the servers remember to recognise retries. */
+  /**
+   * How many recent requests the servers remember in order to recognise retries. The limit applies to both clients'
+   * requests and frontends' calls.
+   */
   readonly retryWindow: number;
-  /** The time by which all servers are upgraded from cluster version 1, usually one after the other. */
+  /**
+   * The time by which all servers have been upgraded from cluster version 1. With 0, the cluster starts at the latest
+   * version.
+   */
   readonly upgradeAtUs: number;
 }
 
@@ -169,7 +181,7 @@ export function settingsFromSeed(seed: number): SimulationSettings {
   return seed % 4 === 0 ? lifecycleSettingsFromSeed(seed) : engineSettingsFromSeed(seed);
 }
 
-/** Returns the enabled DNS, address and connection faults. With any of them, peer URLs use host names. */
+/** Returns the enabled DNS, address and connection faults. If any is enabled, the run uses host names in its peer URLs. */
 export function enabledNetworkFaults({ lifecycle }: SimulationSettings): readonly NetworkFault[] {
   return NETWORK_FAULTS.filter((kind) => lifecycle?.includes(kind));
 }
@@ -274,8 +286,8 @@ export function bootstrapVersionOption({ upgradeAtUs }: SimulationSettings): {
 }
 
 /**
- * Returns the faults and rare events that these settings make possible. A campaign fails if many seeds enable one and
- * it never happens.
+ * Returns the faults and rare events that these settings make possible. This feeds a coverage check, which fails if
+ * many seeds enable a fault but none triggers it.
  */
 export function enabledFaults(settings: SimulationSettings): readonly FaultKind[] {
   if (settings.lifecycle !== null) return [...settings.lifecycle, ...OUTAGES, ...ROUND_OUTCOMES];

@@ -4,7 +4,7 @@
  *
  *   1. Clients work while random faults happen (faults/random-faults.ts).
  *   2. Everything is repaired, and the servers must soon agree (faults/healed-cluster.ts).
- *   3. One fault at a time must be handled as promised (faults/targeted-faults.ts).
+ *   3. Single faults are injected, and the reaction to each is checked (faults/targeted-faults.ts).
  *   4. All servers must have the same state, and the clients' history must be linearizable.
  *
  * The properties in checks/ are checked after every event. The first violation ends the run.
@@ -234,7 +234,7 @@ class Simulation {
 
   /** Runs the simulation until `isDone` returns true, for at most `durationUs`. Returns false on timeout. */
   #runUntil(durationUs: number, isDone: () => boolean): boolean {
-    // Notify the observer now, because targeted faults change the cluster between calls of this method.
+    // Call `onStep` before the first event, because a fault may have been injected since this method last ran.
     this.#onStep?.(this.#cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {

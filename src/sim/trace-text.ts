@@ -3,7 +3,7 @@ import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-
 import type { LogIndex } from "../engine/raft/entry.ts";
 import type { TraceEvent } from "./trace.ts";
 
-/** Returns one line: the time in seconds, what the event happened to, and what happened. */
+/** Formats an event as one line: its time in seconds, its subject, and a description. */
 export function describeEvent(event: TraceEvent): string {
   const seconds = (event.atUs / 1_000_000).toFixed(6).padStart(11);
   return `${seconds}  ${event.subject.padEnd(9)} ${describeEventBody(event)}`;
@@ -94,7 +94,10 @@ function describeEntries(first: LogIndex, count: number): string {
   return count === 1 ? `entry ${first}` : `entries ${first} to ${first + count - 1}`;
 }
 
-/** Returns ": term 2" for {kind: "becameLeader", term: 2}. The kind is already in the event's `what`. */
+/**
+ * Formats an event's detail, so that {kind: "becameLeader", term: 2} becomes ": term 2". `kind` is omitted because the
+ * event's description already names it.
+ */
 function describeDetail(detail: unknown): string {
   if (typeof detail !== "object" || detail === null) return detail === undefined ? "" : ` ${String(detail)}`;
   const fields = Object.entries(detail).filter(
@@ -113,7 +116,7 @@ function describeValue(value: unknown): string {
   return isLongWord ? `${value.slice(0, MAX_VALUE_CHARACTERS)}…` : value;
 }
 
-/** JSON.stringify throws for the ids of leases, which are bigints. */
+/** Converts bigints, such as lease ids, to strings, because JSON.stringify throws on a bigint. */
 function bigintReplacer(_: string, value: unknown): unknown {
   return typeof value === "bigint" ? `${value}` : value;
 }

@@ -1,9 +1,9 @@
-/** The events of a run, and a hash of all of them: two runs with the same hash did the same. */
+/** The event trace of a simulated run. All events feed one hash, which shows whether two runs behaved identically. */
 import type { PeerReply, PeerRequest } from "../engine/node/peer-message.ts";
 
 export interface TraceEvent {
   readonly atUs: number;
-  /** What the event happened to: "server 1", "client 0", "network"; "1 -> 2" for a message. */
+  /** The component that the event concerns, such as "server 1" or "network". For a message it is the link, such as "1 -> 2". */
   readonly subject: string;
   /** What happened, such as "is killed". */
   readonly what: string;
@@ -37,7 +37,6 @@ export class SimTrace {
     this.#onEvent?.({ atUs, ...event });
   }
 
-  /** Adds a number to the hash. */
   addToHash(value: number): void {
     const whole = Math.floor(value);
     this.#hashHighBits = Math.imul(this.#hashHighBits ^ (whole & 0xffffffff), 0x01000193);

@@ -28,7 +28,7 @@ export class SafetyChecker {
     return this.#leaders.size;
   }
 
-  /** Checks everything after a step of `changed`. `servers` includes crashed ones. */
+  /** Checks all safety properties after the server `changed` has handled an input. `servers` includes crashed servers. */
   check(changed: ManualServer, servers: readonly ManualServer[]): void {
     this.#checkElectionSafety(changed);
     this.#checkVote(changed);
@@ -38,15 +38,15 @@ export class SafetyChecker {
     for (const server of servers) this.#checkLeaderCompleteness(server);
   }
 
-  /** A server has restarted, so it applies the log again from its snapshot on. */
+  /** Forgets how far a server was checked, because a restarted server applies the entries after its snapshot again. */
   onServerRestarted(id: MemberId): void {
     this.#appliedCount.delete(id);
     this.#checkedLogFingerprints.delete(id);
   }
 
   /**
-   * Forgets the vote of a removed server whose id a new server reuses, because the new one may vote differently in the
-   * same term.
+   * Forgets the vote of server `id` in `term`. A joining server may reuse a removed server's id, and vote differently
+   * in the same term.
    */
   onServerJoined(id: MemberId, term: Term): void {
     this.onServerRestarted(id);
@@ -113,8 +113,8 @@ export class SafetyChecker {
 
   #commit(entry: Entry, server: ManualServer, servers: readonly ManualServer[]): void {
     assert(entry.index === this.committed.length + 1, `entry ${entry.index} is committed out of order`);
-    // Count a server with a replaced disk towards the majority: it had the entry, and does not vote until it has the
-    // entry again.
+    // A server that abstains after losing its disk counts towards the majority. It may have acknowledged the entry
+    // before the loss, and it does not vote until its log has caught up.
     const voters = votersOf(server.status.configuration);
     const durable = servers.filter(
       ({ id, disk }) =>
@@ -149,7 +149,7 @@ export class SafetyChecker {
     }
   }
 
-  /** A leader whose no-op is committed has at most one uncommitted change (rules M1, M2). */
+  /** Checks that a leader whose no-op is committed has at most one uncommitted membership change (M1 and M2 in RULES.md). */
   #checkUncommittedChanges(server: ManualServer): void {
     const { id, status } = server;
     const { role, commitIndex, noopIndex, configurationIndex } = status;

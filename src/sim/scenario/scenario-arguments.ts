@@ -1,7 +1,7 @@
 import type { Entry, LogIndex, Payload, MemberId, Term } from "../../engine/raft/entry.ts";
 import { textCommand } from "./text-command.ts";
 
-/** Links between servers. `nth` selects a single message in flight, counted from 1. */
+/** Selects in-flight messages by sender and receiver. `messageNumber` picks one of those messages, counting from 1. */
 export interface LinkSelector {
   readonly senders: readonly MemberId[] | "all";
   readonly receivers: readonly MemberId[] | "all";
@@ -23,7 +23,7 @@ export class ScenarioArguments {
     );
   }
 
-  /** Takes the next word, or returns null. */
+  /** Consumes the next positional argument. Returns null if none is left. */
   takeOptional(): string | null {
     return this.#positionalArguments.shift() ?? null;
   }
@@ -43,7 +43,7 @@ export class ScenarioArguments {
     return value;
   }
 
-  /** Rejects arguments that were not taken. Call it last. */
+  /** Throws if an argument is left over. Call it after the command has consumed all arguments that it knows. */
   rejectUnused(): void {
     const [left] = [...this.#positionalArguments, ...this.#namedArguments.keys()];
     if (left !== undefined) fail(`"${left}" is not expected here`);
@@ -93,7 +93,10 @@ function parseIdsOrWildcard(ids: string | undefined): readonly MemberId[] | "all
   return ids === undefined || ids === "*" ? "all" : parseServerIds(ids);
 }
 
-/** Parses `1,1:x,2:-`, the entries after `index`: terms, each with a command or `-` for a no-op. */
+/**
+ * Parses a list such as `1,1:x,2:-` into the log entries that follow `index`. Each item is `term` or `term:command`.
+ * The command `-` stands for a no-op.
+ */
 export function parseEntriesAfter(index: LogIndex, text: string): readonly Entry[] {
   return text.split(",").map((word, at) => {
     const [, term = "", name = ""] = /^(\d+)(?::(\S+))?$/.exec(word) ?? fail(`"${word}" is not an entry`);

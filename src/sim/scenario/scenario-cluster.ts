@@ -8,7 +8,7 @@ import { ManualCluster, type Message } from "./cluster.ts";
 import type { ServerSpec, ManualServer } from "./manual-server.ts";
 import { messageText, replyText } from "./scenario-text.ts";
 
-/** The sender of hand-written requests. No server has this id. */
+/** The sender id of requests that the scenario script injects. No server has this id. */
 const SCRIPT_SENDER_ID: MemberId = -1;
 
 /** A follower that received a request from its leader less than this many ticks ago denies pre-votes. */
@@ -18,13 +18,13 @@ export const ELECTION_TIMEOUT_MAX_TICKS = 20;
 /** The default election timeout. */
 export const DEFAULT_TIMEOUT_TICKS = 15;
 
-/** The cluster as the commands `cluster` and `given` describe it. */
+/** The initial state of a cluster, as set by the scenario commands `cluster` and `given`. */
 export interface ScenarioSpec {
   readonly size: number;
   /** Server i's election timeout in ticks. */
   readonly timeouts: readonly number[];
   readonly options: Partial<RaftOptions>;
-  /** What server i recovers from disk; undefined: it is new. */
+  /** The initial disk contents of each server, indexed by id. Undefined stands for a new server. */
   readonly servers: readonly (Pick<ServerSpec, "base" | "log" | "term" | "votedFor"> | undefined)[];
 }
 
@@ -32,7 +32,7 @@ export interface ScenarioSpec {
 export interface ScenarioObserver {
   beforeCommand(): void;
   beforeTick(): void;
-  /** The message is about to be lost, or to reach its server, which may be down. */
+  /** Runs just before a message is dropped or delivered. The receiving server may be down. */
   beforeDeliveryOrLoss(message: Message, isLost: boolean): void;
 }
 
@@ -99,13 +99,12 @@ function checkTimeout(timeout: number): void {
 }
 
 /**
- * A cluster for scenarios: it sets the election timeouts, makes every write durable at once unless the disk is paused,
- * accepts hand-written requests, and notes events for the output.
+ * The cluster that a scenario script controls. The script sets the election timeouts and can inject requests. Writes
+ * are durable immediately, unless the disk is paused. Events are recorded for the scenario's output.
  */
 export class ScenarioCluster extends ManualCluster {
   /** Lines about events since the last call of takeEventLines. */
   #eventLines: string[] = [];
-  /** The initial configuration. */
   readonly initialConfiguration: Configuration;
   readonly #electionTimers: ElectionTimers;
   readonly #pausedDisks = new Set<MemberId>();
@@ -113,7 +112,7 @@ export class ScenarioCluster extends ManualCluster {
   /** Whether to add every sent message to the output. */
   isTracing = false;
   observer: ScenarioObserver | null = null;
-  /** The current tick of the command `run`; null outside of it. */
+  /** The current tick within `run`, counted from 1. It is null when `run` is not executing. */
   #currentRunTick: number | null = null;
 
   constructor({ size, timeouts, options, servers }: ScenarioSpec) {
@@ -256,8 +255,9 @@ export class ScenarioCluster extends ManualCluster {
   }
 
   /**
-   * Makes server `id` campaign. First advances the clocks of `voters` until they would grant a pre-vote. Only they get
-   * the vote requests, and their replies are delivered. The winner's first messages stay in flight.
+   * Makes server `id` campaign. The clocks of `voters` are first advanced far enough to allow a pre-vote. Vote requests
+   * to `voters` are delivered and answered, and those to other servers are dropped. If the candidate wins, its first
+   * messages as leader stay in flight.
    */
   campaign(id: MemberId, voters: readonly MemberId[]): void {
     assert(this.server(id).status.role !== "leader", `server ${id} leads already`);
@@ -284,7 +284,7 @@ export class ScenarioCluster extends ManualCluster {
     }
   }
 
-  /** Sends a request that the script spells out. The reply is added to the output. */
+  /** Delivers a request from the scenario script to server `id`. The reply is added to the scenario's output. */
   sendScriptedRequest(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
     const call = { from: SCRIPT_SENDER_ID, to: id, request, settled: false };

@@ -30,7 +30,7 @@ export class ScenarioCommands {
     this.#onStart = onStart;
   }
 
-  /** Runs the commands of one line, each with its name and arguments, and returns their output. */
+  /** Runs the commands of one script line and returns their output. Each command is an array: its name, then its arguments. */
   runLine(line: readonly (readonly string[])[]): readonly string[] {
     const commands = line.map(([name = "", ...words]) => ({ name, args: new ScenarioArguments(words) }));
     if (commands.every(({ name }) => name === "cluster" || name === "given")) {
@@ -106,7 +106,7 @@ export class ScenarioCommands {
   }
 }
 
-/** Runs a command. Returns lines that are shown after the changed states. */
+/** Executes a scenario command. Any lines that it returns are printed last, after the servers' state changes. */
 type Command = (cluster: ScenarioCluster, args: ScenarioArguments) => readonly string[] | void;
 
 const COMMANDS: Readonly<Record<string, Command>> = {

@@ -10,7 +10,10 @@ import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { Message } from "./cluster.ts";
 import { commandText } from "./text-command.ts";
 
-/** Returns `1:x`, `1:-` for a no-op, `1:{0,1}` for a configuration, or `1` for a command without a name. */
+/**
+ * Formats an entry as `term:content`, such as `1:x` (a command), `1:-` (a no-op) or `1:{0,1}` (a configuration). An
+ * empty command is shown as its term alone.
+ */
 function entryText({ term, payload }: Entry): string {
   if (payload.kind === "configuration") return `${term}:${configurationText(payload.configuration)}`;
   const text = commandText(payload) ?? "-";
@@ -80,7 +83,10 @@ function conflictText(conflict: Conflict | null): string {
   return term === 0 ? `, log ends at ${index - 1}` : `, term ${term} begins at ${index}`;
 }
 
-/** Returns a server's state, without values that are 0 or absent, and without the initial configuration `created`. */
+/**
+ * Formats a server's state, omitting values that are 0 or absent. The configuration is shown only if it differs from
+ * `created`, the cluster's initial configuration.
+ */
 export function statusText(status: RaftStatus | null, created: Configuration): string {
   if (status === null) return "down";
   const { votedFor, lastLogIndex, durableIndex, commitIndex, snapshotIndex, diskFull } = status;
@@ -103,7 +109,7 @@ function roleText({ role, leaderId }: RaftStatus): string {
   return role === "follower" && leaderId !== null ? `follower of ${leaderId}` : role;
 }
 
-/** Returns lines such as `0 2: text`, one for all servers with the same text. */
+/** Returns one line per distinct text, prefixed with the ids of the servers that share it, as in `0 2: text`. */
 export function groupServersByText(texts: ReadonlyMap<MemberId, string>): readonly string[] {
   const groups = Map.groupBy(texts, ([, text]) => text);
   return Array.from(groups, ([text, members]) => `${members.map(([id]) => id).join(" ")}: ${text}`);
@@ -113,14 +119,14 @@ export function groupServersByText(texts: ReadonlyMap<MemberId, string>): readon
 export interface LogRow {
   readonly id: MemberId;
   readonly isUp: boolean;
-  /** Entries up to here were discarded. */
+  /** The index of the last entry that log compaction has discarded. */
   readonly baseIndex: LogIndex;
   readonly entries: readonly Entry[];
   readonly durableIndex: LogIndex;
   readonly commitIndex: LogIndex;
 }
 
-/** Returns a table with one column per index. */
+/** Formats the servers' logs as a table, with one row per server and one column per log index. */
 export function logTable(rows: readonly LogRow[]): readonly string[] {
   const texts = rows.map(({ baseIndex, entries, durableIndex }) => [
     ...Array.from({ length: baseIndex }, () => "~"),

@@ -48,7 +48,7 @@
  *     heal                     restores all links
  *
  * Requests to servers:
- *     elect ID [by IDS]        lets a server time out and campaign; only IDS, which forget their leader, get
+ *     elect ID [by IDS]        makes a server time out and campaign; IDS forget their leader, and only IDS get
  *                              its vote requests
  *     propose ID WORD…         proposes commands, all in one turn
  *     read ID                  starts a linearizable read
@@ -98,7 +98,7 @@ export function readScenario(text: string): Scenario {
   return { title: title.slice(2).replace(/\.$/, ""), covers, text };
 }
 
-/** Runs one line after the other. Comments and empty lines have the output null. */
+/** Runs the script line by line, and yields each line with its output. The output is null for comments and empty lines. */
 export function* runScenarioLines(
   { text }: Scenario,
   onStart: (cluster: ScenarioCluster) => void = () => {},

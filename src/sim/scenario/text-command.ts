@@ -1,4 +1,4 @@
-/** Commands that are plain text. The core never looks inside a command. */
+/** Plain-text commands for the log entries of scenarios. Any bytes will do, because the Raft core never parses a command. */
 import type { Payload } from "../../engine/raft/entry.ts";
 
 /** Commands are padded to this size, so that limits in bytes are easy to calculate. */

@@ -1,4 +1,4 @@
-/** A process that runs one command of `raftkv follow`. */
+/** A simulated process that runs `raftkv follow` or one of its subcommands. */
 import { Authenticator } from "../../auth/identity.ts";
 import { expectedError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";

@@ -1,10 +1,10 @@
-/** Faults in which the source cluster loses writes, so that the standby has their only copy (rule Y4). */
+/** Faults in which the source cluster loses writes, leaving the standby with the only copy (rule Y4). */
 import { check } from "../checks/violation.ts";
 import { mountEmptyVolume } from "../lifecycle/disasters.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { SourceAndStandby } from "./site-pair.ts";
 
-/** Calls `write`, then gives the source's machines files that lack those writes. */
+/** A fault that calls `write` and then replaces the source cluster's disks, so that the written data is lost. */
 type WriteLossFault = (source: Site, write: () => Promise<void>) => Promise<void>;
 
 export const rollBackSource: WriteLossFault = async ({ machines }, write) => {
@@ -25,15 +25,18 @@ export const wipeSource: WriteLossFault = async (source, write) => {
   }
 };
 
-/** Makes the source lose writes, and checks that the standby keeps them and asks for --reload. Rejects with Violation. */
+/**
+ * Makes the source lose writes. The standby must keep those writes and report that it needs --reload. Otherwise this
+ * function rejects with Violation.
+ */
 export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): Promise<void> {
   const { source, workload, checker } = pair;
   const { random } = source.environment;
   await pair.endReloadAndCatchUp();
   await loss(source, async () => {
     await workload.write();
-    // Lose at least three revisions. Up to two could be lease expiries, which may recur identically after the rollback
-    // and so hide it.
+    // Lose at least three revisions, because up to two may be lease expiries. The same leases can expire again after
+    // the rollback and recreate identical revisions, which would leave no loss to detect.
     await workload.writeUntilRevision(checker.revision + 3);
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await pair.catchUp();
@@ -44,7 +47,8 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   if (checker.keysOnlyOnStandby.length === 0) return;
   for (const machine of source.machines) machine.start();
   for (const machine of source.machines) await source.learnClusterIdFrom(machine);
-  // Write a key that survives compaction. Without one, the new history could look like a continuation of the old.
+  // Write a key that is never deleted. Otherwise a compaction could erase every sign that the source has diverged from
+  // the standby.
   await source.requireEventually("the source has a key", () => workload.putPermanentKey());
   await workload.write();
   if (random.chance(0.7)) {

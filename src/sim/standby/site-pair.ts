@@ -16,7 +16,7 @@ export class SourceAndStandby {
   readonly checker: StandbyChecker;
   readonly sourceLoad: SourceLoadChecker;
   readonly workload: StandbyWorkload;
-  /** Whether the source has changed its history since the standby last caught up. */
+  /** Whether the source has lost writes since the standby last caught up. */
   hasDiverged = false;
   #hasReloadingAgent = false;
   readonly #processes: FollowProcess[] = [];
@@ -74,8 +74,8 @@ export class SourceAndStandby {
   }
 
   /**
-   * Waits until the standby equals the source. Restarts the agent with --reload if the standby has a valid reason to
-   * ask for that. Rejects with Violation.
+   * Waits until the standby has the same data as the source, and rejects with Violation on timeout. If the standby
+   * reports a valid reason for needing --reload, the agent is restarted with that flag.
    */
   async catchUp(): Promise<void> {
     const { source, checker } = this;

@@ -1,15 +1,24 @@
-/** Standby faults that must not overload the source cluster (rule Y6). Each undoes its fault, or rejects with Violation. */
+/**
+ * Injects faults into the standby, and checks that they do not overload the source cluster (rule Y6). Each function
+ * undoes its fault before it returns. A failed check rejects with Violation.
+ */
 import { check } from "../checks/violation.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import type { SourceAndStandby } from "./site-pair.ts";
 
 const LAG_REVISIONS = 24;
-/** How long the agent is kept in a crash loop. If restarts reset its rate limit, it would request a snapshot every 3 s. */
+/**
+ * How long the agent is kept in a crash loop. A faulty agent that forgets its rate limit on restart would request a
+ * snapshot every 3 s.
+ */
 const RESTART_LOOP_DURATION_MS = 12_000;
 const MAX_SNAPSHOTS_IN_LOOP = 2;
 const ALARM_ENUM_VALUES = { activate: 1, deactivate: 2, noSpace: 1 } as const;
 
-/** Lets the standby fall far behind. It must keep its history, even if it catches up from a snapshot. */
+/**
+ * Lets the standby fall far behind, and checks that it catches up without discarding its revision history. Discarding
+ * is allowed only if the missing revisions have been compacted.
+ */
 export async function fallFarBehind(pair: SourceAndStandby): Promise<void> {
   const { workload, checker } = pair;
   await pair.endReloadAndCatchUp();

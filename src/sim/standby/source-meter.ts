@@ -9,7 +9,7 @@ import type { StandbyChecker } from "./standby-checker.ts";
 
 const MAX_SNAPSHOT_BURST = 4;
 const SUSTAINED_SNAPSHOT_INTERVAL_MS = 5000;
-/** A lower bound on the watch backlog, in bytes, that an agent must assume for each revision that it lags behind. */
+/** The minimum size that an agent must assume for each missed revision when it estimates the backlog of a watch. */
 const MIN_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
 
@@ -19,7 +19,10 @@ export class SourceLoadChecker {
   /** When agents have asked for snapshots. */
   readonly snapshotTimesMs: number[] = [];
   onSnapshot: () => void = () => {};
-  /** Each agent's limit on its watch backlog in bytes, keyed by its clock. One-off commands have no limit. */
+  /**
+   * Each agent's limit on its watch backlog, in bytes. The key is the clock object that identifies the agent's process.
+   * Short-lived commands have no entry.
+   */
   readonly backlogLimitsByAgent: WeakMap<object, number> = new WeakMap();
   readonly #source: Site;
   /** The latest Watch call of each `raftkv follow` process, keyed by the process's clock. */

@@ -27,10 +27,10 @@ export class StandbyChecker {
   /** The latest replication progress that the agent has stored in the standby cluster. */
   storedProgress: StandbyNotes | null = null;
   bulkCopyCount = 0;
-  /** The standby's latest revision before a takeover opened it for writes. */
+  /** The standby's latest revision. It is no longer updated once a takeover makes the standby writable. */
   revision = 0;
   isOpenForWrites = false;
-  /** When a takeover opened the standby for writes, and the TTLs of its leases then. */
+  /** The time at which a takeover made the standby writable, and the TTL of each lease at that time. */
   takeoverState: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
   /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
   keysOnlyOnStandby: readonly string[] = [];
@@ -47,14 +47,15 @@ export class StandbyChecker {
   /** Each lease that the source has had, with its TTL. */
   readonly #sourceLeases = new Set<string>();
   /**
-   * Maps each state of the source's keys to the first auth revision at which it was seen. The next map holds the last
-   * auth revision of each state of its users. Together they reveal a standby whose users are older than its keys.
+   * For each serialized set of keys, the lowest auth revision at which the source had it. `#lastAuthRevisionByUsers`
+   * holds the highest auth revision for each set of users. Comparing the two reveals a standby whose users are older
+   * than its keys.
    */
   readonly #firstAuthRevisionByKeys = new Map<string, number>();
   readonly #lastAuthRevisionByUsers = new Map<string, number>();
   /** The highest revision that the source has ever had, including rolled-back ones. */
   #highestRevision = 0;
-  /** The standby's state hash by log index. All its members must agree on it. */
+  /** The standby's state hash at each sampled log index. All standby members must compute the same hash. */
   readonly #stateHashByIndex = new Map<number, string>();
   #lastCheckedEntry = { index: 0, step: "", content: "" };
 
@@ -162,8 +163,8 @@ export class StandbyChecker {
 
   #checkUsers(state: KvStateMachine, notes: StandbyNotes): void {
     if (notes.awaitsUsers || notes.hasFrozenUsers) return;
-    // Skip the check after the agent's connection broke. It then copies the revisions that it has received without
-    // checking the source's users again.
+    // The users may be stale if the connection to the source has failed. The agent still copies the revisions that it
+    // has already received, but cannot read the source's users again.
     if (notes.sessionFault !== "") return;
     if (state.revision === this.revision && this.storedProgress?.awaitsUsers !== true) return;
     const users = serializeUsers(state);
@@ -182,7 +183,10 @@ export class StandbyChecker {
     if (this.isOpenForWrites) this.takeoverState = { atMs: this.#standby.clock.nowMs(), ttls };
   }
 
-  /** Checks the progress that the standby reports. Operators and takeovers rely on it once the source is gone. */
+  /**
+   * Checks that the standby does not overstate its replication progress. Once the source is lost, operators and
+   * takeovers must trust the stored progress.
+   */
   #checkStoredProgress(
     { differentRevision, currentMs, sealedMs }: StandbyNotes,
     revision: number,

@@ -32,8 +32,8 @@ export class StandbyRounds {
     const { random, settings, faults, fail } = source.environment;
     const kinds = STANDBY_REPLICATION_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.bootstrap(), standby.bootstrap()]);
-    // Write a key that is never deleted. If the source compacts past the standby's revision, only such a key lets the
-    // agent verify that both have the same history.
+    // Write a key that is never deleted. If the source compacts past the standby's revision, the agent needs such a key
+    // to verify that the two clusters have not diverged.
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await workload.write();
     workload.checkStandbyUntilTakeover().catch(fail);
@@ -87,8 +87,8 @@ export class StandbyRounds {
       const { standby } = this.#clusters;
       if (standby.machines.length === 1) return;
       await this.#reloadUntil((machine) => this.#hasPartialBulkCopy(machine));
-      // Take snapshots, so that the rejoining member receives the unfinished bulk copy in a snapshot instead of through
-      // the log.
+      // Take snapshots while the reload is in progress. The rejoining member then receives the partly copied data in a
+      // snapshot, instead of through the log.
       await Promise.all(
         standby.machines.map(({ address }) => {
           const client = new RpcClient("KeyValueStore", address, standby.authenticator.privilegedDialer);
@@ -146,8 +146,8 @@ export class StandbyRounds {
   }
 
   /**
-   * Zeroes the first stored chunk of a bulk copy (--reload) in progress. Returns false if that chunk is not in a value
-   * file yet.
+   * Overwrites with zeros the first chunk of data that an unfinished --reload has stored on this machine. Returns false
+   * if the chunk is not on disk yet.
    */
   #damageBulkCopyChunk(machine: SimMachine): boolean {
     const part = machine.isServing && this.#clusters.checker.stateMachines.get(machine)?.store.staged.read(0);

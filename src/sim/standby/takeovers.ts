@@ -1,4 +1,7 @@
-/** Tests the takeover by a standby cluster from its source: first attempts that faults disrupt, then one that must succeed. */
+/**
+ * Tests how a standby cluster takes over from its source. Faults disrupt the first attempts, and the last attempt must
+ * succeed.
+ */
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import { reload } from "../../standby/loading.ts";
@@ -18,7 +21,7 @@ import type { SourceAndStandby } from "./site-pair.ts";
 /** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
 const RECOVERABLE_FAULT_CHANCE = 0.75;
 const DETECTION_TIMEOUT_MS = 10_000;
-/** How long a supervisor may wait before a restart. */
+/** The possible delays before a process supervisor restarts the source's members. */
 const RESTART_DELAYS_MS = [1000, 1000, 5000, 25_000] as const;
 const PARTITION_DURATION_MS = 4000;
 
@@ -71,7 +74,10 @@ export class TakeoverScenarios {
       await this.#restartSourceAfterTakeover();
   }
 
-  /** Tries --source-is-lost while the source runs. Agents are stopped first, so the command itself must notice. */
+  /**
+   * Runs a takeover with --source-is-lost although the source is still running. The agents are stopped first, so the
+   * command must detect the live source without their help.
+   */
   async #falselyDeclareSourceLost(): Promise<void> {
     await this.#clusters.endAgents();
     await this.#runCommandOnce("takeover", this.#takeOverFromLostSource);
@@ -83,8 +89,8 @@ export class TakeoverScenarios {
     await this.#beginTakeover();
     if (source.environment.random.chance(0.6)) {
       await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
-      // Stop the agents first. They would notice that the source accepts writes again and update the standby
-      // themselves, which would hide an incomplete abort.
+      // Stop the agents before the abort. The abort must reset the takeover state in the standby, but a running agent
+      // would reset it too, and so hide a faulty abort.
       await this.#clusters.endAgents();
     }
     await this.#retryUntilSuccess("abort", abort);
@@ -128,8 +134,8 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Clears the alarm with which a takeover blocks writes at the source. The takeover or an agent must notice that even
-   * before any write.
+   * Lifts the fence during a takeover, by clearing the alarm that blocks writes at the source. The takeover or an agent
+   * must detect the missing fence before any client writes.
    */
   async #liftFence(): Promise<void> {
     const { source, standby, workload, checker } = this.#clusters;
@@ -138,8 +144,8 @@ export class TakeoverScenarios {
       setFence(await connectSource(parts.source, parts.clock), fenceAlarmMemberId(standby.clusterId), false),
     );
     const liftedMs = trueTimeMs(source.environment.timeline);
-    // `sealedMs` is when the standby last matched the fenced source. It must be cleared, or be renewed by a takeover
-    // that has fenced the source again.
+    // `sealedMs` is the time at which the standby last matched the fenced source. Lifting the fence invalidates it. It
+    // must be reset to 0, or advance because the takeover has fenced the source again.
     const isNoticed = (): boolean =>
       checker.storedProgress?.sealedMs === 0 || (checker.storedProgress?.sealedMs ?? 0) > liftedMs;
     check("Takeover is safe", await source.pollUntil(isNoticed, DETECTION_TIMEOUT_MS), () => {
@@ -150,8 +156,8 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Lifts the fence, writes to the source and stops it, all while `raftkv follow` cannot reach it. The standby lacks
-   * that write, so it must not start accepting writes.
+   * Cuts `raftkv follow` off from the source, then lifts the fence, writes a key and stops the source. The standby
+   * lacks that key, so the takeover must fail.
    */
   async #liftFenceUnobserved(): Promise<void> {
     const { source, standby, workload } = this.#clusters;
@@ -178,7 +184,10 @@ export class TakeoverScenarios {
     await this.#clusters.catchUp();
   }
 
-  /** Restarts all source members as a supervisor would. The takeover must not mistake that for their final stop. */
+  /**
+   * Restarts all source members, as a process supervisor would. The takeover must not conclude that the source has
+   * stopped permanently.
+   */
   async #restartSource(): Promise<void> {
     const { source, workload, checker } = this.#clusters;
     this.#operatorConfirmsStop = false;
@@ -238,8 +247,8 @@ export class TakeoverScenarios {
     await this.#runTakeoverUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.isolatedHosts.clear();
-    // Wait for the first takeover separately, because two would exceed one timeout. It waits to see whether the source
-    // restarts, and then refuses because a source member was unreachable. The second takeover waits equally long.
+    // In this case two takeover attempts are needed, because the first refuses to proceed after a source member was
+    // unreachable. Each attempt waits a long time for the source to restart, so each gets its own timeout.
     const first = this.#takeoverProcess;
     if (hidden !== null && !this.#operatorConfirmsStop)
       await this.#runTakeoverUntil(

@@ -29,9 +29,9 @@ const SERIALIZABLE: Field = [7, 1];
 const LONG_LEASE_ID = 99n;
 
 export class StandbyWorkload {
-  /** The acknowledged keys that nothing deletes. */
+  /** The keys whose writes the source has acknowledged, and which the workload never deletes. */
   permanentKeys: string[] = [];
-  /** Whether the workload adds and deletes users. It is false during a takeover, which tells the operator not to change users. */
+  /** Whether the workload adds and deletes users. This is off during a takeover, when operators are told not to change users. */
   changesUsers = true;
   readonly #source: Site;
   readonly #standby: Site;
@@ -90,8 +90,8 @@ export class StandbyWorkload {
   }
 
   /**
-   * Tries to renew the long lease at the source, which works even while its writes are blocked. Rejects with Violation
-   * if that succeeds after the standby has taken over.
+   * Tries to renew the lease `LONG_LEASE_ID` at the source. The fence does not block renewals. Rejects with Violation
+   * if the renewal succeeds after the standby has taken over.
    */
   async renewLongLease(): Promise<void> {
     const { isOpenForWrites } = this.#checker;
@@ -104,7 +104,10 @@ export class StandbyWorkload {
     );
   }
 
-  /** Checks that each lease got its full TTL at the takeover, because the source may have renewed it until it stopped. */
+  /**
+   * Checks that the takeover restarted every lease with its full TTL. This is required because a client may have
+   * renewed the lease just before the source stopped.
+   */
   async checkLeases(): Promise<void> {
     const site = this.#standby;
     const { atMs, ttls } = defined(this.#checker.takeoverState, "the standby has opened");
@@ -114,7 +117,7 @@ export class StandbyWorkload {
         if (typeof answer === "string") return false;
         const left = Number(BigInt.asIntN(64, answer.bigInteger(3)));
         const passed = ((1 + site.environment.settings.clockDrift) * (site.clock.nowMs() - atMs)) / 1000;
-        // The answer is rounded down, and is -1 for a lease that has ended.
+        // Allow one extra second, because the remaining TTL is rounded down, and is -1 for an expired lease.
         check("Leases", left + 1 >= ttl - passed, () => {
           return `lease ${id} has ${left} of ${ttl} s left, ${passed} s after the opening`;
         });
@@ -190,7 +193,7 @@ export class StandbyWorkload {
     return true;
   }
 
-  /** Returns a random write. Each value is unique, so two histories have no put in common after they diverge. */
+  /** Returns a random write request. Every value is unique, so a source that was rolled back never repeats a Put that it lost. */
   #randomChange(): SimEtcdRequest {
     const { random } = this.#source.environment;
     const [number, lease] = [random.int(1, 6), BigInt(random.int(1, 2))];

@@ -8,18 +8,18 @@ import { SimServer, type ServerHooks } from "./server.ts";
 import { serverIdFromHost } from "./file-recovery.ts";
 import { RpcNetwork } from "./rpc/rpc-network.ts";
 
-/** The simulated cluster, as clients, operators and faults use it. */
+/** The simulated cluster, which is shared by the simulated clients, operators and fault injectors. */
 export interface SimCluster extends SimEnvironment {
   readonly network: SimNetwork;
   /** All servers, indexed by id: the initial members, then the spares. */
   readonly servers: readonly [SimServer, ...SimServer[]];
   readonly checks: Checks;
-  /** The history limits that all servers share. Faults change them during a run. */
+  /** The limits on the revision history that each server keeps. Injected faults change these limits during a run. */
   readonly historyLimits: { revisions: number; bytes: number };
   readonly spaceLimits: { quotaBytes: number | null };
 }
 
-/** Creates the network and the servers. The members of the new cluster have their files; no server runs yet. */
+/** Creates the network, the servers, and the data files of the initial members. It does not start the servers. */
 export function createCluster(environment: SimEnvironment, hooks: ServerHooks): SimCluster {
   const { timeline, settings, random, faults } = environment;
   const members = initialConfiguration(range(settings.servers));

@@ -11,17 +11,20 @@ import type { DiskSettings } from "../settings.ts";
 import { MemoryDisk, type FaultPlan, type FileOperation } from "./memory-file-system.ts";
 import type { SimProcess } from "./process.ts";
 
-/** The state directory on every disk. */
+/** The directory in which each simulated server keeps its data. */
 export const STATE_DIRECTORY = "raft_state";
 
 export interface DiskHooks {
-  /** Called before each operation of a process. */
+  /** Called before each file operation that a server process performs. */
   readonly onOperation: (operation: FileOperation) => void;
-  /** Called when a process has replaced a state file, durably. */
+  /** Called once the replacement of the state file is durable. */
   readonly onStateFileReplaced: () => void;
 }
 
-/** The disk of one server. It survives the server's processes, loses unsynced data with the power, and can fill up. */
+/**
+ * The simulated disk of one server. It outlives the server's processes, can lose unsynced data in a power failure, and
+ * can fill up.
+ */
 export class SimDisk {
   readonly #environment: Pick<SimEnvironment, "random" | "faults">;
   readonly #hooks: DiskHooks;
@@ -33,7 +36,7 @@ export class SimDisk {
   readonly #pathsWithFailedFsync = new Set<string>();
   /** Whether an operation found the disk full since `fill`. */
   #hasReportedDiskFull = false;
-  /** How many files the last process has open. */
+  /** The number of files that the server's most recent process has open. */
   openFileCount = 0;
   /** How long each read of values blocks the process. */
   blockingReadLatencyUs = 0;
@@ -70,12 +73,12 @@ export class SimDisk {
     return this.#disk.mount();
   }
 
-  /** Whether a power loss would lose something that a start needs. */
+  /** Whether any file that the server needs for recovery has unsynced changes. */
   get isDirty(): boolean {
     return this.#disk.isDirty(isNeededForRecovery);
   }
 
-  /** A copy of what a power loss would leave of the files now. */
+  /** A copy of the file system that contains only the synced data. */
   get filesAfterPowerLoss(): FileSystem {
     return this.#disk.durableCopy().mount();
   }
@@ -101,7 +104,7 @@ export class SimDisk {
     this.#disk.overwritesNeedSpace = this.#disk.isCopyOnWrite || freeBytes === 0;
   }
 
-  /** Takes the space that became free since `fill`, as another program may. */
+  /** Uses up any space that has been freed since `fill`, as another program on the machine might. */
   consumeFreedSpace(): void {
     this.#disk.capacityBytes = Math.min(this.#disk.capacityBytes, this.#disk.usedBytes);
   }
@@ -126,7 +129,7 @@ export class SimDisk {
     this.#pathsWithFailedFsync.clear();
   }
 
-  /** The process died, and the machine runs on: unsynced data stays in the page cache. */
+  /** Simulates a process crash without a power loss. Unsynced data normally survives in the page cache. */
   onProcessDied(): void {
     this.#disk.killAll();
     // After a failed fsync, the page cache has data that will never reach the disk. Drop the cache, so that the next
@@ -138,8 +141,9 @@ export class SimDisk {
   losePower(): void {
     const { random } = this.#environment;
     const shares = [0, 0.3, 0.7, 1] as const;
-    // Draw a separate survival probability for the first unsynced change, so that it is often the only one lost. That
-    // case matters because the change usually shares a log sector with durable entries.
+    // Give the first unsynced change its own survival probability, so that it is often lost while later changes
+    // survive. This is a hard case for recovery, because the first change usually shares a disk sector with durable log
+    // entries.
     let share: number = random.pick(shares);
     const shareOfOthers = random.pick(shares);
     this.#disk.crash(() => {
@@ -207,7 +211,7 @@ type DelayWrapper = <T>(operation: () => Promise<T>) => Promise<T>;
 type OnOpen = () => () => void;
 type FsyncWrapper = (path: string, sync: () => Promise<void>) => Promise<void>;
 
-/** A file system whose operations take time. Each takes effect as a whole, at its end. */
+/** A file system wrapper that adds latency. Each operation takes effect atomically when its delay ends. */
 export class DelayedFileSystem implements FileSystem {
   readonly #inner: FileSystem;
   readonly #withLatency: DelayWrapper;

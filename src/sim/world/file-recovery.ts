@@ -93,7 +93,10 @@ export class FileRecovery {
     });
   }
 
-  /** Rebuilds damaged files, or else erases them and rejoins as an operator would. Resolves to whether that succeeded. */
+  /**
+   * Rebuilds the server's damaged files. If that is impossible, erases the files and rejoins, as an operator would.
+   * Resolves to whether the server now has usable files.
+   */
   repair(): Promise<boolean> {
     return this.#run(async (server) => {
       const { fs, files, id } = server;

@@ -1,7 +1,7 @@
 /**
- * Simulates the idle connections through which followers detect their leader's crash (`Transport.hold`). When a process
- * exits, its machine closes them and refuses new ones. A power loss or a cut link gives no signal. But a firewall may
- * reject connections on a cut link, which falsely looks like a crash.
+ * Simulates the idle connection that each follower keeps open to detect its leader's crash (`Transport.hold`). When the
+ * leader's process exits, the connection closes and new ones are refused. After a power loss or a cut link, the
+ * follower normally sees nothing. Some cut links reject connections, as a firewall does, and so look like a crash.
  */
 import type { ConnectionEnd } from "../../engine/node/transport.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -59,7 +59,7 @@ export class SimIdleConnections {
     };
   }
 
-  /** A machine that has booted resets the connections from before its loss of power. */
+  /** Marks the server as powered on, and resets any connections to it that were left open by a power loss. */
   onProcessStarted(id: MemberId): void {
     this.#poweredOffServers.delete(id);
     this.#close((held) => held.to === id && this.#isReachable(held));
@@ -67,7 +67,8 @@ export class SimIdleConnections {
 
   onProcessEnded(id: MemberId): void {
     for (const held of this.#openConnections) if (held.from === id) this.#openConnections.delete(held);
-    // Close in a later event: if `onPowerLost` follows at once, the peers must see no close.
+    // Defer closing the connections, because `onPowerLost` may be called next. A machine that has lost power cannot
+    // close them.
     this.#environment.timeline.schedule(0, () =>
       this.#close((held) => held.to === id && this.#isReachable(held)),
     );

@@ -19,8 +19,8 @@ export const LEADER_LINK_TIMEOUT_MS = 500;
 type LinkParts = Pick<SimEnvironment, "record" | "fail"> & { readonly network: SimNetwork };
 
 /**
- * Passes a message to the leader's handler. `mayRepeat` tells whether the network may still deliver a duplicate without
- * making the reply wrong.
+ * Passes a request to the leader's handler, and calls `reply` with the result. `mayRepeat` is true if the leader
+ * accepted the request, so that the network may safely deliver a duplicate.
  */
 type DeliverToLeader<R> = (
   forwardHandler: ForwardHandler,

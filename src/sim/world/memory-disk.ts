@@ -1,11 +1,9 @@
 /**
- * The files and directories of a disk in memory that can lose power. Each has two states:
+ * An in-memory disk that can simulate a power loss. Each file and directory has a cached state and a durable state. An
+ * fsync makes the cached state durable.
  *
- *   file        bytes in the page cache, durable bytes: equal after an fsync of the file
- *   directory   names in the page cache, durable names: equal after an fsync of the directory
- *
- * A power loss keeps what is durable. The caller chooses what else survives: any subset of the changed 512-byte
- * sectors, the new length or the old one, and each changed name or not.
+ * A power loss keeps the durable state, and the caller chooses which unsynced changes also survive. It decides
+ * separately for each 512-byte sector, each file length and each directory entry.
  *
  * Example: 1024 bytes are appended to a synced file of 512, and only the last sector survives. If the new length
  * survives too, the file has 1536 bytes, with zeros from 512 to 1023. Otherwise it has its old 512 bytes.
@@ -15,21 +13,24 @@ import type { FileMetadata } from "../../engine/storage/fs/file-system.ts";
 
 /** One change that was not durable at a power loss. */
 type UnsyncedChange =
-  /** A name was created, replaced or removed. */
+  /** A directory entry was created, replaced or removed. */
   | { readonly kind: "name"; readonly path: string }
   /** Bytes in a sector of a file changed. */
   | { readonly kind: "sector"; readonly path: string; readonly sector: number }
   /** The length of a file changed. If this change is lost, a file that has grown ends before its first lost sector. */
   | { readonly kind: "length"; readonly path: string };
 
-/** Decides whether an unsynced change survives. The changes come in a fixed order. */
+/** Decides whether an unsynced change survives a power loss. It is called for the changes in a deterministic order. */
 export type SurvivesCrash = (unsynced: UnsyncedChange) => boolean;
 
 export type MemoryNode = MemoryFile | MemoryDirectory;
 
 const NO_BYTES = new Uint8Array(0);
 
-/** The default file metadata. The disk has no clock, so only simulated copy tools set other timestamps. */
+/**
+ * The metadata of a new file. Its timestamps are 0 because the disk has no clock. Only simulated file copies set real
+ * timestamps.
+ */
 const DEFAULT_FILE_METADATA: FileMetadata = { id: "", createdMs: 0, modifiedMs: 0, changedMs: 0 };
 
 let nextInode = 1;
@@ -40,7 +41,10 @@ export class MemoryFile {
   stamp: FileMetadata = DEFAULT_FILE_METADATA;
   #cachedBytes = NO_BYTES;
   #size = 0;
-  /** The first `#durableSize` bytes are on disk. Appends leave them unchanged, so the array may be shared with `#cachedBytes`. */
+  /**
+   * The synced contents, in the first `#durableSize` bytes. The array may be shared with `#cachedBytes`, because an
+   * append does not modify existing bytes.
+   */
   #durableBytes = NO_BYTES;
   #durableSize = 0;
   /** The first byte at which the page cache may differ from the disk. */
@@ -154,7 +158,7 @@ export class MemoryDirectory {
     return bytes;
   }
 
-  /** The names, sorted. */
+  /** Returns the names of the directory's entries, sorted. */
   names(): readonly string[] {
     return [...this.#cachedEntries.keys()].toSorted();
   }
@@ -168,7 +172,7 @@ export class MemoryDirectory {
     this.#unsyncedNames.clear();
   }
 
-  /** Returns whether a power loss may lose a needed file or a part of it. */
+  /** Returns whether any file selected by `isNeeded` has unsynced contents or an unsynced directory entry. */
   isDirty(isNeeded: (name: string) => boolean): boolean {
     for (const name of this.#unsyncedNames) {
       const node = this.#cachedEntries.get(name);
@@ -206,7 +210,7 @@ export class MemoryDirectory {
   }
 }
 
-/** Returns the bytes in an array of at least `size`, filled up with zeros. */
+/** Returns `bytes` if it is at least `size` long, or else a larger copy padded with zeros. */
 function withCapacity(bytes: Uint8Array<ArrayBuffer>, size: number): Uint8Array<ArrayBuffer> {
   if (bytes.length >= size) return bytes;
   const larger = new Uint8Array(Math.max(size, bytes.length * 2));

@@ -1,13 +1,13 @@
 /**
- * A disk in memory, and the FileSystem through which a process uses it. A process gets a mount of its own: after a crash
- * the old mount refuses every call, and a new one shows what survived.
+ * An in-memory disk, and the FileSystem through which a process uses it. Each process gets its own mount. After a
+ * crash, the old mount refuses every call, and a new mount shows the data that survived.
  *
- * Each call of a mount is an operation with a number, from 0. A fault plan sees every operation and may refuse it, cut
- * it short, or kill the process there, so a test can crash at each of them.
+ * The operations of a mount are numbered from 0, so a test can inject a fault at each one in turn. A `FaultPlan` may
+ * fail an operation, cause a short write, or kill the process.
  *
- * The disk can be full. The size of a file counts while the file has a name; truncating or removing it frees the space at
- * once. A write that does not fit is written in part and then refused. A new name needs a free byte but uses none, and so
- * does truncating if the disk copies on write.
+ * The disk can fill up. Truncating or removing a file frees its space at once. A write that does not fit is written in
+ * part and then fails. Creating a file uses no space, but fails on a full disk. On a copy-on-write disk, truncating
+ * fails then too.
  */
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -27,7 +27,7 @@ export interface FileOperation {
   readonly number: number;
   readonly name: keyof FileSystem | `append.${keyof AppendFile}` | `read.${keyof ReadFile}`;
   readonly path: string;
-  /** The new name of a rename. */
+  /** The destination path of a rename. */
   readonly target?: string;
 }
 
@@ -39,7 +39,7 @@ type Fault =
   /** Kills the process just before the call takes effect, or just after. */
   | { readonly kind: "die"; readonly when: "before" | "after" };
 
-/** Decides what happens to an operation; null: no fault. */
+/** Returns the fault to inject into an operation, or null to let the operation succeed. */
 export type FaultPlan = (operation: FileOperation) => Fault | null;
 
 /** The disk of one machine. It survives crashes. */
@@ -51,7 +51,7 @@ export class MemoryDisk {
   /** The disk's size. It can be changed at any time, even to less than `usedBytes`. */
   capacityBytes = Number.POSITIVE_INFINITY;
   isCopyOnWrite = false;
-  /** How often the power was lost. */
+  /** The number of power losses so far. */
   bootCount = 0;
   /** Whether overwriting existing bytes, such as the log's preallocated padding, fails on a full disk. */
   overwritesNeedSpace = false;
@@ -80,24 +80,23 @@ export class MemoryDisk {
     for (const [path, holder] of this.#locks) if (holder === mount) this.#locks.delete(path);
   }
 
-  /** Kills every process. */
   killAll(): void {
     for (const mount of this.#mounts) this.kill(mount);
   }
 
-  /** Loses power: kills every process and drops the unsynced changes that `keep` does not choose. */
+  /** Simulates a power loss, which kills every process. An unsynced change survives only if `keep` returns true for it. */
   crash(keep: SurvivesCrash = () => false): void {
     this.killAll();
     this.#root.crash("", keep);
     this.bootCount += 1;
   }
 
-  /** Returns whether a power loss may lose a needed file or a part of it. */
+  /** Returns whether any file selected by `isNeeded` has unsynced changes. */
   isDirty(isNeeded: (name: string) => boolean): boolean {
     return this.#root.isDirty(isNeeded);
   }
 
-  /** Returns a new disk with what `crash` would leave of this one. */
+  /** Returns a copy of this disk that contains only the synced data. */
   durableCopy(): MemoryDisk {
     const copy = new MemoryDisk(this.#root.durableCopy());
     copy.bootCount = this.bootCount + 1;
@@ -116,7 +115,6 @@ export class MemoryFileSystem implements FileSystem {
   readonly #locks: Map<string, MemoryFileSystem>;
   readonly #faultPlan: FaultPlan;
   readonly #disk: MemoryDisk;
-  /** Caches the components of each path. */
   readonly #pathComponentCache = new Map<string, readonly string[]>();
   #isAlive = true;
   #operationCount = 0;
@@ -133,7 +131,6 @@ export class MemoryFileSystem implements FileSystem {
     this.#disk = disk;
   }
 
-  /** The number of operations so far. */
   get operationCount(): number {
     return this.#operationCount;
   }
@@ -259,8 +256,8 @@ export class MemoryFileSystem implements FileSystem {
 
   async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendFile> {
     const file = this.#runOperation("openAppend", path, () => this.#getOrCreateFile(path));
-    // Track the append offset separately, as os-file-system.ts does. It stays the same even if a fault truncates the
-    // file.
+    // Track the append offset separately from the file size, as os-file-system.ts does. The offset does not move if an
+    // injected fault truncates the file.
     let end = file.size - oldPaddingBytes;
     const paddingBytes = (): number => {
       if (file.size < end) file.append(new Uint8Array(end - file.size));
@@ -359,7 +356,7 @@ export class MemoryFileSystem implements FileSystem {
     throw ioError(path, "the process dies here");
   }
 
-  /** Returns the node at `path`, or the one that is `levelsUp` above it. */
+  /** Returns the file or directory at `path`, ignoring the last `levelsUp` path components. Returns null if it does not exist. */
   #find(path: string, levelsUp = 0): MemoryNode | null {
     const parts = this.#splitPath(path);
     let node: MemoryNode | null = this.#root;
@@ -383,7 +380,6 @@ export class MemoryFileSystem implements FileSystem {
     return parts;
   }
 
-  /** Returns the file, and creates it if there is none. */
   #getOrCreateFile(path: string): MemoryFile {
     const { directory, name } = this.#parentOf(path);
     const node = directory.get(name);
@@ -420,7 +416,7 @@ function requireDirectory(path: string, node: MemoryNode | null): MemoryDirector
   throw ioError(path, node === null ? "ENOENT: no such directory" : "ENOTDIR: not a directory");
 }
 
-/** Returns the error that a real file system reports for this message. */
+/** Builds the error for an injected fault, with the error code that the production file system would assign to `message`. */
 function injectedError(name: FileOperation["name"], path: string, message: string): RaftKvError {
   const isSync = name === "append.sync" || name === "syncFile" || name === "syncDirectory";
   const isFull = message.startsWith("ENOSPC") || message.startsWith("EDQUOT");

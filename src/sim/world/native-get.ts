@@ -6,8 +6,8 @@ import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../api/calls/pipeline.ts";
 
 /**
- * Returns the handler of raft.proto's Get, which does its own authorization. Errors in its reply are turned into gRPC
- * statuses, as the simulated clients expect.
+ * Returns the handler of Get in RaftKV's own API, which does its own authorization. That method reports errors inside
+ * its reply. The handler rethrows them as gRPC errors, which the simulated clients expect.
  */
 export function nativeGet(
   parts: Pick<ServiceContext, "node" | "rights" | "clock">,

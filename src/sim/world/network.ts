@@ -17,7 +17,10 @@ const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 const TIMEOUT_NOW_TIMEOUT_MS = 300;
 const READ_INDEX_TIMEOUT_MS = 500;
 const CHUNK_TIMEOUT_MS = 500;
-/** The receiver reads, checks and installs the whole snapshot before it replies to the last chunk. */
+/**
+ * The last chunk of a snapshot has a longer timeout, because the receiver verifies and installs the whole snapshot
+ * before it replies.
+ */
 const LAST_CHUNK_TIMEOUT_MS = 2000;
 
 /** The longest delay between the end of a partition and the delivery of the messages that it delayed. */
@@ -27,7 +30,7 @@ const MAX_LATE_DELIVERY_US = 1_000_000;
 export interface PeerEndpoint {
   readonly process: SimProcess;
   readonly forwardHandler?: ForwardHandler | undefined;
-  /** Handles a request. It replies at most once; null: it refuses the request. */
+  /** Handles a request, and calls `reply` at most once. A null reply means that the request is refused. */
   handleRequest(request: PeerRequest, reply: (reply: PeerReply | null) => void): void;
 }
 
@@ -39,7 +42,7 @@ export class SimNetwork {
   #cutLinks = new Set<string>();
   /** The servers that accept no incoming connections. Their outgoing calls still work. */
   readonly #blockedPorts = new Set<MemberId>();
-  /** Servers whose messages with entries are lost, as on a path that drops large packets. */
+  /** The servers whose non-empty AppendEntries are dropped. This simulates a network path that loses large packets. */
   readonly #sendersLosingEntries = new Set<MemberId>();
   /** The throttled servers, with the bytes per second at which they can send entries to each peer. */
   readonly #bytesPerSecondBySender = new Map<MemberId, number>();
@@ -71,8 +74,8 @@ export class SimNetwork {
   }
 
   /**
-   * Cuts the link from one server to the other until `heal`. Messages that reach it, including those that are on their
-   * way, are dropped or held back.
+   * Cuts a link in one direction until `heal` is called. Its messages, including those already in flight, are either
+   * dropped or delayed until then.
    */
   cut(from: MemberId, to: MemberId): void {
     this.#cutLinks.add(`${from}>${to}`);
@@ -96,7 +99,7 @@ export class SimNetwork {
     return !this.#blockedPorts.has(id);
   }
 
-  /** Drops each AppendEntries of server `id` that has entries, until `heal`. */
+  /** Drops every non-empty AppendEntries that server `id` sends, until `heal` is called. */
   dropEntriesFrom(id: MemberId): void {
     this.#sendersLosingEntries.add(id);
   }
@@ -162,8 +165,8 @@ export class SimNetwork {
   }
 
   /**
-   * Queues a request on a throttled link, and returns the microseconds until its entries are sent. Returns 0 if it is
-   * not throttled.
+   * Queues a request on a throttled link, and returns the microseconds until it has been transmitted. Returns 0 if the
+   * link is not throttled or the request has no entries.
    */
   #reserveBandwidth(from: MemberId, to: MemberId, request: PeerRequest): number {
     const bytesPerSecond = this.#bytesPerSecondBySender.get(from);

@@ -16,7 +16,10 @@ const TICK_MS = 50;
 
 const SLOW_UPGRADE_THRESHOLD_US = 5_000_000;
 
-/** The lowest router id of a member. Lower ids belong to simulated frontends. */
+/**
+ * The lowest router id that a member uses in the request ids that it assigns. Lower router ids are reserved for
+ * simulated frontends.
+ */
 const MIN_MEMBER_ROUTER_ID = 2 ** 32;
 
 /** Queue limits that are low enough for a simulated run to reach. */
@@ -91,8 +94,8 @@ export function nodeOptions(
 }
 
 /**
- * Returns whether leaders pipeline only full batches, as in production. Other seeds pipeline small ones, which exposes
- * more bugs.
+ * Returns whether leaders in this run pipeline only full AppendEntries batches, as they do in production. In other runs
+ * they also pipeline partial batches, which exposes more bugs.
  */
 export function pipelinesOnlyFullBatches({ maxInflight }: Pick<SimulationSettings, "maxInflight">): boolean {
   return maxInflight === 2;

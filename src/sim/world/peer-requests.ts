@@ -1,4 +1,4 @@
-/** Passes the requests of other servers to one process of a server, and checks its answers. */
+/** Delivers requests from peers to a server process, and checks that server's replies. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import { termToAdoptFromRequest } from "../checks/observers.ts";
@@ -51,16 +51,19 @@ export class PeerRequests {
     const { checks } = this.#parts;
     const before = request.kind === "timeoutNow" ? node.status() : null;
     const answered = node.handleRequest(request);
-    // Mark the promise as handled. If a check below throws, its unhandled rejection would crash the worker process.
+    // Attach a rejection handler now. If a check below throws, nothing awaits this promise, and an unhandled rejection
+    // would crash the simulator's worker process.
     answered.catch(() => {});
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
       checks.transfer.onTimeoutNow(request, before, after);
-    // A member adopts a leader's term only after verifying that their log histories have not diverged. Until then, that
-    // leader's messages do not reach the Raft core.
+    // The term check below does not apply to a leader that the member has not accepted yet. The member first verifies
+    // that its log has not diverged from the leader's, and until then withholds that leader's messages from the Raft
+    // core.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
     const isKeptOut = isFromLeader && !node.histories.isFromAcceptedLeader(request);
-    // A member that learns from the request that its files are outdated exits without adopting the term.
+    // The term check does not apply to a stopping member. If a request reveals that the member's files are outdated,
+    // the member exits without adopting the request's term.
     const isEnding = this.#server.isStopping || this.#server.node !== node;
     if (!isEnding && !isKeptOut) checks.checkTermAdopted(termToAdoptFromRequest(request), after);
     const hasVoted = checks.timeouts.onRequest(request, after) && request.kind === "requestVote";

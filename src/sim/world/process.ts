@@ -5,9 +5,9 @@ import type { Timeline } from "./timeline.ts";
 const EVENT_LOOP_TURN_US = 20;
 
 /**
- * One process of a server, from its start to its death. Everything that runs in the process is called from here, so a
- * dead process does nothing, and a paused one (SIGSTOP) queues its work. After a pause, timers run before the messages
- * that arrived meanwhile: a real event loop may choose this order, and it is the harder one for an election.
+ * The event loop and clock of one simulated server process. A killed process runs nothing, and a paused process
+ * (SIGSTOP) queues its work. After a pause, expired timers run before queued messages. A real event loop may use that
+ * order too, and it lets an election timeout fire before a waiting heartbeat.
  */
 export class SimProcess implements Clock {
   /** Returns the extra virtual time that the current event loop turn takes, to simulate CPU load. */
@@ -55,7 +55,8 @@ export class SimProcess implements Clock {
     let pending: (() => void) | null = action;
     const run = (): void => pending?.();
     this.#timeline.schedule(this.#remainingBlockedUs + (delayMs * 1000) / this.#clockRate, () => {
-      // Return early for a cancelled timer, as most timeouts are. That saves running the invariant checks.
+      // Most timers are cancelled before they fire. Returning early skips the invariant checks that follow every
+      // action.
       if (pending === null) return;
       this.onTimer();
       this.#runOrQueue(run, this.#queuedTimers);
@@ -67,7 +68,7 @@ export class SimProcess implements Clock {
     this.scheduleInput(this.#remainingBlockedUs + EVENT_LOOP_TURN_US + this.extraTurnDelayUs(), action);
   }
 
-  /** Runs `action` in the process after `delayUs`: a message arrives, or a disk operation ends. */
+  /** Runs `action` in this process after `delayUs`, as an I/O event such as an incoming message or a completed disk operation. */
   scheduleInput(delayUs: number, action: () => void): void {
     this.#timeline.schedule(delayUs, () => this.#runOrQueue(action, this.#queuedInput));
   }
@@ -81,7 +82,7 @@ export class SimProcess implements Clock {
     const queued = [...this.#queuedTimers, ...this.#queuedInput];
     this.#queuedTimers = [];
     this.#queuedInput = [];
-    // Each action is an event of its own, so that the checks run after each.
+    // Schedule each action as a separate event, so that the invariant checks run between actions.
     for (const action of queued) this.scheduleInput(0, action);
   }
 

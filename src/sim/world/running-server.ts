@@ -1,4 +1,4 @@
-/** The parts of a simulated server that end with its process. */
+/** The in-memory state of a simulated server, which is lost when its process exits. */
 import type { Node } from "../../engine/node/node.ts";
 import type { Storage } from "../../engine/storage/storage.ts";
 import type { PeerTrafficChecker } from "../checks/bounded-queues.ts";
@@ -6,10 +6,9 @@ import type { ObservedStateMachine } from "../checks/observers.ts";
 import type { SimProcess } from "./process.ts";
 import type { SimServices } from "./services.ts";
 
-/** The time within which a server accepts a read: a few turns of the event loop. */
+/** The longest delay between a read's arrival and the server starting to process it. It spans a few turns of the event loop. */
 const MAX_READ_ACCEPT_DELAY_US = 1000;
 
-/** What runs in the process of a server. */
 export interface RunningSimServer {
   readonly kind: "running";
   readonly process: SimProcess;
@@ -19,7 +18,7 @@ export interface RunningSimServer {
   readonly queues: PeerTrafficChecker;
   readonly services: SimServices;
   readonly pendingClients: Set<PendingClient>;
-  /** SIGTERM has arrived. */
+  /** Whether the server has received SIGTERM. */
   isStopping: boolean;
 }
 
@@ -29,8 +28,8 @@ export interface PendingClient {
 }
 
 /**
- * Counts the unanswered client calls that the server accepted as leader. A read counts only if it was accepted before
- * `untilUs`, and is not just waiting for committed entries to be applied.
+ * Counts the unanswered client calls that the server accepted as leader. Reads accepted after `untilUs` are excluded.
+ * All reads are excluded while committed entries remain to be applied, because a read may be waiting for those entries.
  */
 export function countPendingClients({ node, pendingClients }: RunningSimServer, untilUs: number): number {
   if (pendingClients.size === 0) return 0;

@@ -1,4 +1,4 @@
-/** Tells the checks what a server's node has done, and checks its files while it runs. */
+/** Reports a server's events to the invariant checks, and verifies that its files would survive a power loss. */
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { openServerStorage } from "../../engine/storage/server-storage.ts";
 import { Violation } from "../checks/violation.ts";
@@ -55,9 +55,9 @@ export function countEvent(
 }
 
 /**
- * Checks what a restart would recover if the power failed now. It runs whenever the state file is replaced or a write
- * is reported as durable. Random power losses would seldom hit the short window before a late fsync, or between two
- * steps of a snapshot installation.
+ * Checks that the server would recover correctly if the power failed now. This runs whenever the state file is replaced
+ * or a write is reported as durable. It catches brief unsafe windows that random power losses would seldom hit, such as
+ * one between two steps of a snapshot installation.
  */
 export function checkSurvivesPowerLoss(server: CheckedServer, { checks, fail }: CheckedEnvironment): void {
   if (server.state.kind !== "running" || server.isDamaged) return;

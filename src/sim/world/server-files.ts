@@ -1,4 +1,4 @@
-/** The identity in a simulated server's files, and a summary of what a start recovers from them. */
+/** Builds the identity that a simulated server stores on disk, and summarises the state that it recovers at startup. */
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";

@@ -16,7 +16,10 @@ const MAX_PAUSE_US = 400_000;
  * clients' puts.
  */
 const ALARM_CHANCE = 0.1;
-/** A member id that no server has, so that this client's alarm is distinct from those of full disks. */
+/**
+ * A member id that no server has. It distinguishes this client's alarm from the alarms that servers raise when their
+ * disks fill up.
+ */
 const FAKE_ALARM_MEMBER_ID = 1000;
 /** The values of etcd's AlarmAction. */
 const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];

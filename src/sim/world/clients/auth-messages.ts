@@ -3,7 +3,10 @@ import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ACCESS_TYPES } from "../../../engine/kv/auth/permission.ts";
 import { nestedField, keyRangeFields, request, type SimEtcdRequest } from "./etcd-messages.ts";
 
-/** Returns the request of etcd's service Auth for a change. Simulated servers take a password as its own hash. */
+/**
+ * Encodes a change as a request to etcd's Auth service. `passwordHash` is sent as the password, because simulated
+ * servers do not hash passwords.
+ */
 export function authRequest(change: AuthChange): SimEtcdRequest {
   switch (change.kind) {
     case "enable":

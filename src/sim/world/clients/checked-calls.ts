@@ -1,4 +1,7 @@
-/** Makes etcd calls, and checks each response or error. It must equal the reference model's at some moment during the call. */
+/**
+ * Makes etcd calls and checks them against the reference model. Each response or error must be one that the model would
+ * have returned at some moment during the call.
+ */
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import type { KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
@@ -27,7 +30,7 @@ import { operationRequest, readResponse } from "./operation-messages.ts";
 
 type Answer = ProtoFields | GrpcError | null;
 
-/** Sends any operation of the service KV. */
+/** Sends a read or write to etcd's KV service, and checks the response against the reference model. */
 export async function checkedOperation(client: DirectClient, operation: KvOperation): Promise<void> {
   if (changesKeyTwice(operation)) {
     const answer = await client.call(operationRequest(operation), operation);
@@ -55,8 +58,8 @@ export async function checkedRead(
     const { history, leases, compactedRevision } = model;
     if (answer instanceof GrpcError) {
       for (let revision = model.revision; revision >= first; revision--) {
-        // Try each compacted revision that the server may have had. A transaction fails at its first unreadable range,
-        // so each can give a different error.
+        // Try each compacted revision that the server may have had during the call. The compacted revision determines
+        // which range of a transaction fails first, and therefore which error is expected.
         for (let compacted = compactedRevision; compacted >= compactedBefore; compacted--) {
           yield evaluate({ history, leases, revision, compactedRevision: compacted }, operation);
           if (compacted < Math.min(...flattenTxnOperations(operation).map(requestedRevision))) break;

@@ -36,7 +36,7 @@ export type ClientAnswer =
 
 export const REFUSED_ANSWER: ClientAnswer = { kind: "refused", leaderId: null };
 
-/** Returns what an answer of etcd's API means to a client. */
+/** Classifies an etcd response or error by whether the call took effect. */
 export function classifyEtcdResponse(answer: ProtoFields | GrpcError): ClientAnswer {
   if (!(answer instanceof GrpcError)) return { kind: "response", response: answer };
   if (answer.message === ANSWER_LOST.message) return { kind: "expired" };
@@ -44,7 +44,7 @@ export function classifyEtcdResponse(answer: ProtoFields | GrpcError): ClientAns
   return isUnknownOutcome(answer) ? { kind: "unknown" } : REFUSED_ANSWER;
 }
 
-/** Returns the answer of a running server. Rejects only with a Violation. */
+/** Executes a Put or Get on a running server, and checks the result. Rejects with Violation if the check fails. */
 export function answerCall(
   server: SimServer,
   node: Node,
@@ -85,7 +85,7 @@ async function answerPut(
   }
 }
 
-/** Returns whether an alarm has refused the put, now or at its first attempt. */
+/** Returns whether the Put was refused because of an alarm. For a retry, the stored result of the first attempt counts. */
 function isRefused(result: ApplyResult): boolean {
   return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
 }
@@ -93,8 +93,8 @@ function isRefused(result: ApplyResult): boolean {
 async function answerGet(server: SimServer, node: Node, key: string, checks: Checks): Promise<ClientAnswer> {
   const acknowledgedBefore = checks.answers.acknowledgedIndex;
   const read = node.read();
-  // Track the read as pending only at a leader, which must answer it on losing leadership. A follower may keep waiting
-  // for its leader.
+  // Register the read as pending only on a leader. A leader must answer all pending reads when it steps down, whereas a
+  // follower's read may keep waiting.
   const leads = node.status().role === "leader";
   const outcome = await (leads ? read.finally(server.addPendingClient("get")) : read);
   if (outcome.kind === "notLeader") return { kind: "refused", leaderId: outcome.leaderId };

@@ -1,6 +1,6 @@
 /**
- * A client. It gets and changes keys, through raft.proto or through etcd's API. It gives up an attempt that takes too long, and
- * retries. Its operations and their outcomes are the history that is checked for linearizability.
+ * A simulated client that reads and writes keys through RaftKV's own API or etcd's API, with timeouts and retries. It
+ * records every operation and its outcome for the linearizability check.
  */
 import type { Command, CommandIds, RequestId, Write } from "../../../engine/kv/commands/command.ts";
 import { singleKey } from "../../../engine/kv/key-range.ts";
@@ -33,9 +33,12 @@ export type ClientKind =
   | "throughFrontend"
   /** No request ids and no frontend: the client must not retry a write that may have taken effect. */
   | "noIds"
-  /** Calls etcd's API at any member, which assigns the request ids. The client must not retry an uncertain write. */
+  /**
+   * Calls etcd's API on any member. The member assigns the request ids, so the client must not retry a write whose
+   * outcome is unknown.
+   */
   | "etcd"
-  /** Calls etcd's API at any member, with the ids of a frontend. */
+  /** Calls etcd's API on any member, with request ids that a frontend assigns. */
   | "etcdThroughFrontend";
 
 const MIN_ATTEMPT_TIMEOUT_US = 200_000;
@@ -51,7 +54,7 @@ const LEADER_READ_CHANCE = 0.4;
 const RECONNECT_CHANCE = 0.3;
 const MAX_BATCH_WRITES = 4;
 
-/** The clients of these kinds send their writes through a frontend, which numbers them. */
+/** The kinds of clients whose writes go through a frontend, which assigns each write an id for deduplication. */
 const FRONTEND_CLIENT_KINDS: ReadonlySet<ClientKind> = new Set([
   "throughFrontend",
   "sameRequestId",
@@ -89,8 +92,8 @@ export class SimClient {
   #isStopped = false;
   #thinkTimeUs: number;
   /**
-   * Counts the calls of `resume`. An operation that was scheduled before the latest one is dropped, so that the client
-   * never runs two at once.
+   * The number of times that `resume` has been called. A scheduled operation is dropped if this count has changed in
+   * the meantime, so that the client never runs two operations at once.
    */
   #resumeCount = 0;
 
@@ -209,7 +212,7 @@ export class SimClient {
     this.#callEtcd(key, touch, this.#recordWriteInvocations([]));
   }
 
-  /** Sends a request of etcd's API. */
+  /** Sends `operation` through etcd's API, and retries it where that is safe. */
   #callEtcd(
     key: string,
     operation: KvOperation,
@@ -267,7 +270,10 @@ export class SimClient {
     );
   }
 
-  /** Adds a put for each key to the history, all at the same time. */
+  /**
+   * Records the start of each write for the linearizability check. Returns callbacks that record one outcome for all of
+   * the writes.
+   */
   #recordWriteInvocations(
     writes: readonly { readonly key: string; readonly value: Value }[],
   ): OperationCallbacks<unknown> {
@@ -302,7 +308,7 @@ export class SimClient {
     this.#callWithRetries(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });
   }
 
-  /** Repeats a call until it is answered or given up. */
+  /** Retries a call until it succeeds or the client gives up. */
   #callWithRetries(
     key: string,
     isWrite: boolean,
@@ -343,8 +349,8 @@ export class SimClient {
   }
 
   /**
-   * Sometimes redelivers an older, already answered write while `call` is retried. This simulates a frontend that sent
-   * the older write twice, and whose broken connection delivers the first copy only now.
+   * Sometimes redelivers an older, already answered write while `call` is being retried. This simulates a stalled
+   * connection that delivers a request after the request's retry has succeeded.
    */
   #redeliverOldCall(call: SimClientRequest): void {
     const { network, random } = this.#cluster;
@@ -353,7 +359,7 @@ export class SimClient {
       this.#send(older, MAX_ATTEMPT_TIMEOUT_US, () => {});
   }
 
-  /** `answer` is null when the attempt timed out. */
+  /** Completes, retries or abandons the operation after an attempt. `answer` is null if the attempt timed out. */
   #handleAnswer(operation: ClientOperation, answer: ClientAnswer | null): void {
     const { timeline, random, servers } = this.#cluster;
     const { key, call, isWrite } = operation;
@@ -377,7 +383,7 @@ export class SimClient {
     timeline.schedule(random.int(1, RETRY_DELAY_MAX_US), () => this.#attempt(operation));
   }
 
-  /** Calls `onAnswer` once; with null if there is no answer in time. */
+  /** Sends one attempt of a call. `onAnswer` runs exactly once, and receives null on a timeout. */
   #send(
     call: SimClientRequest,
     timeoutUs: number,
@@ -386,8 +392,8 @@ export class SimClient {
   ): void {
     const { network, timeline, servers, checks, random, fail } = this.#cluster;
     if (call.kind === "etcd") {
-      // Half of the simulated frontends send their deduplication ids in the TypeScript SDK's header format, to test
-      // both formats.
+      // Deduplication ids have two header formats: the frontend's and the TypeScript SDK's. To test both, simulated
+      // frontends with an even id use the SDK's format.
       const isOfClient = call.routed !== null && call.routed.routerId % 2 === 0;
       const options = {
         timeoutUs,
@@ -447,7 +453,7 @@ export class SimClient {
   }
 }
 
-/** When a batch writes a key twice, only the last value can ever be read. */
+/** Keeps only the last write to each key, because a batch's earlier writes to that key are never visible. */
 function lastWritePerKey(writes: readonly Write[]): readonly Write[] {
   return [...new Map(writes.map((write) => [write.key, write])).values()];
 }

@@ -43,7 +43,7 @@ export async function runLockContender(client: DirectClient): Promise<void> {
   }
 }
 
-/** Resolves to the client's key; null if it has not got the lock. */
+/** Acquires the lock, and resolves to the key that holds it. Resolves to null if the call fails or times out. */
 export async function lock(client: DirectClient, lease: LeaseId): Promise<string | null> {
   const response = await callWithLease(
     client,
@@ -97,8 +97,8 @@ async function holdLock(client: DirectClient): Promise<boolean> {
 }
 
 /**
- * Makes a Lock or Election call, and resolves to the response or null. Apart from injected faults, an error is allowed
- * only if the lease has ended.
+ * Makes a Lock or Election call, and resolves to null if it fails. Checks that any error is explained by an injected
+ * fault or by the expiry of `lease`.
  */
 async function callWithLease(
   client: DirectClient,
@@ -128,10 +128,10 @@ async function releaseOwnership(client: DirectClient, asked: SimEtcdRequest, key
   );
 }
 
-/** Checks that `key` was the oldest contender when it won, and returns it. */
+/** Checks that `key`, which has won the lock or election, really was the oldest key under the lock's prefix. Returns `key`. */
 function checkOwnership(client: DirectClient, response: ProtoFields, key: string, lease: LeaseId): string {
-  // Accept any revision from the response header's onwards. As in etcd, a Campaign response carries the revision at
-  // which the call began, not the one at which it won.
+  // The key may have won at any revision from the response header's onwards. As in etcd, the header of a Campaign
+  // response has the revision at which the call began.
   const oldest = lockOwnersBetween(
     client,
     parseResponseHeader(response).revision,

@@ -42,7 +42,10 @@ export class DirectClient {
     this.#isStopped = true;
   }
 
-  /** Calls any server. Resolves to null if the client got no answer. `detail` is for the trace. */
+  /**
+   * Calls `server`, by default a random running one. Resolves to null if no answer arrives. `detail` is added to the
+   * trace event.
+   */
   async call(
     request: SimEtcdRequest,
     detail: object,

@@ -1,4 +1,4 @@
-/** A call of etcd's API without gRPC: the bytes of the messages travel over the simulated network to the real method. */
+/** Simulates calls to etcd's API without gRPC. Encoded messages travel over the simulated network to the production handlers. */
 import { legacyMemberId } from "../../../engine/storage/member-ids.ts";
 import { defined } from "../../../base/assert.ts";
 import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
@@ -31,15 +31,15 @@ const MAX_CHUNK_DELAY_US = 50_000;
 const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
 
 /**
- * The certificate that simulated clients present by default. Its extended key usage "server authentication" grants all
- * permissions, so no auth change locks them out.
+ * The certificate that simulated clients present by default. It has the extended key usage "server authentication",
+ * which grants all permissions, so changes to users and roles cannot lock these clients out.
  */
 const SERVER_CERTIFICATE = { keyUsage: ["1.3.6.1.5.5.7.3.1"], toLegacyObject: () => ({ subject: {} }) };
 
 /** The responses of these methods have no header with a revision. */
 const METHODS_WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
 
-/** A client without a certificate. */
+/** A client that authenticates with a token instead of a certificate. */
 export interface TokenCaller {
   readonly address: string;
   readonly token: string | null;
@@ -56,8 +56,8 @@ export interface EtcdCallOptions {
   /** The ids by which servers recognise a retry of this call, as assigned by a frontend. */
   readonly routed?: RoutedCall | null;
   /**
-   * If defined, the call sends its deduplication ids (`routed`) and this revision in the SDK's header format
-   * (net/wire/client-call.ts). Otherwise it uses the frontend's format.
+   * Selects the header format for the deduplication ids in `routed`. If undefined, the frontend's format is used.
+   * Otherwise the SDK's format is used, which also carries this revision.
    */
   readonly sinceRevision?: number | null;
   /** Called when the server sends a response. Returns the callback to run when the response reaches the client. */
@@ -81,7 +81,8 @@ export class EtcdCall {
         network.sendOnClientLink(() => arrive(() => options.onError(REFUSED_CONNECTION)));
         return;
       }
-      // A unary call is served even if its client has given up. A stream is not, because nothing would end it.
+      // Do not start a stream that the client has already closed, because nothing would ever end it. A unary call is
+      // still served.
       if (!this.#isOpen && !options.isUnary) return;
       const served = new SimEtcdServerCall(cluster, state, options, arrive);
       this.#serverCall = served;
@@ -109,8 +110,8 @@ export class EtcdCall {
 }
 
 /**
- * Sends a request, and calls `settle` once: with the first response, with the error, or with null after `timeoutUs`. A call without a
- * response is not cancelled, as if its connection were broken.
+ * Sends a request and calls `settle` exactly once, with the first response or error, or with null on timeout. A timeout
+ * does not cancel the call on the server, which simulates a broken connection.
  */
 export function callEtcdOnce(
   cluster: SimCluster,
@@ -169,11 +170,11 @@ export class SimEtcdServerCall {
   readonly #deadlineMs: number | null;
   #path = "";
   #handler: CallHandler | null = null;
-  /** The beginning of a message that is sent in parts. */
+  /** The bytes written so far of a response that is not yet complete. */
   #partialMessage: Buffer = Buffer.alloc(0);
   /** The send queue: a long message that is sent chunk by chunk, and the messages behind it. */
   #sendQueue: { readonly chunks: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
-  /** The chunks of a RangeStream so far, which together are one RangeResponse. null: this is another method. */
+  /** The RangeStream chunks sent so far, which concatenate into one RangeResponse. It is null for all other methods. */
   #rangeStreamBytes: string | null = null;
   /** The responses in transit, each as the action that the client runs when it arrives. */
   readonly #unreadResponses: (() => void)[] = [];
@@ -341,7 +342,8 @@ export class SimEtcdServerCall {
     // Wait for the last chunk of a RangeStream, which is the only one with a header.
     if (this.#rangeStreamBytes !== null && response.messages(1).length === 0)
       return this.#sendToClient(() => {});
-    // Report a violation directly: if it were thrown, the service would treat it as its own internal error.
+    // Pass a failed check straight to the simulator. If the exception propagated, the service would catch it and report
+    // an internal error.
     try {
       if (!METHODS_WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
       this.#sendToClient(this.#options.onSent(response, this));

@@ -1,4 +1,7 @@
-/** The requests that the simulated clients send to etcd's API, and what they read of the responses (proto/etcd/rpc.proto). */
+/**
+ * Encodes the etcd requests of simulated clients, and decodes the responses. The field numbers come from
+ * proto/etcd/rpc.proto.
+ */
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import { onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
@@ -24,7 +27,7 @@ export function nativeRequest<Query, Answer>(rpc: Rpc<Query, Answer>, query: Que
   return { method: rpc.path.slice(1), body: rpc.requestSerialize(query) };
 }
 
-/** Returns a field that is a message. */
+/** Encodes `fields` as a nested protobuf message in field `number`. */
 export function nestedField(number: number, ...fields: readonly Field[]): Field {
   return [number, encodeMessage(fields)];
 }
@@ -81,7 +84,6 @@ export class ProtoFields {
     return cursor.find(bytesTag(field)) ? cursor.byteString() : "";
   }
 
-  /** Reads a repeated field. */
   repeatedBytes(field: number): readonly string[] {
     const found: string[] = [];
     for (const cursor = this.#newCursor(); cursor.find(bytesTag(field));) found.push(cursor.byteString());

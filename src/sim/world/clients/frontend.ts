@@ -16,7 +16,7 @@ interface FrontendProcess {
   readonly ids: CallIds;
 }
 
-/** A frontend that several clients share. It gives a number to each of their calls, and is restarted now and then. */
+/** A simulated frontend that several clients share. It assigns deduplication ids to their calls, and restarts occasionally. */
 export class SimFrontend {
   readonly #random: Random;
   readonly #restartChance: number;
@@ -33,7 +33,10 @@ export class SimFrontend {
     this.#process = this.#start();
   }
 
-  /** Assigns deduplication ids to a new call. The frontend may restart first, which changes its router id for new calls only. */
+  /**
+   * Assigns deduplication ids to a new call. The frontend may first restart and get a new router id. Calls in flight
+   * keep their old ids.
+   */
   assignCallIds(): FrontendCallHandle {
     if (this.#random.chance(this.#restartChance)) this.#process = this.#start();
     const { routerId, ids } = this.#process;
@@ -50,8 +53,8 @@ export class SimFrontend {
   }
 
   /**
-   * Returns the frontend's oldest call that was still pending when `call` was first sent, if it has been answered
-   * since. Otherwise returns null.
+   * Looks up the oldest call that was pending at the frontend when `call` was first sent. Returns that older call if it
+   * has since been answered, or else null.
    */
   findOlderAnsweredCall(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;

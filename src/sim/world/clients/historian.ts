@@ -29,7 +29,10 @@ export async function runHistoryReader(client: DirectClient): Promise<void> {
   }
 }
 
-/** Checks HashKV at revision `wanted` against the model. 0 means the server's own revision, which may lag. */
+/**
+ * Calls HashKV for revision `wanted`, and checks the hash against the reference model. A `wanted` of 0 selects the
+ * server's current revision, which may be behind the model's.
+ */
 async function checkHashKv(client: DirectClient, wanted: Revision): Promise<void> {
   const { model } = client.cluster.checks.stateMachine;
   const answer = await client.call(request("Maintenance/HashKV", [1, wanted]), { wanted });

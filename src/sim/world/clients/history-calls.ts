@@ -38,7 +38,10 @@ export async function queryHistoryOrSizes(
   else await checkChangeHistory(client, userOf, range);
 }
 
-/** Makes a call, and resolves to its response or null. A refusal is a violation unless `mayRefuse` allows it. */
+/**
+ * Makes a call, and resolves to the decoded response, or to null on failure. An error is a violation, unless an
+ * injected fault explains it or `mayRefuse` returns true.
+ */
 async function callAndDecode<Query extends object, Answer>(
   client: DirectClient,
   rpc: Rpc<Query, Answer>,
@@ -103,7 +106,8 @@ async function checkChangeHistory(
       { ...query, cursor },
       mayRefuse,
     );
-    // Stop after a compaction or a permission change, because later pages need not continue the same list.
+    // Stop paging after a compaction or a permission change, because later pages may then be inconsistent with earlier
+    // ones.
     if (page === null || (pages > 0 && hasChanged())) return;
     first ??= page;
     found.push(...page.changes);
@@ -193,7 +197,7 @@ async function checkPrefixSizes(client: DirectClient, user: string, range: KeyRa
     const { hidesSomeKeys, isVisible } = visibilityFor(point.users, user, within);
     const all = expectedPrefixChildren(model.history, query, point, isVisible);
     const listed = all.filter(({ size }) => size.keys > 0 || !query.withoutDeleted);
-    // A server may list fewer children than the limit if their names are long, but must list at least one.
+    // A server may list fewer child prefixes than the limit if their names are long, but it must list at least one.
     const others = listed.splice(Math.max(1, Math.min(query.limit, children.length)));
     return isSameJson(
       { ...found, children },
@@ -218,7 +222,7 @@ function isSameJson(a: unknown, b: unknown): boolean {
   return canonicalJson(a) === canonicalJson(b);
 }
 
-/** Returns JSON with the fields in the order of their names. */
+/** Serializes `value` as JSON with sorted object keys. */
 function canonicalJson(value: unknown): string {
   return JSON.stringify(value, (_, part: unknown) => {
     if (typeof part === "bigint") return `${part}`;

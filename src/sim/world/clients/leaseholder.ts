@@ -11,7 +11,7 @@ import {
 } from "./etcd-messages.ts";
 import { checkedOperation, checkedWrite } from "./checked-calls.ts";
 
-/** The shortest lease TTL in the workload. At a `leaseSpeed` of 1, it is also the least that servers grant. */
+/** The shortest lease TTL in the workload. It equals the servers' minimum TTL when `leaseSpeed` is 1. */
 const SHORT_TTL_SECONDS = 2;
 const LONG_TTL_SECONDS = 6;
 export const MAX_LEASE_TTL_US = LONG_TTL_SECONDS * 1_000_000;
@@ -25,8 +25,8 @@ const REVOKE_CHANCE = 0.4;
 const AUTO_ID_CHANCE = 0.2;
 
 /**
- * Repeatedly grants a lease, attaches keys to it, and renews it for a while. It reuses a few ids derived from
- * `firstLease`. It also reuses its keys, so they often move from a lease that still exists.
+ * Repeatedly grants a lease, attaches keys to it, and renews it for a while. Most lease ids come from a small set
+ * derived from `firstLease`. The keys are reused, so a key often moves from one live lease to another.
  */
 export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId): Promise<void> {
   const { random, settings } = client.cluster;
@@ -51,8 +51,8 @@ export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId
     await checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] });
     await renewAndQueryLease(client, lease);
     if (!random.chance(REVOKE_CHANCE)) continue;
-    // Sometimes do not wait for the revocation. The next grant of this id can then land between it and the leader's own
-    // revocation of the expired lease.
+    // Sometimes continue without waiting, to provoke a race. The client revokes an expired lease and grants the same id
+    // again, and only then is the leader's revocation of the expired lease applied.
     const revoked = checkedWrite(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
     if (random.chance(0.5)) await revoked;
   }
@@ -71,11 +71,11 @@ async function grantWithId(
   return lease;
 }
 
-/** Resolves to the id that a server has chosen; null if there is no response. */
+/** Grants a lease whose id the server chooses. Resolves to that id, or to null if the call fails. */
 export async function grantWithAutoId(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
   const { entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
-  // Ask for 1 s instead of the minimum TTL, to check that servers round it up.
+  // To get the minimum TTL, ask for only 1 s. This checks that the server raises a shorter TTL to the minimum.
   const answer = await client.call(
     leaseGrantRequest(NO_LEASE, ttlSeconds === SHORT_TTL_SECONDS ? 1 : ttlSeconds),
     {
@@ -117,7 +117,7 @@ export async function renew(client: DirectClient, lease: LeaseId): Promise<numbe
   return parseLeaseTtl(answer);
 }
 
-/** Resolves to the seconds that the lease has left; null if there is no response. */
+/** Calls LeaseTimeToLive and checks the response. Resolves to the remaining seconds, or to null if the call fails. */
 export async function timeToLive(client: DirectClient, lease: LeaseId): Promise<number | null> {
   const { random, checks } = client.cluster;
   const [sent, wantsKeys] = [checks.leases.now, random.chance(0.7)];

@@ -1,6 +1,6 @@
 /**
- * Generates random operations that use every option of etcd's KV API. Revisions and operands usually match the store's,
- * or are off by one.
+ * Generates random operations that use every option of etcd's KV API. To hit boundary cases, revisions and compare
+ * operands are usually taken from the store, and sometimes shifted by one.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { Random } from "../../../base/random.ts";
@@ -25,7 +25,10 @@ import {
 } from "./operation-messages.ts";
 import { plainRangeOperation } from "../../../net/requests/request-format.ts";
 
-/** The keys that these operations change. To test range boundaries, many are prefixes of others or contain 0x00 or 0xff. */
+/**
+ * The keys that the random operations write. To test range boundaries, many are prefixes of other keys, or contain 0x00
+ * or 0xff.
+ */
 export const RANGE_WORKLOAD_KEYS: readonly [ByteString, ...ByteString[]] = [
   "r/",
   ...["\0", "a", "b", "\xff"].flatMap((first) =>
@@ -88,7 +91,10 @@ export class RandomOperations {
     );
   }
 
-  /** Returns a put of a unique value or, with the probability `withOptions`, one with a random value, lease and flags. */
+  /**
+   * Returns a random Put. `withOptions` is the probability that its value, lease and flags are all randomized.
+   * Otherwise it is a plain Put of a unique value.
+   */
   put(key: ByteString = this.#random.pick(RANGE_WORKLOAD_KEYS), withOptions: number = 0.5): PutOperation {
     const random = this.#random;
     const { timeline, settings } = this.#cluster;

@@ -4,7 +4,10 @@ import { operationRequest } from "./operation-messages.ts";
 import { NO_REVISION_FILTERS, RandomOperations } from "./random-operations.ts";
 
 const MAX_PAUSE_US = 300_000;
-/** The longest delay between a write and its concurrent calls. Most delays are short, so that they arrive while it is applied. */
+/**
+ * The longest delay before each call of a concurrent group is sent. Most delays are much shorter, so reads often arrive
+ * while the group's write is being applied.
+ */
 const MAX_CONCURRENT_CALL_DELAY_US = 30_000;
 const COMPACTION_CHANCE = 0.1;
 

@@ -14,28 +14,28 @@ import {
   type SimWatchOptions,
 } from "./watch-messages.ts";
 
-/** A watch as its client knows it. It outlives connections. */
+/** The client-side state of a watch, which is kept across reconnects. */
 export interface ClientWatch {
   readonly options: SimWatchOptions;
   /** The events that the watch must receive; null until the client knows its start revision. */
   expectedEvents: ExpectedEvents | null;
 }
 
-/** A watch on this stream. */
+/** The state of a watch on one Watch stream. */
 interface StreamWatch {
   readonly watch: ClientWatch;
   readonly startsAtCurrentRevision: boolean;
   state: "requested" | "created" | "ended";
   isCancelRequested: boolean;
-  /** The events of the fragments so far. */
+  /** The events received so far of a fragmented response. */
   readonly fragments: ReceivedWatchEvent[];
   /** Whether the server has reported that the watch is caught up. */
   wasCaughtUp: boolean;
 }
 
 /**
- * The base of client-chosen watch ids. The server assigns 0 and 1 to the first two watches. Later requests may be
- * reordered in transit, so they carry explicit ids.
+ * The offset of watch ids that the client chooses. The first two watches of a stream get the ids 0 and 1 from the
+ * server. Later watches need explicit ids, because their requests may be reordered in transit.
  */
 const EXPLICIT_WATCH_ID_BASE = 100;
 
@@ -88,7 +88,7 @@ export class WatchConnection {
     this.call.send(watchCreateMessage(1, options, 0));
   }
 
-  /** Cancels one of the watches. The client continues it on its next connection. */
+  /** Cancels a random watch. The client resumes that watch on its next connection. */
   cancelOne(): void {
     const [[id, opened] = []] = this.#cluster.random.shuffle([...this.#watches]);
     if (id === undefined || opened === undefined) return;
@@ -146,8 +146,8 @@ export class WatchConnection {
       return;
     }
     const opened = this.#watches.get(id);
-    // A request that reused a watch id on purpose was accepted, because the original watch had ended by then. Close the
-    // connection.
+    // `addInvalid` requests a duplicate watch id and expects a refusal. The server may accept that request if the
+    // original watch has ended meanwhile. The client does not track the new watch, so it closes the stream.
     if (kind === "created" && opened?.state === "ended" && this.#expectedRefusalCount > 0)
       return this.call.close();
     check("Watches", opened !== undefined && isResponseAllowed(opened, message), () => {

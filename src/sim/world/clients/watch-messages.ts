@@ -1,4 +1,4 @@
-/** The messages of etcd's service Watch, as its client writes and reads them (proto/etcd/rpc.proto). */
+/** Encodes requests to etcd's Watch service, and decodes its responses (proto/etcd/rpc.proto). */
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { ReceivedWatchEvent, WatchFilter } from "../../checks/expected-events.ts";

@@ -10,7 +10,6 @@ import type { SimServer } from "../server.ts";
 import { WatchConnection, type ClientWatch } from "./watch-connection.ts";
 import { WATCH_PROGRESS_REQUEST, type SimWatchOptions } from "./watch-messages.ts";
 
-/** How long a connection lasts, at most. Most are shorter. */
 const MAX_CONNECTION_LIFETIME_US = 2_000_000;
 const MIN_CONNECTION_LIFETIME_US = 100_000;
 /** How long the client waits for the next fragment before it closes the connection. */
@@ -18,7 +17,10 @@ const FRAGMENT_TIMEOUT_US = 250_000;
 const MAX_WATCHES = 4;
 /** The probability that a watch is replaced by a new one at a reconnect, instead of being resumed. */
 const NEW_WATCH_CHANCE = 0.1;
-/** The probability, per connection, of each of these: stalling, cancelling a watch, and requesting an invalid one. */
+/**
+ * The probability of each disruptive action per connection. The actions are pausing reads, cancelling a watch, and
+ * requesting an invalid watch.
+ */
 const MISBEHAVIOUR_CHANCE = 0.25;
 
 export class SimWatcher {
@@ -27,7 +29,10 @@ export class SimWatcher {
   readonly #randomOperations: RandomOperations;
   /** Increases with each connection, to select the servers in round-robin order. */
   #roundRobinCounter: number;
-  /** If set, the client connects only to these servers and neither stalls nor replaces watches, so that it can catch up. */
+  /**
+   * Setting this makes the client catch up on all events. It then connects only to these servers, and no longer pauses,
+   * cancels or replaces its watches.
+   */
   catchUpServers: readonly SimServer[] | null = null;
   #watches: readonly ClientWatch[];
 
@@ -92,8 +97,8 @@ export class SimWatcher {
   }
 
   /**
-   * Closes the connection and reconnects. A client that must catch up keeps the connection while fragments still
-   * arrive, because reconnecting would restart the fragmented response.
+   * Closes the connection and reconnects. While the client is catching up, it postpones this as long as fragments of a
+   * response keep arriving. A reconnect would restart that response from its first fragment.
    */
   #closeAndReconnect(connection: WatchConnection, fragmentedBefore: number): void {
     const { bufferedEventCount } = connection;

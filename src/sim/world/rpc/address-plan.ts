@@ -26,14 +26,17 @@ export class SimDns {
   readonly dnsOverrides: Map<string, readonly string[]> = new Map();
   /** The DNS fault that each machine sees in its own lookups. */
   readonly dnsFaultByHost: Map<string, DnsFault> = new Map();
-  /** The addresses of the machines that have moved. */
+  /** The current IP address of each machine whose address has changed. */
   readonly changedIpByHost: Map<string, string> = new Map();
 
   ipOf(host: string): string {
     return this.changedIpByHost.get(host) ?? host;
   }
 
-  /** Returns null for an address that no machine has. Unused addresses begin with "ip". */
+  /**
+   * Returns the machine that currently has the address `ip`, or null if none does. An address that begins with "ip" is
+   * never a machine's initial address.
+   */
   hostAt(ip: string): string | null {
     for (const [host, present] of this.changedIpByHost) if (present === ip) return host;
     return this.changedIpByHost.has(ip) || ip.startsWith("ip") ? null : ip;

@@ -40,12 +40,15 @@ export class RpcNetwork {
   readonly ports: Map<string, SimPort> = new Map();
   /** Returns whether packets between two hosts are dropped. */
   readonly isCut: (from: string, to: string) => boolean;
-  /** Called with the host of the caller, for each request and each response. */
+  /** Called for every request and response, with the host of the RPC's client. */
   onMessage: (caller: string) => void = () => {};
   onCall: ((arrived: ArrivedCall) => void) | null = null;
   /** Maps a host to the hosts that it cannot reach, although other hosts can. */
   readonly unreachableHostsBySender: Map<string, readonly string[]> = new Map();
-  /** For each machine, when its firewall last lost its state. Packets of older connections are dropped. */
+  /**
+   * The time at which each machine's firewall last lost its connection table. The firewall drops the packets of
+   * connections that were opened earlier.
+   */
   readonly #firewallResetAtUs = new Map<string, number>();
 
   constructor(environment: SimEnvironment, isCut: RpcNetwork["isCut"]) {
@@ -83,7 +86,10 @@ export class RpcNetwork {
     }
   }
 
-  /** Drops all further packets of the connections that a machine has now, as a firewall does that has lost its state. */
+  /**
+   * Silently drops all further packets on a machine's existing connections. This simulates a firewall that has lost its
+   * connection table.
+   */
   blackholeConnections(host: string): void {
     this.#firewallResetAtUs.set(host, this.environment.timeline.nowUs);
   }

@@ -12,7 +12,7 @@ import type { RpcEndpoint, SimPort, RpcNetwork } from "./rpc-network.ts";
 import { ServedCall } from "./served-call.ts";
 import { ServedStream } from "./served-stream.ts";
 
-/** How long a connection's packets must be dropped until TCP keepalive closes it (net/grpc/tcp-socket.ts). */
+/** TCP keepalive closes a connection after its packets have been dropped for this long (net/grpc/tcp-socket.ts). */
 const KEEPALIVE_TIMEOUT_MS = 40_000;
 /** The interval at which an unanswered TCP SYN is retransmitted. */
 const SYN_RETRY_INTERVAL_MS = 1000;
@@ -27,7 +27,7 @@ const STREAMING_METHOD_PATHS: ReadonlySet<string> = new Set([
   RPC.Maintenance.Snapshot.path,
 ]);
 
-/** Stands in for a ClientCall with one request. */
+/** A simulated `ClientCall`, which supports only one request message. */
 export class SimCall {
   isOver = false;
   sentAtMs = Infinity;
@@ -92,7 +92,7 @@ export class SimConnection implements ClientConnection {
   readonly #network: RpcNetwork;
   readonly #clientEndpoint: RpcEndpoint;
   readonly #ip: string;
-  /** The machine that has the IP address; null: none has. */
+  /** The machine that owns the target IP address, or null if no machine does. */
   #host: string | null = null;
   #port: SimPort | null = null;
   readonly #latencyUs: number;

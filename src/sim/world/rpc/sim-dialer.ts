@@ -11,7 +11,7 @@ import { SimCall, SimConnection } from "./sim-connection.ts";
 /** The handshake timeout of a follower's idle connection to its leader, equal to the real one. */
 const IDLE_HANDSHAKE_TIMEOUT_MS = 4000;
 
-/** The real dialer, with simulated connections and lookups. */
+/** The production dialer, with simulated connections and DNS lookups. */
 export class SimDialer extends Dialer {
   constructor(network: RpcNetwork, owner: RpcEndpoint, urls: PeerUrls | null) {
     super(null, urls, NO_CREDENTIALS, createDialerNetwork(network, owner));

@@ -15,21 +15,21 @@ export const PORT = 2380;
 const GIB = 1024 ** 3;
 const START_WALL_TIME_MS = 1_700_000_000_000;
 /**
- * The ratio by which members derive their log file size from the disk size (`logFileBytes`). The simulator multiplies
- * the wanted file size by it to get the disk size that it reports.
+ * A member divides its disk size by this ratio to choose the size of its log files (`logFileBytes`). The simulator
+ * therefore controls that file size through the disk size that it reports.
  */
 const DISK_TO_LOG_FILE_SIZE_RATIO = 64;
 const MIN_LOG_FILE_BYTES = 2000;
 /** Log messages that are rate-limited by real time. They are dropped to keep the trace deterministic. */
 const THROTTLED_LOG_PATTERN = /^(?:call|server|connection) refused|slow/;
 
-/** A stub for authentication with the cluster's shared secret, which all members and the operator pass. */
+/** A stub for authentication with the cluster's shared secret. It accepts every simulated member and the operator. */
 export const STUB_CLUSTER_SECRET: SecretProofs = {
   proofFor: () => "proof",
   verifyProof: (proof) => proof === "proof",
 };
 
-/** Returns the time of day of a correct clock. */
+/** Returns the simulated wall-clock time, without any server's clock drift. */
 export function trueTimeMs({ nowUs }: { readonly nowUs: number }): number {
   return START_WALL_TIME_MS + Math.floor(nowUs / 1000);
 }
@@ -87,8 +87,8 @@ function simulatedSystem(
       totalBytes: DISK_TO_LOG_FILE_SIZE_RATIO * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
-    // `directoryBytes` reports 1 GiB so that a member with a full disk finds it worthwhile to discard its files and
-    // fetch a snapshot. It would not do so for their real size of a few kB.
+    // `directoryBytes` below reports 1 GiB instead of the real few kB. A member with a full disk discards its files and
+    // fetches a snapshot only if that frees enough space.
     residentBytes: () => 0,
     anonymousBytes: () => 0,
     directoryBytes: async () => GIB,

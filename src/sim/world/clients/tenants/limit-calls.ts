@@ -1,4 +1,4 @@
-/** Calls that set and list limits, and that exceed rate limits on purpose. */
+/** Simulated client calls that set and list quotas and rate limits, and that exceed them on purpose. */
 import { keysWithPrefix, singleKey } from "../../../../engine/kv/key-range.ts";
 import { isQuota, LIMIT_MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "../../../../net/wire/limit-codec.ts";
@@ -17,15 +17,18 @@ import { plainRangeOperation } from "../../../../net/requests/request-format.ts"
 
 const CALLS_PER_BURST = 6;
 const BURST_VALUE_BYTES = 50;
-/** The burst allowance of a rate limit, in seconds of its rate. */
+/** A rate limiter's token bucket holds this many seconds' worth of tokens, which a burst can use at once. */
 const BURST_ALLOWANCE_SECONDS = 0.2;
 /**
- * Extra seconds' worth of calls that the rate limit checks tolerate. Until it times out, an earlier call can refund its
- * tokens to the limiter, which then admits more calls.
+ * The tolerance of the rate limit checks, in seconds' worth of tokens. An earlier call that is still in flight can
+ * return its tokens to the bucket, so the limiter may briefly exceed its rate.
  */
 const TOKEN_REFUND_SLACK_SECONDS = 1;
 
-/** Sets or removes a limit. Quotas are near the present usage, so that the next writes reach them. */
+/**
+ * Sets or removes a random quota or rate limit. A quota is set close to the current usage, so that the next few writes
+ * hit it.
+ */
 export async function changeLimit(client: DirectClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
   const { model } = checks.stateMachine;
@@ -81,7 +84,8 @@ export async function listLimits(client: DirectClient): Promise<void> {
     points.some((point) => serializeLimits(point.limits) === found),
     () => `a member lists ${found}`,
   );
-  // Skip the usage check after a concurrent multi-key write, because the usage may count only a part of it.
+  // Skip the usage check if a multi-key write ran concurrently, because the reported usage may include only some of
+  // that write's keys.
   if (
     model.history.changes.some(
       ({ modRevision }, at, all) =>
@@ -101,8 +105,8 @@ export async function listLimits(client: DirectClient): Promise<void> {
 }
 
 /**
- * Sends concurrent puts or gets to one member. They race for the quotas, and must not be admitted faster than a rate
- * limit allows (rule Q3).
+ * Sends a burst of concurrent Puts or Gets to one member, and checks that the member enforces its rate limits (rule
+ * Q3). The Puts also compete for the remaining quota.
  */
 export async function sendBurst(tenant: Tenant): Promise<void> {
   const { model, session } = tenant;
@@ -127,8 +131,9 @@ export async function sendBurst(tenant: Tenant): Promise<void> {
   );
   const passed = operations.filter((_, n) => answers[n] instanceof ProtoFields);
   const points = model.statesFrom(index);
-  // Skip the check if a call may have bypassed the rate limit. Members take no tokens for calls that they expect to
-  // fail authorization, and a clock jump can make an expired auth token valid again.
+  // Skip the check if a call may have bypassed the rate limiter. A member does not rate-limit a call that it expects to
+  // fail authorization. Such a call can still succeed if permissions change, or if a clock jump makes its expired auth
+  // token valid again.
   const isCharged = points.every(
     (point) =>
       expectedAuthVerdict(point, model.history, session, passed.flatMap(permissionsForOperation)) ===

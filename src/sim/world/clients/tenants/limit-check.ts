@@ -39,8 +39,8 @@ export class LimitCheck {
   readonly #cluster: SimCluster;
   readonly #model: StoreModel;
   /**
-   * For each limit, the leader's term and last log index when the leader was first seen to have applied it. Entries up
-   * to that index may have been proposed without a quota check.
+   * The log position after which each limit must be enforced. It is the end of the leader's log when the leader was
+   * first seen to have applied the limit. Earlier entries may have been proposed without a quota check.
    */
   readonly #enforcedSince = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
 
@@ -109,8 +109,8 @@ export class LimitCheck {
   }
 
   /**
-   * Returns whether the entry's transaction compares a key that a concurrent put wrote without passing the leader's
-   * quota check. Only the simulator proposes such puts.
+   * Returns whether the entry's transaction compares a key written by a concurrent Put that bypassed the leader's quota
+   * check. Only the simulator can propose a Put in that way.
    */
   #dependsOnUncheckedPut(entry: ModelEntry, after: LogIndex): boolean {
     const { comparedRanges } = effectOfAllBranches(entry.command);

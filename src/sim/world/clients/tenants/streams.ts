@@ -18,8 +18,8 @@ const WATCH_OPTIONS = {
 };
 
 /**
- * Opens a watch on `watched` for a random time, or an election Observe stream if it is null. The server must end the
- * stream when the user loses read permission, and not before.
+ * Opens a watch on `watched` for a random time. If `watched` is null, opens an election's Observe stream instead.
+ * Checks that the server ends the stream when the user loses read permission, and not before.
  */
 export function openStream(tenant: Tenant, watched: KeyRange | null): void {
   const { cluster, model, session } = tenant;
@@ -38,8 +38,8 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
   const judge = (error: string, revision: number): void => {
     const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndex)];
     tenant.record(`${asked.method}: ${found}`, { user: session?.user, range, revision });
-    // Accept a denial if the user lacked permission at some point, or if authentication was off: a stream that was
-    // opened then has no user.
+    // A denial is correct if the user lacked permission at some point. It is also correct if authentication was
+    // disabled at some point, because a stream opened at that time has no user.
     if (found === "permission denied" && points.some((point) => !point.users.isEnabled || !mayGoOn(point)))
       return;
     if (!isOpen) caller.checkAuthorization(asked.method, found, points, rights);

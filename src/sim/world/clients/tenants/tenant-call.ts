@@ -19,7 +19,10 @@ export interface TenantSession extends ModelLogin {
 }
 
 export class TenantCall implements TokenCaller {
-  /** A unique client address, so that a log entry's author identifies this call. */
+  /**
+   * A client address that only this call uses. Log entries record the client's address, so they can be traced back to
+   * the call.
+   */
   readonly address: string;
   readonly token: string | null;
   readonly session: TenantSession | null;
@@ -47,8 +50,8 @@ export class TenantCall implements TokenCaller {
   }
 
   /**
-   * Checks that the server's authorization result `found` matches the model in at least one of `modelStates`, the model's
-   * states during the call.
+   * Checks the server's authorization result, `found`. It must be correct for at least one of `modelStates`, which are
+   * the states of the reference model during the call.
    */
   checkAuthorization(
     what: string,

@@ -23,7 +23,7 @@ export function authVerdictFromError(error: string): AuthVerdict {
 
 export class Tenant extends DirectClient {
   session: TenantSession | null = null;
-  /** Whether a server has asked for a new login. */
+  /** Whether the client must log in, because it has no token yet or a server has rejected its token. */
   needsLogin = true;
   readonly model: StoreModel = this.cluster.checks.stateMachine.model;
   readonly #limitCheck = new LimitCheck(this.cluster);
@@ -59,8 +59,8 @@ export class Tenant extends DirectClient {
   }
 
   /**
-   * Makes a call and checks its authorization and limits. Resolves to null if there is no answer, or access is rightly
-   * denied.
+   * Makes a call, and checks that the server enforced permissions and limits correctly. Resolves to null if no answer
+   * arrives or access is denied.
    */
   override async call(
     asked: SimEtcdRequest,
@@ -77,11 +77,11 @@ export class Tenant extends DirectClient {
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
     const found = authVerdictFromError(error ?? "");
     const points = this.model.statesFrom(isAuthorizedLocally(asked) ? call.appliedIndex : index);
-    // Treat two errors as equal: without a token, raft.proto methods return "needs the user root", and etcd methods
-    // "user name is empty".
+    // The two APIs report a missing token differently. Map RaftKV's "needs the user root" to etcd's "user name is
+    // empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;
     if (method === "Auth/AuthStatus" && call.token === null) return answer;
-    // etcd checks a transaction key by key, so one without keys needs no login.
+    // etcd authorizes each key of a transaction separately, so a transaction without keys needs no login.
     if (method === "KV/Txn" && call.token === null && requiredRights(asked).length === 0) {
       check(
         "Rights",
@@ -92,8 +92,8 @@ export class Tenant extends DirectClient {
     }
     call.checkAuthorization(method, lacksToken ? "user name is empty" : found, points, requiredRights(asked));
     for (const { command } of own) {
-      // Skip Lock and Campaign calls that were denied while they waited. They rightly have log entries, which create
-      // and delete their key.
+      // A denied call must normally leave no log entries. Lock and Campaign are exempt: they create a key before they
+      // wait, and delete that key if permission is revoked during the wait.
       if (/\/(Lock|Campaign)$/.test(method) && (found !== "allowed" || command !== own[0]?.command)) continue;
       const user = command.author?.split(" ")[1];
       const isNamed =

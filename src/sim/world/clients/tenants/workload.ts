@@ -1,4 +1,7 @@
-/** Root enables authentication and keeps changing rights and limits, while tenants make calls of every kind. */
+/**
+ * The workload that tests permissions and limits. A root client enables authentication and keeps changing permissions
+ * and limits. Meanwhile other clients, called tenants, log in and make calls of every kind.
+ */
 import type { AuthChange } from "../../../../engine/kv/auth/auth-change.ts";
 import { ACCESS_TYPES } from "../../../../engine/kv/auth/permission.ts";
 import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
@@ -29,7 +32,7 @@ const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
 ];
 
 const UNKNOWN_MEMBER = 999;
-/** Calls that change nothing, and of which only the authorization is checked. */
+/** Requests that have no effect on the data. They are sent only to check the server's authorization decision. */
 const AUTH_CHECK_REQUESTS: readonly [SimEtcdRequest, ...SimEtcdRequest[]] = [
   request("Cluster/MemberList"),
   request("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
@@ -148,7 +151,10 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
   }
 }
 
-/** Mostly logs in with the right password. Otherwise it tries an old password, drops its token, or damages the signature. */
+/**
+ * Changes the client's credentials at random. Usually it logs in with the correct password. Sometimes it tries an old
+ * password, discards its token, or corrupts the token's signature.
+ */
 async function changeLogin(tenant: Tenant): Promise<void> {
   const { model, session } = tenant;
   const { random } = tenant.cluster;
