@@ -31,8 +31,8 @@ ${SET_ASIDE_DIRECTORY} has etcd's files as they were before the conversion, with
 `;
 
 /**
- * Finishes an interrupted conversion, if only its last step is missing. Resolves to whether the directory is to be converted.
- * Rejects with RaftKvError.
+ * Resolves to whether the directory has etcd files that must be converted. Also finishes an interrupted conversion that
+ * lacks only its last step. Rejects with RaftKvError.
  */
 export async function needsConversion(fs: FileSystem, directory: string): Promise<boolean> {
   const isMarked = fs.exists(`${directory}/${MARKER_FILE}`);
@@ -50,8 +50,8 @@ export async function needsConversion(fs: FileSystem, directory: string): Promis
 }
 
 /**
- * Runs the conversion, with `create` as step 2, and resolves to the new path of etcd's files. After a failure, either
- * etcd's files are still in place or RaftKV's are complete.
+ * Calls `create` to write RaftKV's files, then sets etcd's files aside and resolves to their new path. After a failure,
+ * either etcd's files are still in place or RaftKV's files are complete.
  */
 export async function replaceEtcdFiles(
   fs: FileSystem,

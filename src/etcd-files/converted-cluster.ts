@@ -31,14 +31,17 @@ export interface ConvertedMembers {
 }
 
 export interface ConvertedCluster {
-  /** Describes the source: its revision, state hash, etcd cluster id and member addresses. */
+  /** Describes the etcd data that was converted: its revision, state hash, cluster id and member addresses. */
   readonly origin: string;
   readonly identity: ServerIdentity;
-  /** The imported state, including this member's own password hashes. */
+  /** The imported state. Its password hashes come from this member's database, and may differ on other members. */
   readonly state: KvState;
 }
 
-/** Maps etcd's members to RaftKV members; with `isAlone`, only this one. Throws RaftKvError "failedPrecondition". */
+/**
+ * Maps etcd's members to RaftKV members. With `isAlone`, keeps only the local member. Throws RaftKvError
+ * "failedPrecondition".
+ */
 export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): ConvertedMembers {
   const kept = [...etcd.members].filter(([id]) => !isAlone || id === etcd.memberId);
   if (kept.length > MAX_MEMBERS)
@@ -57,8 +60,9 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
     const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
     throw notConvertedError(etcd.path, `two members have the peer address ${shared}`, how);
   }
-  // An etcd voter without a name has never started, so it becomes a non-voter until it has caught up. If such voters
-  // are a majority, they keep their votes, because the named voters' logs might then lack a committed write.
+  // An etcd voter without a name has never started, so it becomes a non-voter until it has caught up. The exception is
+  // a majority of unnamed voters. They keep their votes, because they could have committed a write that no named voter
+  // has.
   const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
@@ -72,15 +76,18 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
   };
 }
 
-/** Builds the converted cluster. Its id is a hash of the source, so repeating an interrupted conversion gives the same id. */
+/**
+ * Builds the converted cluster. Its id is a hash of etcd's data and membership, so repeating an interrupted conversion
+ * gives the same id.
+ */
 export function convertedCluster(
   etcd: EtcdDirectory,
   { serverId, members, attributes, longIds }: ConvertedMembers,
   imported: KvState,
   onHashStep: () => void = () => {},
 ): ConvertedCluster {
-  // Reset the leases' checkpointed remaining TTLs. The state hash that members compare does not cover them, and this
-  // member may have missed a later renewal.
+  // Give each lease its full TTL again. The remaining TTL in etcd's database may predate a renewal that this member
+  // missed. The members would not notice such a difference, because their state hash omits remaining TTLs.
   const { leases } = imported.store;
   for (const { id } of leases.all()) leases.setRemaining(id, null);
   const state = {
@@ -111,7 +118,10 @@ export function convertedInitialState(
   };
 }
 
-/** Hashes the state without password hashes, which differ between members that ever ran etcd 3.4: each drew its own salts. */
+/**
+ * Hashes the state without the password hashes. In etcd 3.4, each member chose its own salts, so password hashes can
+ * differ between members.
+ */
 function hashWithoutPasswords(
   { store, auth: own, clusterInfo, retries }: KvState,
   onStep: () => void,

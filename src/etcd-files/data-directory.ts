@@ -1,13 +1,13 @@
 /**
- * The data directory of a stopped member of etcd. Nothing here changes it.
+ * Reads the data directory of a stopped etcd member, without changing it.
  *
  *   member/snap/db        the database (schema.ts)
- *   member/snap/*.snap    Raft's snapshots: the members, and the keys of the API v2
- *   member/wal/*.wal      the log (wal.ts), unless --wal-dir has it
+ *   member/snap/*.snap    Raft snapshots: the members, and the keys of the v2 API
+ *   member/wal/*.wal      the log (wal.ts), unless --wal-dir places it elsewhere
  *
- * etcd acknowledges a write when it is in the log, and commits its database later. The database is used only if it has the effect
- * of every entry, committed or not: another member may know that the entry is committed. A write behind a fence has no effect
- * (fence.ts).
+ * etcd acknowledges a write once it is in the log, and commits its database later. The database is therefore used only
+ * if it reflects every log entry. That includes entries that look uncommitted, because another member may know that
+ * they are committed. Writes that etcd rejected because of a fence (fence.ts) are ignored.
  */
 import { RaftKvError } from "../base/errors.ts";
 import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
@@ -59,7 +59,10 @@ export interface EtcdDirectory extends AsyncDisposable {
   readonly hasExactConsistentIndex: boolean;
   /** Throws if the log has a write that the database lacks. */
   requireWalFullyApplied(): void;
-  /** Imports the state, whose values are read from the database until this object is disposed. Rejects with RaftKvError. */
+  /**
+   * Imports etcd's state. Values are read from the database on demand, so they are available only until this object is
+   * disposed. Rejects with RaftKvError.
+   */
   readState(progress: ImportProgress): Promise<KvState>;
   /** Rejects if etcd has written anything since the directory was opened. */
   requireUnchanged(): Promise<void>;
@@ -182,9 +185,9 @@ export async function inspectEtcdDirectory(
 }
 
 /**
- * Returns the index of a WAL entry whose effect is missing from the database, or null. Each effect is checked, because
- * etcd 3.4 advances its consistent index only for changes of keys and users, so later entries may have been applied
- * too.
+ * Returns the index of a WAL entry in `later` whose effect is missing from the database, or null. Comparing indexes is
+ * not enough: etcd 3.4 advances its consistent index only for changes of keys and users, so entries after that index
+ * may have been applied too.
  */
 function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: number): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
@@ -196,7 +199,7 @@ function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitI
   const has = (change: EtcdLog["changes"][number]): boolean => {
     if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);
     if (change.kind === "enableAuth") return isAuthEnabledIn(bolt);
-    // Alarms are not converted.
+    // Alarms are not converted, so it does not matter whether the database has this one.
     if (change.kind === "alarm") return true;
     // The database need not have a member's published name and URLs, because import-members.ts reads them from the WAL.
     if (change.kind === "published") return true;

@@ -27,9 +27,11 @@ export function readCorruptAlarmMemberIds(bolt: BoltReader): readonly EtcdId[] {
 }
 
 /**
- * Returns the WAL changes after `appliedIndex` that the database may lack. Changes before a fence (a write-blocking
- * alarm) were applied, and writes after it were rejected, so both are left out. If the WAL no longer has the entry that
- * raised a fence, nothing is left out.
+ * Returns the WAL changes after `appliedIndex` that the database may lack.
+ *
+ * A fence (a write-blocking alarm) shortens that list: etcd has applied the changes before the fence, and rejected the
+ * writes after it. If the WAL no longer has the entry that raised a fence, all changes after `appliedIndex` are
+ * returned.
  */
 export function possiblyUnappliedChanges(
   changes: WalChanges,
@@ -59,9 +61,9 @@ function fenceActivationIndex(changes: WalChanges, appliedIndex: number, fence: 
 /**
  * Removes the changes that etcd rejected because of a fence (a write-blocking CORRUPT alarm).
  *
- * A listed fence is not always enforced. Up to 3.5, etcd enforces only the alarm type that was raised last, so NOSPACE
- * disables a fence. Clearing any alarm disables it too. Raising a second alarm of an already listed type changes
- * nothing.
+ * A fence can be in etcd's alarm list without being enforced. Up to 3.5, etcd enforces only the alarm type that was
+ * raised last, so a later NOSPACE alarm disables a fence. Clearing any alarm also disables the fence. Raising a second
+ * alarm of the same type changes nothing.
  */
 function withoutFencedWrites(changes: WalChanges, fences: readonly EtcdId[]): WalChanges {
   const listedByType = new Map<number, Set<EtcdId>>();

@@ -29,7 +29,7 @@ const FIRST_WRITE_REVISION: Revision = 2;
 interface KeyValue extends KeyRecordHeader {
   readonly key: Buffer;
   readonly value: Buffer;
-  /** Where the value begins in its message. */
+  /** The offset of the value within the encoded mvccpb.KeyValue. */
   readonly valueOffset: number;
 }
 

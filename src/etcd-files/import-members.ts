@@ -1,9 +1,10 @@
 /**
- * Finds the members of etcd's cluster as its Raft does at a start: those of the last snapshot, changed by the committed entries
- * after it.
+ * Rebuilds etcd's membership as etcd does at startup: it takes the members of the last Raft snapshot, and applies the
+ * committed entries after that snapshot.
  *
- * The bucket of members cannot be trusted. etcd 3.5.1 to 3.5.19 never update a member there, so it lacks names, promotions and new
- * URLs, also after an upgrade. After a restore by 3.4 it has the members of the old cluster.
+ * The database's "members" bucket cannot be trusted. etcd 3.5.1 to 3.5.19 never update a member there, so the bucket
+ * lacks names, promotions and new URLs, even after an upgrade. After a restore by etcd 3.4, the bucket lists the
+ * members of the old cluster.
  */
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
@@ -52,7 +53,10 @@ export function isMemberIdInDatabase(bolt: BoltReader, id: EtcdId): boolean {
   return [BUCKETS.members, BUCKETS.removedMembers].some((bucket) => bolt.get(bucket, id) !== null);
 }
 
-/** Returns a member's name and URLs. After a restore, the name is only in the database, or with etcd 3.4 only in the WAL. */
+/**
+ * Returns the name and URLs of a member that the Raft snapshot lists. After a restore, the snapshot lacks the name. It
+ * is then read from the database or, for etcd 3.4, from the WAL.
+ */
 function memberInSnapshot(
   bolt: BoltReader,
   { changes }: EtcdLog,

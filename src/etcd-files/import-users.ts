@@ -60,7 +60,10 @@ function deriveTokenSigningKey(users: ReadonlyMap<ByteString, User>): string {
   return createHash("sha256").update(JSON.stringify(hashes)).digest("base64url");
 }
 
-/** Decodes a bucket of messages whose first field repeats their key. `decode` returns null for damage. */
+/**
+ * Decodes a bucket of users or roles. The name in each message must equal its key in the bucket. `decode` returns null
+ * for a corrupt message.
+ */
 function decodeNamedItems<T>(
   bolt: BoltReader,
   bucket: string,
@@ -87,7 +90,7 @@ function decodeUser(
       hasPassword = !options.find(integerTag(1)) || options.integer() === 0;
     } else cursor.skip(tag & 7);
   }
-  // etcd cannot verify a hash other than bcrypt, so such a user is imported without a password.
+  // If the hash is not bcrypt, import the user without a password. etcd could not have verified that hash either.
   return [name, { passwordHash: hasPassword && bcryptCost(hash) !== null ? hash : null, granted }];
 }
 

@@ -1,4 +1,7 @@
-/** The entries of etcd's bucket "key": every version that a readable revision needs, in the order of their revisions. */
+/**
+ * Generates the entries of etcd's bucket "key" from a RaftKV store: all key versions that are not compacted, in
+ * revision order.
+ */
 import { assert } from "../base/assert.ts";
 import { byteStringOf, type ByteString } from "../base/byte-string.ts";
 import { encodeMessage, MessageWriter } from "../base/protobuf/message-writer.ts";
@@ -40,8 +43,8 @@ export function* keyBucketEntries(store: FrozenStore, base: Uint32Array): Genera
     yield nextEntry(base[at] as VersionId);
   }
   for (const id of store.changeIds()) yield nextEntry(id);
-  // After a revision bump, no change has the current revision, yet etcdutl takes the revision from the last entry. So
-  // add a tombstone for the empty key, which no client can read or watch.
+  // etcdutl takes the current revision from the bucket's last entry. After a restore has bumped the revision, no change
+  // has that revision. In that case, add a tombstone for the empty key, which no client can read or watch.
   if (store.revision > Math.max(1, revision)) yield deletionEntry("", store.revision, 0);
 }
 
@@ -61,7 +64,10 @@ class PutEntry implements KeyEntry {
   readonly #view: VersionView;
   readonly #subRevision: number;
 
-  /** `view` is a shared cursor that currently points at this version. It moves on, so the fields are copied. */
+  /**
+   * `view` must point at the version for this entry. Its fields are copied, because all entries share and move the same
+   * cursor.
+   */
   constructor(view: VersionView, sub: number) {
     this.valueBytes = keyValueBytes(view);
     this.revision = view.modRevision;

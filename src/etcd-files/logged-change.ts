@@ -1,4 +1,4 @@
-/** What an entry of etcd's log changes, as far as a conversion needs to know. */
+/** Classifies the entries of etcd's WAL by what they change, for the conversion of a data directory. */
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { LeaseId, Revision } from "../engine/kv/key-version.ts";
@@ -38,8 +38,8 @@ export type LoggedChange =
   | { readonly kind: "v2" };
 
 /**
- * The fields of InternalRaftRequest that change no data of clients: the id and the header, reads, checkpoints of leases,
- * logins, and the version of the cluster.
+ * The field numbers of etcd's InternalRaftRequest that change no client data: the id, the header, reads, lease
+ * checkpoints, logins, and the cluster version.
  */
 const IGNORED_REQUEST_FIELDS: ReadonlySet<number> = new Set([
   1, 100, 3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900,

@@ -1,6 +1,7 @@
 /**
- * Scripts and runbooks for etcd test for, delete, move or replace the directory "member". RaftKV's files lie outside
- * it, so RaftKV keeps a placeholder there. At startup, it moves its own files to match what happened to the
+ * Operators' scripts expect etcd's data in the directory "member", which they may check, delete, move or replace.
+ * RaftKV's files lie outside that directory, so RaftKV keeps a placeholder in it. At startup, RaftKV moves its own
+ * files to match what happened to the
  * placeholder.
  *
  *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of serving an empty store
@@ -68,11 +69,11 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
 }
 
 /**
- * Writes the placeholder for etcd's database with `newId`, unless the data files already have an id. The caller holds
- * the server's lock.
+ * Writes a placeholder file with `newId` at the path of etcd's database, unless the data files already have an id. The
+ * caller must hold the server's lock.
  *
- * A data directory of release 0.1 gets no placeholder unless it already has a "member" entry. After a downgrade,
- * release 0.1 would otherwise report that entry as the problem, instead of the newer data format.
+ * Does not create "member" in a data directory of RaftKV 0.1. That release refuses to start if "member" exists, so
+ * after a downgrade its error would blame "member" instead of the newer data format.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
@@ -82,8 +83,8 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
     await readDataFilesId(fs, directory),
     await readPlaceholderId(fs, directory),
   ];
-  // Data files with an id already had a placeholder. It is not written again: if the operator has removed it, the next
-  // start must set the files aside.
+  // If the data files have an id, their placeholder was written before. Do not recreate it: the operator may have
+  // removed it, and then the next start must set the files aside.
   if (own !== null) return;
   if (!idInPlaceholder) {
     if (!(await hasMemberDirectory(fs, directory)))
@@ -95,10 +96,14 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
 }
 
 /**
- * Sets RaftKV's data files aside if the operator has removed etcd's directory "member", and moves them back if it was
- * put back. `newId` names the set-aside directory for files without an id. With `needsData`, a missing placeholder is
- * an error instead. Rejects with RaftKvError: "failedPrecondition" for an unknown placeholder or a running server, "io"
- * or "diskFull".
+ * Makes RaftKV's data files follow the directory "member", which holds a placeholder for etcd's database.
+ *
+ * If the operator has removed the placeholder, sets the data files aside. With `needsData`, rejects instead. If the
+ * operator has put an earlier placeholder back, restores the files that belong to it. `newId` names the set-aside
+ * directory for files without an id.
+ *
+ * Rejects with RaftKvError "failedPrecondition" for an unknown placeholder or a running server, and with "io" or
+ * "diskFull".
  */
 export async function reconcileWithPlaceholderDb(
   fs: FileSystem,
@@ -140,7 +145,10 @@ export async function reconcileWithPlaceholderDb(
   throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
-/** Refuses to move back older files of the same member, which lack the writes and votes that it has acknowledged since. */
+/**
+ * Throws if `former` holds older files of the member that is now in `directory`. Restoring them would lose the member's
+ * later writes and votes.
+ */
 async function refuseOlderCopy(fs: FileSystem, directory: string, former: string): Promise<void> {
   const [present, older] = [await readIdentities(fs, directory), await readIdentities(fs, former)];
   const isSame = older.some(({ clusterId, serverId }) =>
@@ -190,7 +198,7 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
   return (await fs.readFile(`${directory}/${ETCD_MEMBER_DIRECTORY}`).catch(() => null)) === null;
 }
 
-/** Resolves to the id in raftkv-id, or to null if the files never had a placeholder. */
+/** Resolves to the id that links the data files to their placeholder for etcd's database, or to null if they never had one. */
 export async function readDataFilesId(fs: FileSystem, directory: string): Promise<string | null> {
   const bytes = await fs.readFile(`${directory}/${ID_FILE}`);
   return (
@@ -200,7 +208,10 @@ export async function readDataFilesId(fs: FileSystem, directory: string): Promis
   );
 }
 
-/** Resolves to the placeholder's id, to null if there is no placeholder, and to "" for a small file without an id. */
+/**
+ * Resolves to the id in the placeholder for etcd's database. Resolves to null if the file is missing or too large to be
+ * a placeholder, and to "" if it has no id.
+ */
 async function readPlaceholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const file = (await hasMemberDirectory(fs, directory))
     ? await fs.openRead(`${directory}/${PLACEHOLDER_PATH}`)

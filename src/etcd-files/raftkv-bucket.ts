@@ -1,5 +1,5 @@
 /**
- * The bucket "raftkv" has what etcd's buckets have no place for: the cluster's id and members, the log position, retry ids,
+ * The bucket "raftkv" holds the RaftKV state that does not fit etcd's schema: the cluster's id and members, the log position, retry ids,
  * sessions, the token signing key, the passwords' auth revisions, and each revision's time and author. etcd ignores the bucket, and keeps it.
  *
  *   line-00000000 …   the lines of a snapshot file (snapshot-file.ts) of the state without its keys and leases
@@ -74,8 +74,9 @@ function importStamps(bolt: BoltReader, stamps: Stamps): void {
 }
 
 /**
- * Adds the state in the bucket "raftkv" to the state that was `imported` from etcd's buckets. Ignores that bucket if
- * etcd has since run on the file, which makes it stale. Rejects with the errors of `loadSnapshot`.
+ * Adds the state in the bucket "raftkv" to the state that was `imported` from etcd's buckets. If etcd has run on the
+ * file since RaftKV exported it, the bucket "raftkv" is stale and is ignored. Rejects with the errors of
+ * `loadSnapshot`.
  */
 export async function mergeRaftkvBucket(
   bolt: BoltReader,
@@ -87,8 +88,9 @@ export async function mergeRaftkvBucket(
   const written = Number(bolt.get(RAFTKV_BUCKET, REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
-  // The bucket is also stale if etcd has applied writes since, which etcd can do before it saves its cluster version. A
-  // revision bump by etcdutl does not count as a write.
+  // The bucket is stale if etcd has applied writes since the export. `readRaftkvBucket` can miss that, because it looks
+  // for etcd's cluster version, and etcd can apply writes before it saves one. A revision bump by etcdutl is not a
+  // write.
   const hasChanges = store.history.firstChangeSince(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
   importStamps(bolt, store.stamps);

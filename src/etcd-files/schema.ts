@@ -31,11 +31,11 @@ export const BUCKETS = {
 } as const;
 
 export const META_KEYS = {
-  /** u64: the last log entry that the file contains. */
+  /** u64: the index of the last log entry that was applied to the database. */
   index: "consistent_index",
   /** u64: the term of the entry at the consistent index. Written from etcd 3.5 on. */
   term: "term",
-  /** The revision of the last requested compaction. Its old versions remain until `finishedCompaction` reaches it. */
+  /** The revision of the last requested compaction. The compaction is complete when `finishedCompaction` has the same value. */
   scheduledCompaction: "scheduledCompactRev",
   finishedCompaction: "finishedCompactRev",
   /** JSON: the voters and learners. From 3.5 on. */

@@ -1,7 +1,7 @@
 /**
  * Writes a RaftKV state as an etcd snapshot (schema.ts). The file has no storage version and no cluster version, which
- * is valid for etcd 3.5. Older etcd releases therefore accept it, and newer ones upgrade it. It has no alarms, and no
- * members, because every restore replaces them.
+ * is valid for etcd 3.5. Older etcd releases therefore accept it, and newer ones upgrade it. The file has no alarms. It
+ * also has no members, because every restore replaces the membership.
  */
 import { createHash } from "node:crypto";
 import { defined } from "../base/assert.ts";
@@ -23,7 +23,7 @@ import { keyBucketEntries, writeRevision } from "./key-entries.ts";
 import { RAFTKV_BUCKET, raftkvBucketEntries } from "./raftkv-bucket.ts";
 import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_BYTES } from "./schema.ts";
 
-/** The entries written between two yields to the event loop, which takes a few milliseconds. */
+/** The number of entries to write before yielding to the event loop. Writing them takes a few milliseconds. */
 const ENTRIES_PER_YIELD = 1024;
 
 /**

@@ -1,9 +1,11 @@
 /**
- * Reads etcd's log. Its files are named <sequence>-<first index>.wal, in hexadecimal, and have frames until a length is 0:
+ * Reads etcd's WAL. Its files are named <sequence>-<first index>.wal, in hexadecimal. Each file is a series of frames,
+ * which ends at a length of 0. A frame is:
  *
  *   length u56, little-endian | 0x80 + the bytes of padding, or 0 | walpb.Record: type, checksum, data | padding
  *
- * The checksum is the CRC-32C of the data of all records so far. The first record of a file repeats it.
+ * The checksum is a running CRC-32C over the data of all records. Each file begins with a record that repeats the
+ * previous file's last checksum.
  */
 import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
@@ -23,11 +25,11 @@ export interface EtcdLog {
   readonly clusterId: EtcdId;
   /** The newest walpb.Snapshot: index, term, and from 3.5 on the members. */
   readonly snapshot: Buffer;
-  /** The entries up to this one are known to be committed. */
+  /** The highest log index that is known to be committed. */
   readonly commitIndex: number;
   /** The changes after the database's consistent index, plus all earlier changes of members, their names, and alarms. */
   readonly changes: readonly (LoggedChange & { readonly index: number })[];
-  /** Whether a client has written a key of the API v2, which the database does not have. */
+  /** Whether a client has written a key through etcd's v2 API. Such keys are not stored in the bbolt database. */
   readonly hasV2Keys: boolean;
   /** Where the next record would be written. */
   readonly endPosition: { readonly path: string; readonly offset: number };
@@ -53,7 +55,7 @@ export async function readEtcdWal(
       .split("-")
       .map((hex) => Number.parseInt(hex, 16)),
   );
-  // Skip the checksums of earlier files: the database already has their entries, and verifying them takes seconds.
+  // Do not verify the checksums of files whose entries are all in the database already. That would take seconds.
   const firstChecked = nameParts.findLastIndex(([, firstIndex = 0]) => firstIndex <= appliedIndex);
   const reader = new LogReader(appliedIndex);
   let end = { path: "", offset: 0 };

@@ -44,7 +44,10 @@ export interface RelayedCall {
   readonly rewriteForResume: ReadRewriter | null;
 }
 
-/** Answers the call. Any other error than GrpcError is a bug, and ends the process. */
+/**
+ * Forwards the request and relays the response, or a GrpcError, to the client. Any other error is a bug, and ends the
+ * process.
+ */
 export async function relayAnswer(relayed: RelayedCall): Promise<void> {
   const { call, request, sendUpstream, isRead, rewriteForResume } = relayed;
   const isBuffered = (bytes: number): boolean =>
@@ -64,8 +67,8 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         break;
       }
       const isLong = !isBuffered(answer.byteLength);
-      // A write's response cannot be dropped and fetched again when memory is free. So its buffer is charged to the
-      // budget as if it were part of the request.
+      // When memory is short, a read's response is dropped and fetched again later. That is impossible for a write, so
+      // its response buffer is charged to the memory budget as part of the request.
       if (isLong)
         call.memory.reserveProxiedResponse(
           DEDICATED_WINDOW_BYTES,
@@ -167,7 +170,7 @@ function advanceProgress(progress: RelayProgress, bytes: Buffer): void {
   progress.checksum = crc32(bytes, progress.checksum);
 }
 
-/** Returns the field `header` with its tag. */
+/** Returns the response's encoded `header` field, including its protobuf tag. The result is empty if there is no header. */
 function encodedHeaderField({ leadingBytes }: StreamedResponse): Buffer {
   const cursor = new MessageCursor(leadingBytes);
   if (cursor.nextTag() !== bytesTag(HEADER)) return leadingBytes.subarray(0, 0);

@@ -18,8 +18,8 @@ export class DelayedCalls {
   #bytes = 0;
 
   /**
-   * Beyond `maxCalls` or `maxBytes`, members are asked to reject calls instead of delaying them, to keep in-flight
-   * slots free.
+   * Each delayed call occupies one of the frontend's slots for in-flight calls. Once the delayed calls reach `maxCalls`
+   * or `maxBytes`, the frontend therefore asks members to reject calls instead of delaying them.
    */
   constructor(maxCalls: number, maxBytes: number) {
     this.#maxCalls = maxCalls;
@@ -54,8 +54,8 @@ export class DelayedCalls {
 }
 
 /**
- * Returns whether to resend a call that a rate limit delayed until the frontend's own timeout, because its client is
- * willing to wait longer.
+ * Returns whether to resend a rate-limited call. The member rejects such a call when the frontend's timeout runs out,
+ * but the client's deadline may allow a longer wait.
  */
 export function shouldRetryDelayed(
   { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,

@@ -160,8 +160,8 @@ export function etcdRoutes(
 }
 
 /**
- * Relays a snapshot from any member, or fails with the last member's error. Never retries after the first chunk, as the
- * file would differ.
+ * Relays a snapshot from any member, or fails with the last member's error. Never retries once a chunk has been sent,
+ * because a second snapshot would have different bytes.
  */
 async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Promise<void> {
   let relayed = Promise.resolve();

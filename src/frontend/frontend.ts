@@ -45,9 +45,9 @@ import { reportNoLeaderFailures } from "./unsent-calls.ts";
 import type { CallerRights } from "../../proto/raft.ts";
 import type { ForcedStart } from "../server/lifecycle/model/intent.ts";
 
-/** How often to ask the servers for the cluster's members while no call needs them. */
+/** The interval at which the cluster's member list is refreshed in the background. */
 const MEMBER_REFRESH_INTERVAL_MS = 2000;
-/** How long to wait for the servers of a cluster that is started again. */
+/** How long to wait for the servers of an existing cluster to restart. */
 const MEMBER_START_TIMEOUT_MS = 10_000;
 
 /** The options shared by supervising and routing-only frontends. */
@@ -60,15 +60,15 @@ export interface CommonFrontendOptions {
 
 export interface FrontendOptions extends CommonFrontendOptions, Pick<SupervisorOptions, "sharesMachine"> {
   /**
-   * The size of the cluster to create if there is none. Servers of an existing cluster are started instead, and keep
-   * their data. null: start nothing.
+   * The number of servers to create if no cluster exists. If a cluster exists, its servers are restarted with their
+   * data instead. With null, no server is started.
    */
   readonly initialServerCount: number | null;
   /** The settings of --force-new-cluster, which starts the server with the most complete log as a one-member cluster. */
   readonly forced?: ForcedStart | null;
   readonly version: string;
   readonly pages?: WebPageHandler;
-  /** Cancels the start, and stops the servers that it has started. */
+  /** Aborting this signal cancels the frontend's startup, and stops any servers started so far. */
   readonly stop?: AbortSignal;
   /** The command that starts a server process. It defaults to this executable. */
   readonly command?: readonly string[];
@@ -189,7 +189,7 @@ export async function startRoutingFrontend(options: RoutingFrontendOptions): Pro
   };
 }
 
-/** Serves the FrontEnd service, and keeps the cluster's members up to date. */
+/** Starts the frontend's gRPC and HTTP services, and refreshes the cluster's member list periodically. */
 async function serve(
   {
     config,
@@ -217,7 +217,8 @@ async function serve(
     serve: (connection) => rpcServer.serve(connection),
     pages,
   });
-  // Permission to start servers is checked against the users saved in their files, because no server may be running.
+  // A request to start servers may arrive while none is running. Its permissions are therefore checked against the
+  // users that the servers have saved on disk.
   const users = { auth: new AuthState() };
   const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
   const authority = createUserAuthView(users, (token) => tokens.userForToken(token));

@@ -18,15 +18,18 @@ import { Upstream } from "./upstream.ts";
 
 /** How long a stream waits for a leader. After that, a client that sent "hasleader" gets a "no leader" error. */
 const LEADER_WAIT_MS = 5000;
-/** How long a call that any member can serve waits for a leader first. */
+/** How long to wait for a leader before falling back to another member, for calls that any member can serve. */
 const OPTIONAL_LEADER_WAIT_MS = 1000;
 const MAX_ATTEMPTS = 3;
 /** An upstream call that lasts this long resets the reconnect backoff. One that fails sooner increases it. */
 const BACKOFF_RESET_AFTER_MS = 1000;
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
-/** The most streams per connection: half the server's limit, because cancelled calls briefly still count there. */
+/**
+ * The maximum number of streams per connection. It is half the server's limit, because the server keeps counting a
+ * cancelled call for a short time.
+ */
 const MAX_STREAMS = MAX_CALLS_PER_CONNECTION / 2;
-/** After this long without data, the server is sent a PING. The same time is the timeout for its reply. */
+/** After this long without data, the frontend sends the server a PING. It then waits equally long for the reply. */
 const PING_AFTER_IDLE_MS = 1000;
 /** The flow-control window, which bounds the unread response bytes that the frontend buffers per stream. */
 const WINDOW_BYTES = 64 * 1024;
@@ -50,10 +53,10 @@ type Client = Pick<ServerStream, "call" | "signal">;
 export type Relay = (upstream: ClientStream) => Promise<void>;
 
 /**
- * Relays long-lived calls, such as watches and locks, to the leader. Any member could serve them, but the leader learns
- * of changes first, so a watch that begins after a put never reports that put.
+ * Relays long-lived calls, such as watches and locks, to the leader. Any member could serve them, but a follower may
+ * lag. A watch that begins there after a put has returned could still report that put.
  *
- * These calls use separate connections, so that watches cannot use up the streams that puts need.
+ * These calls use separate connections, so that watches cannot use up the HTTP/2 streams that puts need.
  */
 export class LeaderStreams {
   readonly #currentCluster: CurrentCluster;
@@ -92,8 +95,8 @@ export class LeaderStreams {
   }
 
   /**
-   * Like `relayToLeader`, for a call that needs no leader. If there is none after a short wait, the member that has applied most gets the
-   * call. Rejects with GrpcError if no member has served it after a few attempts.
+   * Relays a call that any member can serve. Prefers the leader, but after a short wait falls back to the member with
+   * the highest applied index. Rejects with GrpcError if a few attempts all fail.
    */
   async relayToAnyMember(client: Client, path: string, relay: Relay): Promise<void> {
     const cluster = await this.#currentCluster.connect(deadlineIn(LEADER_WAIT_MS));
@@ -121,7 +124,8 @@ export class LeaderStreams {
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
     if (isShared) this.#adjustSharedStreamCount(call.connection, 1);
     connection.openStreamCount += 1;
-    // "hasleader" makes a member end the call when it loses its leader, because it may be partitioned.
+    // "hasleader" makes a member end the call when it loses its leader. Otherwise the call could hang on a partitioned
+    // member.
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [WILL_RETRY_HEADER, "1"],
@@ -166,8 +170,8 @@ export class LeaderStreams {
   }
 
   /**
-   * Closes a connection after its last stream, but keeps one shared connection per member, because most Lock calls end
-   * at once.
+   * Closes a connection when its last stream ends. One shared connection per member stays open, because most Lock calls
+   * are short and would otherwise each open a new one.
    */
   #release(connection: Connection): void {
     connection.openStreamCount -= 1;

@@ -5,7 +5,7 @@ import type { AttemptOutcome } from "../leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { CallResult, SendAttempt } from "../leader-proxy/leader-call.ts";
 
-/** How long a server counts as healthy or unhealthy after its last answer. */
+/** How long the result of a server's health check is cached. */
 const HEALTH_TTL_MS = 1000;
 /** How long to wait for one server before asking the next. */
 const ATTEMPT_TIMEOUT_MS = 500;
@@ -48,7 +48,7 @@ export class LocalReads {
     return { kind: "unserved", mayHaveTakenEffect: false, why };
   }
 
-  /** Returns all members, starting with another one each time, and unhealthy ones last. */
+  /** Returns the member ids in round-robin order, with unhealthy members last. */
   #serversInAttemptOrder(cluster: ClusterConnection): readonly MemberId[] {
     const ids = cluster.cluster.members.map(({ id }) => id);
     this.#roundRobinIndex = (this.#roundRobinIndex + 1) % ids.length;

@@ -1,5 +1,5 @@
 /**
- * Serves RangeStream by sending one Range request per chunk, all at the revision of the first. The stream therefore
+ * Serves RangeStream by sending one Range request per chunk, all at the revision of the first response. The stream therefore
  * survives a leader change, and the frontend buffers only one chunk. As in etcd, a compaction beyond that revision ends
  * the stream. A range that is not sorted by key is read in one request.
  */
@@ -43,7 +43,8 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
   for (;;) {
-    // Drain before reserving memory: sending a chunk releases the call's reservation, even a pending one.
+    // Wait until the previous chunk is sent before reserving memory for the next. Sending a chunk releases the call's
+    // memory reservation, even one that is not granted yet.
     await stream.waitUntilDrained();
     await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
     // These fields are appended to the request. They override it, because protobuf uses a field's last occurrence.
@@ -95,7 +96,7 @@ function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page
   call.send(frameMessage(encodeMessage([[RANGE_STREAM_RESPONSE.range_response, chunk]])));
 }
 
-/** A partly decoded RangeResponse. `header` and `fields` (the key-value pairs) stay encoded, including their tags. */
+/** A partly decoded RangeResponse. `header` and `encodedKeyValues` stay encoded, including their protobuf tags. */
 interface Page {
   readonly header: Buffer;
   readonly encodedKeyValues: readonly Buffer[];

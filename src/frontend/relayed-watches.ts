@@ -26,9 +26,9 @@ interface RelayedWatch {
   readonly clientChosenId: WatchId;
   /** The client has all events before this revision. */
   resumeRevision: Revision;
-  /** How many events of revision `next` the client already has. A fragmented response can end within a revision. */
+  /** How many events of `resumeRevision` the client already has. A fragmented response can end within a revision. */
   eventsDeliveredInRevision: number;
-  /** How many events of revision `next` the new server will send again, which must be dropped. */
+  /** How many events of `resumeRevision` the new server will repeat. They are not forwarded to the client. */
   duplicateEventsToSkip: number;
   /** The client's request to end the watch. */
   cancelRequest: Buffer | null;
@@ -42,7 +42,10 @@ interface RelayedWatch {
  * is recreated at revision 42, and the first 2 events from the new leader are dropped.
  */
 export class RelayedWatches implements RelayedStream {
-  /** A periodic progress request. Without it, an idle watch would resume at its start revision, which may have been compacted. */
+  /**
+   * Periodic progress requests advance the resume revision of idle watches. Otherwise such a watch would resume at its
+   * start revision, which may have been compacted.
+   */
   readonly periodicRequest = PROGRESS_REQUEST;
   /** Watches that await their "created" response. Servers respond in request order. */
   readonly #pendingCreates: RelayedWatch[] = [];
@@ -128,7 +131,10 @@ export class RelayedWatches implements RelayedStream {
     return response;
   }
 
-  /** Advances all watches on a progress response. Forwards it only if the client, and not just the frontend, asked for one. */
+  /**
+   * Advances all watches to the revision of a progress response. Returns the response if the client asked for progress,
+   * or null if it only answers the frontend's periodic request.
+   */
   #handleProgress(response: Buffer, revision: Revision): Buffer | null {
     for (const watch of this.#activeWatches.values())
       watch.resumeRevision = Math.max(watch.resumeRevision, revision + 1);

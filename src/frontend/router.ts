@@ -1,6 +1,6 @@
 /**
- * Sends clients' reads and writes to the leader (leader-call.ts), or reads with consistency LOCAL to any server
- * (local-reads.ts), and answers within the caller's deadline.
+ * Sends clients' reads and writes to the leader (leader-call.ts), and answers within the caller's deadline. Reads with
+ * consistency LOCAL go to any server instead (local-reads.ts).
  *
  * Every attempt at one Put or PutMany carries the same ids (routerId, routerCall), so that the state machine applies it
  * once however often it is sent. If the last attempt has no answer, the reply is UNKNOWN_OUTCOME.
@@ -52,10 +52,10 @@ export interface RouterOptions {
   readonly requestTimeoutMs: number;
 }
 
-/** The most calls in flight. Further calls are rejected with OVERLOADED at once. */
+/** The maximum number of in-flight calls. Further calls are rejected with OVERLOADED at once. */
 export const MAX_CALLS = 10_000;
 
-/** How long a read that any server can answer waits for a leader. */
+/** How long a serializable read waits for a leader before it is sent to another server. */
 const LEADER_WAIT_MS = 500;
 
 /** How an etcd client's call is routed. A "localRead" may go to any member and return stale data. */
@@ -74,9 +74,15 @@ const CLIENT_CANCELLED: AttemptOutcome = { kind: "answered", reply: {} };
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection"> &
   DelayedCaller;
 
-/** The flow-control window of a dedicated connection: the most that the frontend buffers of a streamed response. */
+/**
+ * The flow-control window of a connection that is opened for one large response. It limits how much of that response
+ * the frontend buffers.
+ */
 export const DEDICATED_WINDOW_BYTES = 1024 * 1024;
-/** After this long without data on a dedicated connection, the server gets a PING, with the same time to reply. */
+/**
+ * After this long without data on a dedicated connection, the frontend sends a PING. It then waits equally long for the
+ * reply.
+ */
 const DEDICATED_PING_AFTER_IDLE_MS = 2000;
 
 const DEDICATED_CONNECTION_OPTIONS = {
@@ -114,7 +120,7 @@ interface NativeCall {
 /** The deduplication ids of a write, which stay the same across retries. */
 type WireRetryIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 
-/** Returns the calls of the FrontEnd service that the router serves. */
+/** Returns the FrontEnd service's handlers for Get, Put and PutMany. */
 export function routerKeyHandlers(router: Router): KeyHandlers {
   return {
     Get: (request, call) => getWithinMemoryBudget(router, request, call),
@@ -251,7 +257,8 @@ export class Router {
   ): Promise<ForwardedCallReply> {
     const message = frameMessage(request);
     const attempts: StreamedResponse[] = [];
-    // Forward the client's own retry ids, which a member prefers to the frontend's.
+    // If the client sent retry ids, forward them too. The member then deduplicates the write by the client's ids
+    // instead of the frontend's.
     const clientIds = kind === "write" ? caller.header(RETRY_IDS_HEADER) : null;
     caller.onCancelled = () => {
       for (const { call } of attempts) call.cancel();

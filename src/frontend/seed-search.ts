@@ -20,14 +20,14 @@ const STATUS_TIMEOUT_MS = 1000;
 /** The pause between two rounds of polling the seeds. */
 const POLL_INTERVAL_MS = 100;
 
-/** Returns the addresses of the seeds that include a server id. They override those in the cluster's configuration. */
+/** Returns the addresses of the seeds that have a server id. These addresses override the ones in the cluster's configuration. */
 export function seedAddresses(seeds: readonly Seed[]): AddressOverrides {
   return new Map(seeds.flatMap(({ id, address }) => (id === null ? [] : [[id, address] as const])));
 }
 
 /**
- * Asks the servers at the seeds until one describes its cluster. Resolves to null once `signal` is aborted. Logs why no
- * cluster is found, whenever the reason changes.
+ * Polls the seed addresses until a server reports its cluster. Resolves to null once `signal` is aborted. Logs the
+ * reason for a failed round if it differs from the previous reason.
  */
 export async function findCluster(
   dialer: Dialer,

@@ -26,7 +26,8 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
     let hasEnded = false;
     const passRequests = async (): Promise<void> => {
       for await (const request of stream) {
-        // Backpressure: requests are kept until answered, so accept no more while the client is not reading.
+        // Backpressure: accept no more requests while the client is not reading responses. Each request stays in memory
+        // until it is answered.
         await stream.waitUntilDrained();
         relayed.trackClientRequest(request);
         server?.call.send(frameMessage(request));

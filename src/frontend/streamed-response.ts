@@ -19,7 +19,10 @@ export type ResponseCallback = (answer: Buffer | StreamedResponse | null, end: C
 /** How many bytes must arrive before choosing between buffering and streaming. They include etcd's ResponseHeader. */
 const PEEK_BYTES = 128;
 
-/** A streamed response has no deadline. It fails instead if the server sends nothing for this long despite an open window. */
+/**
+ * A streamed response has no deadline. Instead, it fails if the server sends nothing for this long although flow
+ * control allows it to send.
+ */
 const STALL_TIMEOUT_MS = 10_000;
 const RESPONSE_STALLED = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
@@ -109,7 +112,7 @@ export class StreamedResponse implements ResponseHandler {
     this.#readLengthPrefix();
     this.#state = this.#shouldBuffer(this.byteLength) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
-    // Drop the deadline, because the reader now sets the pace.
+    // Drop the deadline, because the duration of a streamed response depends on how fast the client reads.
     this.call.dropDeadline();
     this.#onResponse(this, STREAMING_STARTED);
   }

@@ -9,8 +9,8 @@ const RESERVATION_THRESHOLD_BYTES = 64 * 1024;
 
 /**
  * A member's response stream that is relayed to a client. A large message is received only after space has been
- * reserved in the client's memory budget. The space is released when the next message is requested. Without this, one 1
- * MB put would buffer 1 GB for 1,000 watch streams.
+ * reserved in the client's memory budget. The space is released when the next message is requested. Otherwise a single
+ * put of 1 MB could make the frontend buffer 1 GB for 1,000 watch streams.
  */
 export class Upstream extends ClientStream {
   readonly #downstream: ServerCall;

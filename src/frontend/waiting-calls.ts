@@ -1,6 +1,6 @@
 /**
- * Relays blocking calls, such as Lock. If the server fails, the next leader gets the same request. The client keeps its
- * position in the queue, because its queue key is named after its lease.
+ * Relays blocking calls, such as Lock. If the leader fails, the next leader gets the same request. The client keeps its
+ * position in the lock's queue, because the key that holds that position is named after the client's lease.
  */
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../net/grpc/message.ts";
@@ -27,7 +27,10 @@ const PAYLOAD_TAG = bytesTag(HEADER + 1);
 /** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
 const decodeLeaseId = fieldDecoder("LockRequest", "lease");
 
-/** Relays Lock or Campaign. A missing lease is granted here, because otherwise each retry would get a different one. */
+/**
+ * Relays Lock or Campaign. If the request has no lease, the frontend grants one first. Otherwise the server would grant
+ * a new lease on each retry.
+ */
 export function relayLockOrCampaign(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
   return relayBlockingCall(leaders, path, async (request, call) => {
     if (decodeWithinLimits(request, decodeLeaseId) !== NO_LEASE) return request;
@@ -38,8 +41,8 @@ export function relayLockOrCampaign(leaders: LeaderStreams, path: string, grant:
 }
 
 /**
- * Relays a blocking call, and repeats its request at each new leader. Calls that write pass `prepare`, which completes
- * the request once, before the first attempt.
+ * Relays a blocking call, and repeats its request at each new leader. `prepare` can modify the request once, before the
+ * first attempt. Passing it also marks the call as a write.
  */
 export function relayBlockingCall(
   leaders: LeaderStreams,
@@ -63,14 +66,15 @@ export function relayBlockingCall(
         }
       });
       await relayed.catch((error: unknown) => {
-        // An earlier attempt may have queued the client, so a rejected retry leaves the outcome unknown.
+        // An earlier attempt may have added the client to the lock's queue, so a rejected retry leaves the outcome
+        // unknown.
         const isDoubtful = prepare !== undefined && attempts > 1;
         const isRefusal = error instanceof GrpcError && !shouldRetryForwardedCall(error);
         throw isDoubtful && isRefusal && !isStateMachineError(error) ? ANSWER_LOST : error;
       });
       if (!stream.signal.aborted) return;
-      // The client cancelled while there was no leader. Resend the request and cancel it, so that the next leader
-      // dequeues the client.
+      // The client cancelled while there was no leader, so its key may still be in the lock's queue. Resend the request
+      // and cancel it, which makes the next leader delete that key.
       const signal = AbortSignal.timeout(DEQUEUE_TIMEOUT_MS);
       leaders
         .relayToLeader({ call: stream.call, signal }, path, (upstream) => upstream.send(request))

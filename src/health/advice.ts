@@ -16,7 +16,7 @@ import {
 } from "./archive-choice.ts";
 
 /**
- * A member can rejoin after losing its files only in a cluster with this many voters. With fewer, the remaining voters
+ * A member can rejoin after losing its files only in a cluster with at least this many voters. With fewer, the remaining voters
  * may lack committed entries.
  */
 export const MIN_VOTERS_FOR_REJOIN = 3;
@@ -46,13 +46,16 @@ export function canVote({ voter, server }: MemberStatus): boolean {
   return voter && server !== null && !server.abstains;
 }
 
-/** Returns how many more voters the cluster can lose. Negative: it has no majority. */
+/** Returns how many more voters the cluster can lose. The result is negative if the quorum is already lost. */
 export function votersAboveQuorum(members: readonly MemberStatus[]): number {
   const voters = members.filter(({ voter }) => voter);
   return voters.filter(canVote).length - majority(voters.length);
 }
 
-/** Describes a member that returned no status, as text to follow its name. It may still be running, firewalled or paused. */
+/**
+ * Describes a member that returned no status, as text to follow its name. The text allows for a member that is still
+ * running, but is paused or behind a firewall.
+ */
 export function unreachableMemberText(situation: AdviceContext, member: MemberStatus): string {
   const { id, address, supervised, waitsFor, otherServer } = member;
   const { members, flags } = situation;
@@ -131,7 +134,8 @@ export function lostQuorumAdvice(
       ? "the member with the most complete log"
       : `${naming.asActionTarget(survivor.id)}, whose log is the most complete of those that answer,`;
   const isSupervised = members.every(({ supervised }) => supervised);
-  // --force-new-cluster is ignored if the previous start also had it, so advise deleting its marker file first.
+  // A member ignores --force-new-cluster while a marker file shows that its previous start also had the flag. If that
+  // file exists, advise deleting it first.
   const mark = survivor?.vitals?.forceMark;
   const unmark = mark
     ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.asActionTarget(survivor.id)}, `
@@ -161,8 +165,8 @@ export function lostQuorumAdvice(
 }
 
 /**
- * Returns instructions for restoring an archive. `supervised` is the member count under a frontend, or null without a
- * frontend.
+ * Returns instructions for restoring an archive. `supervised` is the number of members if a frontend supervises them,
+ * and otherwise null.
  */
 export function manualRestoreInstructions(
   location: string,
@@ -187,7 +191,10 @@ function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
   );
 }
 
-/** Returns advice to inspect members that wait with damaged files. They report no log position, but may have the longest log. */
+/**
+ * Returns advice to inspect the members that cannot start because of damaged files. They report no log position, but
+ * one of them may have the longest log.
+ */
 function inspectDamagedMembersAdvice(
   members: readonly MemberStatus[],
   survivor: ServerStatus | null,
@@ -223,7 +230,7 @@ export function discardFilesAdvice(situation: AdviceContext, id: number): string
 
 /**
  * Returns advice for a cluster that started empty, although the archive `name` holds the keys of the previous cluster.
- * `history` is that cluster's id in the archive.
+ * `history` is the previous cluster's id in the archive.
  */
 export function emptiedClusterAdvice(name: string, history: string, flags: SuggestedConnectionFlags): string {
   const location = archiveLocationFromName(name);

@@ -25,8 +25,8 @@ export function isAgentSilent({ reportAgeMs = Infinity }: ArchiveProgressReport)
 }
 
 /**
- * Returns the S3 URL or path in an archive's name, without any endpoint. Returns the placeholder "ARCHIVE" for a custom
- * --name.
+ * Extracts the S3 URL or the path from an archive's name, dropping any " at <endpoint>" suffix. A name set with --name
+ * has no location, so the result is then the placeholder "ARCHIVE".
  */
 export function archiveLocationFromName(name: string): string {
   const [, bucket] = /^(s3:\/\/.*?)(?: at \S+)?$/.exec(name) ?? [];

@@ -6,7 +6,10 @@ import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags }
 import { emptiedClusterAdvice } from "./advice.ts";
 import { isAgentSilent } from "./archive-choice.ts";
 
-/** An archive is behind when its lag exceeds its interval by this much. A healthy agent stays within a second or two. */
+/**
+ * An archive counts as behind when its lag exceeds the backup interval by this much. A healthy agent exceeds the
+ * interval by a second or two at most.
+ */
 const LAG_WARNING_MS = 10_000;
 const OUTDATED_AGENT_MESSAGE = "is not proven until its agent is upgraded from release 0.3";
 
@@ -31,8 +34,8 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
     const withAgent = preferMatching(all, (each) => !isAgentSilent(each));
     const withExactLag = preferMatching(withAgent, ({ mayLagMore }) => !mayLagMore);
-    // Take the archive's gaps (periods that cannot be restored) from any member that reports them; release 0.5 does
-    // not.
+    // Members of release 0.5 do not report an archive's gaps (periods that cannot be restored), so take the gaps from
+    // any member that does.
     const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
     // The lag and the age of the last test restore are taken from one member's report, so that they describe the same
@@ -59,8 +62,8 @@ export function archiveWarnings(
 ): readonly Warning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
-  // The advice has no command line for the backup agent. Members do not know its encryption keys and retention, and
-  // starting it without them would do harm.
+  // The advice does not spell out the backup agent's command line. Members do not know the agent's encryption keys or
+  // retention settings, and an agent started without those would do harm.
   const advice = isAgentSilent(archive)
     ? "Read the log of its agent, and start that with its usual command if it has ended."
     : "Read the log of its agent.";
@@ -86,17 +89,18 @@ export function archiveWarnings(
       "clusterEmptied",
       `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedClusterAdvice(name, archive.lostHistory, flags)}`,
     ]);
-  // The archive holds several cluster histories, and this warning advises moving the old ones away. That is safe only
-  // after the current history has passed a test restore.
+  // `choice` is set if the archive holds backups of several clusters, and its text advises moving the old backups away.
+  // That is safe only after the current cluster's backup has passed a test restore.
   else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
     warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
   return warnings;
 }
 
 /**
- * Returns a note about past periods that an archive cannot restore, or null if there are none. Such a gap is not a
- * warning: it cannot be fixed and lasts for the whole retention period, so it would fail `raftkv check` for days and
- * hide new problems. If the latest state is affected, the agent reports a fault.
+ * Returns a note about past periods that an archive cannot restore, or null if there are none.
+ *
+ * Such a gap cannot be fixed, and lasts for the whole retention period. As a warning, it would fail `raftkv check` for
+ * days and hide new problems. If the latest state cannot be restored, the agent reports that separately as a fault.
  */
 export function archiveGapNote(archive: ArchiveStatus): string | null {
   if (archive.gaps === undefined) return null;

@@ -3,8 +3,8 @@ import { STAMP_TOLERANCE_MS, isImpossibleTime } from "../engine/kv/history/time-
 import type { ServerStatus } from "../net/wire/wire.ts";
 
 /**
- * Returns clock warnings, worded to follow a member's name. `callerMs` is the caller's time when the statuses arrived,
- * or null.
+ * Returns warnings about one member's clock, worded to follow the member's name. `callerMs` is the local time at which
+ * the statuses arrived, or null to compare only the members' clocks.
  */
 export function clockWarnings(
   { timeOfDayMs }: ServerStatus,
@@ -13,7 +13,8 @@ export function clockWarnings(
 ): readonly string[] {
   if (timeOfDayMs === undefined) return [];
   const times = servers.flatMap((server) => server.timeOfDayMs ?? []).toSorted((a, b) => a - b);
-  // Only members whose clocks agree with the caller's serve as a reference. Each of the others gets a warning itself.
+  // Compare only with members whose clocks agree with this machine's. A member whose clock disagrees gets its own
+  // warning.
   const credible = times.filter((timeMs) => !exceedsClockTolerance(timeMs, callerMs ?? timeMs));
   const [other, otherMs] =
     callerMs !== null && exceedsClockTolerance(timeOfDayMs, callerMs)

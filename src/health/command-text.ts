@@ -6,7 +6,7 @@ export interface SuggestedConnectionFlags {
   readonly etcdctl: readonly string[];
 }
 
-/** No connection flags, for the dashboard, probes and events, where the reader's way to connect is unknown. */
+/** Used for suggested commands in the dashboard, probes and events, where it is unknown how the operator connects. */
 export const NO_CONNECTION_FLAGS: SuggestedConnectionFlags = { raftkv: [], etcdctl: [] };
 
 type CommandArguments = readonly (string | number)[];

@@ -32,7 +32,7 @@ export interface MemberHash {
 
 /** The RPCs that a comparison makes to members. Each has a deadline, and rejects with RaftKvError. */
 export interface ComparisonRpcs {
-  /** Makes a linearizable read at the member, and resolves to its revision after that. */
+  /** Makes a linearizable read at the member, and then resolves to the member's current revision. */
   read(id: number): Promise<number>;
   hash(id: number, revision: number): Promise<MemberHash>;
   /** The calls for comparing state other than keys. Absent if a member runs release 0.3 or earlier. */
@@ -43,7 +43,7 @@ export interface ComparisonRpcs {
   };
 }
 
-/** Resolves to a verdict for each member. `clusterProblems` turns them into problems. */
+/** Compares the members' data, and resolves to a verdict for each member. `clusterProblems` turns the verdicts into problems. */
 export async function compareMembers(
   ids: readonly number[],
   calls: ComparisonRpcs,

@@ -8,7 +8,10 @@ type PeerFailure = ServerStatus["peerFailures"][number];
 /** Connection failures to a member are ignored for this long after its start, because its peers need time to reconnect. */
 const RECONNECT_GRACE_MS = 5000;
 
-/** Returns whether a member is unreachable because of DNS, TLS or a wrong address, so that its process may well be running. */
+/**
+ * Returns whether a member is unreachable because of DNS, TLS or a wrong address. In those cases, its process may still
+ * be running.
+ */
 export function hasDnsTlsOrAddressFault({ failure, otherServer }: MemberStatus): boolean {
   if (failure?.cause === "wrongMember") return !otherServer;
   return failure?.cause === "noAddress" || failure?.cause === "tls";
@@ -32,8 +35,8 @@ export function connectFailureAdvice({ cause, detail }: PeerFailure, address: st
 }
 
 /**
- * Returns a warning, worded to follow a server's name, for each running member that it cannot reach. An election may
- * need that link.
+ * Returns a warning for each running peer that a server cannot connect to, because a future election may need that
+ * connection. Each text is worded to follow the server's name.
  */
 export function peerConnectionWarnings(
   { peerFailures = [] }: ServerStatus,

@@ -29,18 +29,18 @@ export const MEMBER_COMPARISON_TIMEOUT_MS = 120_000;
 
 interface MemberClient {
   readonly rpc: RpcClient<"KeyValueStore">;
-  /** Shortens a timeout to what is left for the comparison. */
+  /** Caps a call's timeout at the time remaining until the comparison's deadline. */
   readonly capTimeoutMs: (timeoutMs: number) => number;
 }
 
 export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
 
-/** Returns whether the member has the call CompareMembers, and knows INDEX_HASH_HEADER. */
+/** Returns whether the member's release supports the CompareMembers RPC and INDEX_HASH_HEADER. */
 export function supportsCompareMembers({ server }: ComparedMember): boolean {
   return (server?.supportedVersion ?? 0) >= LINEAGE_VERSION;
 }
 
-/** Compares the members that have reported their status. `dialer` needs the rights of root. */
+/** Compares the data of the members that have reported their status. `dialer` must have root permissions. */
 export async function dialAndCompareMembers(
   members: readonly ComparedMember[],
   dialer: Dialer,
@@ -62,7 +62,7 @@ export async function dialAndCompareMembers(
     hash: (id, index) => fetchNonKeyStateHash(at(id), index),
   };
   const usesIndex = running.every(supportsCompareMembers);
-  // The hash of a state is defined from cluster version 2 on.
+  // Hashing the non-key state, such as users and leases, requires cluster version 2 or later.
   const hasRest = usesIndex && running.every(({ server }) => (server?.clusterVersion ?? 0) >= 2);
   try {
     return await compareMembers(
@@ -81,7 +81,7 @@ export async function dialAndCompareMembers(
 }
 
 async function readLinearizableRevision(client: MemberClient): Promise<number> {
-  // Use the native Get, because learners serve it, unlike etcd's Range.
+  // Use Get from RaftKV's own API, because learners refuse etcd's linearizable Range.
   const { code, error } = await client.rpc.call(
     "Get",
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },

@@ -1,7 +1,10 @@
 import { hexIdOf } from "../engine/storage/member-ids.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 
-/** Adds each member's name and etcd id, even if it is unreachable, preferring the most up-to-date server's data. */
+/**
+ * Adds the name and the etcd id to each member's status, including unreachable members. If servers disagree, the one
+ * with the highest applied index wins.
+ */
 export function withNamesAndEtcdIds(members: readonly MemberStatus[]): readonly MemberStatus[] {
   const servers = members
     .flatMap(({ server }) => server ?? [])

@@ -3,7 +3,10 @@ import type { MemberStatus } from "../net/wire/wire.ts";
 
 export type NamedMember = Pick<MemberStatus, "id" | "name">;
 
-/** Returns what the dashboard calls a member: its name, with its id only if the name does not identify it. */
+/**
+ * Returns a member's label for the dashboard. The label is the member's name, and includes the id only if the name is
+ * missing or not unique.
+ */
 export function memberName(members: readonly NamedMember[], id: number): string {
   const name = members.find((member) => member.id === id)?.name;
   if (!name) return `member ${id}`;

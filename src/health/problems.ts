@@ -1,6 +1,6 @@
 /**
- * What is wrong with a cluster, in plain words. `raftkv check`, `raftkv status`, the dashboard and the probes of members and frontends
- * all take their verdict from here. It runs in the browser, too.
+ * Derives a cluster's problems from its members' statuses, and describes them for operators. `raftkv check`, `raftkv
+ * status`, the dashboard and all health probes use this module, so it must also run in a browser.
  */
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
@@ -123,7 +123,10 @@ const SPACE_PROBLEM_KINDS: ReadonlySet<ProblemKind> = new Set([
   "indexLow",
 ]);
 
-/** A member is behind if it lags by this many entries. Smaller gaps are normal under load, as statuses are not simultaneous. */
+/**
+ * A member counts as behind if it lags by at least this many entries. Smaller differences are normal under load,
+ * because members report their statuses at slightly different times.
+ */
 const LAG_WARNING_ENTRIES = 10_000;
 
 export const NO_LEADER_PROBLEM: Problem = problem(
@@ -165,8 +168,8 @@ export function clusterProblems(
   const memberProblems = (member: MemberStatus): readonly Problem[] => {
     const { id, address, server } = member;
     if (server === null) {
-      // A member whose data has diverged refuses to start. It needs no advice here, because the problem for its CORRUPT
-      // alarm has it.
+      // A member whose data has diverged refuses to start. Give no advice for it here, because `alarmProblems` already
+      // reports its CORRUPT alarm with advice.
       const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
       const text = hasAlarm ? `does not serve at ${address}.` : unreachableMemberText(situation, member);
       return [problem("unreachable", id, `${naming.asSubject(id)} ${text}`)];
@@ -237,8 +240,8 @@ export function clusterNotes(
 }
 
 /**
- * Returns the largest lag of any archive, which is the age of the oldest write that it lacks. Returns null if there is
- * no archive.
+ * Returns the largest lag of any backup archive, or null if there is no archive. The lag is the age of the oldest write
+ * that is not archived yet.
  */
 export function maxBackupLagMs(members: readonly MemberStatus[]): number | null {
   const lags = mergeArchiveStatuses(members).map(({ lagMs }) => lagMs);
@@ -289,8 +292,8 @@ function noLeaderProblem(situation: AdviceContext, naming: MemberLabeler): Probl
 }
 
 /**
- * Returns whether an unresponsive member may be a slow leader, because a voter still follows it. A leader without a
- * quorum would step down, and voters soon abandon a dead one.
+ * Returns whether an unresponsive member may just be a slow leader. The evidence is that a voter still follows it.
+ * Voters soon stop following a leader that has died or lost its quorum.
  */
 function mayBeSlowLeader(
   { id, server, failure, waitsFor, otherServer }: MemberStatus,
@@ -305,7 +308,7 @@ export interface ClusterAtAddress extends Pick<ClusterStatus, "clusterId" | "mem
   readonly address: string;
 }
 
-/** Returns the problem that two addresses serve different clusters. `flags` connect to the unexpected one. */
+/** Returns the problem to report when two addresses serve different clusters. `flags` are the connection flags for `other`. */
 export function otherClusterProblem(
   main: ClusterAtAddress,
   other: ClusterAtAddress,

@@ -23,7 +23,7 @@ export const NEW_CLUSTER_IDENTITY_FIELDS: Pick<ServerIdentity, "longIds" | "firs
   firstVersion: SUPPORTED_VERSION,
 };
 
-/** Returns the identity fields that are the same in the whole cluster, which a joining member copies from an existing one. */
+/** Returns the identity fields that all members of a cluster share. A joining member copies them from an existing member. */
 export function sharedIdentity({
   longIds,
   firstVersion,
@@ -43,7 +43,7 @@ export interface RecoveredStorage {
   readonly log: SavedLog;
   /** The commit index stored by `saveCommitted`; absent unless the log has that entry. */
   readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
-  /** What the start has changed, for example a torn write that it cut off; one line each. */
+  /** One message for each repair made during recovery, such as the truncation of a torn write. */
   readonly repairs: readonly string[];
 }
 
@@ -61,20 +61,21 @@ export interface SnapshotContent {
   readonly file: SizeAndChecksum;
 }
 
-/** The files of a running server. `persist` takes one call at a time; the snapshot calls may run beside it. */
+/** The files of a running server. Calls to `persist` must not overlap each other, but may overlap the snapshot methods. */
 export interface Storage {
   /**
-   * Makes term and vote durable, then the changes of the log in their order. Waits while the disk is full. Rejects with
-   * RaftKvError "io" when the disk fails in another way. Then the content of the disk is unknown, and the process must end
-   * without acknowledging anything.
+   * Makes the term and the vote durable, and then the log changes, in order. Waits while the disk is full. Rejects with
+   * RaftKvError "io" for any other disk failure. The disk's content is then unknown, so the process must exit without
+   * acknowledging anything.
    *
-   * The write "compact" uses the snapshot that was prepared last, "install" the one that was received last.
+   * A "compact" write activates the last prepared snapshot. An "install" write activates the last received snapshot.
    */
   persist(persist: PendingDiskWrites): Promise<void>;
   /**
-   * Stores the commit index for the next start, unless the disk is full. Set `coversServed` at a clean stop, if no
-   * client has seen a later state. By default, also syncs the file that records the log's end. Calls must not overlap
-   * each other, but may overlap `persist`, whose errors they share.
+   * Stores the commit index for the next start, unless the disk is full. Set `coversServed` at a clean stop if no
+   * client has seen a state newer than `position`. By default, also syncs the file that records the log's end.
+   *
+   * Calls must not overlap each other, but may overlap `persist`. Rejects with the same errors as `persist`.
    */
   saveCommitted(position: SnapshotPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
@@ -86,8 +87,9 @@ export interface Storage {
   /** Returns the lowest log index such that the entries from there through `index` take at most `maxBytes` on disk. */
   firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex;
   /**
-   * Reads durable entries from the log, or from the replaced files before it. Resolves to null if they are damaged, or no file has the
-   * first one. Rejects with RaftKvError "diskFull" if there is no free file descriptor.
+   * Reads durable entries from the log, including older log files that are still held after a checkpoint. Resolves to
+   * null if the entries are damaged, or if no file has entry `from`. Rejects with RaftKvError "diskFull" if there is no
+   * free file descriptor.
    */
   readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null>;
   /** The files that a checkpoint has replaced, and that are not deleted yet. Absent if the storage keeps no such files. */
@@ -140,7 +142,7 @@ export interface SnapshotWriter {
    * still frozen.
    */
   includeSegments(segments: readonly FrozenSegment[]): Promise<void>;
-  /** Appends a section of KvState; they come in the order of kv-state.ts. */
+  /** Appends one serialized section of the KvState. Sections must come in the order that kv-state.ts defines. */
   append(section: string): Promise<void>;
   /** Completes the file and makes it durable. */
   finish(): Promise<void>;
@@ -156,8 +158,8 @@ export interface IncomingSnapshot {
   /** Appends the next bytes of the file. */
   append(data: Uint8Array): Promise<void>;
   /**
-   * Makes the file durable, checks every checksum and reads the content. Rejects with RaftKvError "corruption" or
-   * "failedPrecondition" if it is not the snapshot that `info` describes: then abandon it.
+   * Makes the file durable, verifies every checksum and reads the content. Rejects with RaftKvError "corruption" or
+   * "failedPrecondition" if the file does not match `info`. The caller must then call `abandon`.
    */
   finish(): Promise<SnapshotContent>;
   /** Deletes the file, finished or not, unless it is in use. */

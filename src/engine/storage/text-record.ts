@@ -57,7 +57,7 @@ export function decodeTextRecord(bytes: Buffer, start: number, end: number): str
   return bytes.toString("utf8", jsonStart, end);
 }
 
-/** Returns the JSON text of a file's first line; null if that is damaged, or there is no file. */
+/** Returns the JSON text of a file's first line; null if the line is damaged or the file does not exist. */
 export function firstRecordOf(content: Uint8Array | null): string | null {
   if (content === null) return null;
   const bytes = Buffer.from(content.buffer, content.byteOffset, content.length);

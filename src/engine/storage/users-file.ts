@@ -1,9 +1,9 @@
 /**
- * `<stateDir>/users_<i>.jsonl`: the users and roles that server i has applied last. StartRaft does not erase these files. They tell who
- * has which rights while the log cannot:
+ * `<stateDir>/users_<i>.jsonl`: the users and roles that server i has applied last. StartRaft does not erase these
+ * files. They supply the permissions when the log cannot:
  *
  *   - StartRaft creates the next cluster with them.
- *   - While no server runs, the frontend checks with them who may start servers.
+ *   - While no server runs, the frontend uses them to check who may start servers.
  *   - A server that was restarted does not know yet which entries of its log are committed.
  *
  * A file is one text record, with the sections of auth-sections.ts:
@@ -48,9 +48,9 @@ export async function saveUsers(
 }
 
 /**
- * Returns the users that a server has saved in its current cluster. Falls back to those of the other servers in the
- * directory, or it would serve without authentication until it has the log. Rejects with RaftKvError "corruption" for a
- * damaged file.
+ * Returns the users and roles that a server has saved in its current cluster. If it has saved none, uses the files of
+ * the other servers in the directory. Without this fallback, the server would run without authentication until it
+ * receives the log. Rejects with RaftKvError "corruption" for a damaged file.
  */
 export async function savedUsers(
   fs: FileSystem,
@@ -62,9 +62,9 @@ export async function savedUsers(
 }
 
 /**
- * Returns the newest users and roles that any server in the directory has saved, or only a server of `clusterId` if
- * that is given. The highest auth revision wins, because a new cluster continues the revisions of the previous one.
- * Rejects with RaftKvError "corruption" for a damaged file.
+ * Returns the newest users and roles that any server in the directory has saved. If `clusterId` is given, ignores the
+ * files of other clusters. Auth revisions are comparable across clusters, because a new cluster continues the numbering
+ * of the previous one. Rejects with RaftKvError "corruption" for a damaged file.
  */
 export async function latestUsers(
   fs: FileSystem,

@@ -2,8 +2,9 @@ import type { KeyVersion, Revision } from "../kv/key-version.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../kv/store/store-reader.ts";
 
 /**
- * An ordered list of changes in the history, stored as ranges of consecutive changes, so a range deletion takes almost no memory. The changes
- * are readable until the turn ends, or while the revision before the first one is pinned.
+ * An ordered list of changes in the store's history. It holds only ranges of consecutive change numbers, so even a
+ * large range deletion takes almost no memory. The changes are readable until the current turn ends. To read them
+ * later, pin the revision before the first change.
  */
 export class ChangeList {
   readonly store: StoreReader;
@@ -32,7 +33,7 @@ export class ChangeList {
     return this.store.history.revisionOf((this.#changeRanges.at(-1) as ChangeNumber) - 1);
   }
 
-  /** Appends the changes from `first` on, up to `end`, which is not included. */
+  /** Appends the changes from `first` (inclusive) to `end` (exclusive). */
   add(first: ChangeNumber, end: ChangeNumber = first + 1): void {
     const runs = this.#changeRanges;
     if (runs.length > 0 && runs[runs.length - 1] === first) runs[runs.length - 1] = end;
@@ -76,7 +77,7 @@ export class ChangeList {
     return rest;
   }
 
-  /** Returns the version that a key had before the revision of its change; null if there was none, or if it is compacted. */
+  /** Returns the key's last version before `modRevision`, or null if that version does not exist or is compacted. */
   previousVersionId({ id, modRevision }: Pick<KeyVersion, "id" | "modRevision">): VersionId | null {
     const { store } = this;
     if (modRevision <= this.#compactedRevision || store.numericField(id, "createRevision") === modRevision)

@@ -5,13 +5,16 @@ import type { Clock, Timer } from "../../base/clock.ts";
 
 const EXPIRY_CHECK_INTERVAL_MS = 60_000;
 
-/** A pin expires after this many consecutive checks find that it holds compacted or replaced data. */
+/**
+ * A pin expires after this many consecutive checks find that its revision is compacted or that a snapshot has replaced
+ * its store.
+ */
 const MAX_CHECKS_AFTER_COMPACTION = 5;
 
 /**
- * A pin that lasts as long as a client takes to read. So that a slow client keeps neither history nor disk space for ever, it expires
- * about five minutes after its revision was compacted, or a snapshot has replaced its store. It ends sooner when the store comes
- * near a limit (node/maintenance/pin-limit.ts).
+ * Pins a revision while a client reads it. A slow client must not hold history or disk space forever. The pin therefore
+ * expires about five minutes after its revision is compacted or a snapshot replaces the store. It is released sooner if
+ * the store nears a limit in node/maintenance/pin-limit.ts.
  */
 export class ClientPin {
   readonly store: StoreReader;

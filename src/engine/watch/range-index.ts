@@ -43,7 +43,7 @@ export class RangeIndex<T> {
     this.#root = removeNode(this.#root, range);
   }
 
-  /** Calls `found` for each range that contains the key. It must not change the index. */
+  /** Calls `found` for each range that contains the key. The callback must not change the index. */
   find(key: ByteString, found: (value: T) => void): void {
     findInSubtree(this.#root, key, found);
   }

@@ -9,7 +9,7 @@ import type { HubWatch, WatchHub } from "./watch-hub.ts";
 export interface WatchReceiver {
   /** Whether the client keeps up with what was sent. */
   readonly isDrained: boolean;
-  /** Calls `action` soon, when `isDrained` is true, or never if the client is gone. */
+  /** Schedules `action` for when `isDrained` is true. If the client disconnects, `action` is never called. */
   whenDrained(action: () => void): void;
   /** Sends the changes of one or more whole revisions. `revision` goes into the response header. */
   send(changes: ChangeList, revision: Revision): void;
@@ -19,7 +19,10 @@ export interface WatchReceiver {
   compacted(compactedRevision: Revision): void;
 }
 
-/** Sends each change of a range once, in order, from a revision on. While it is behind, it reads the history. */
+/**
+ * Sends each change in a key range once and in order, beginning at a start revision. A watch that is behind catches up
+ * by reading the store's history.
+ */
 export class RangeWatch implements HubWatch {
   readonly range: KeyRange;
   readonly #hub: WatchHub;
@@ -56,8 +59,8 @@ export class RangeWatch implements HubWatch {
   }
 
   /**
-   * Returns whether the client has been sent all changes up to `revision`. Returns false for a watch whose start
-   * revision is still further in the future.
+   * Returns whether the client has been sent all changes up to `revision`. Returns false if the watch starts after
+   * `revision + 1`.
    */
   isSyncedTo(revision: Revision): boolean {
     return this.#state === "inStep" && this.#nextRevision <= revision + 1;
@@ -119,7 +122,7 @@ export class RangeWatch implements HubWatch {
     } else this.#receiver.whenDrained(() => this.#catchUpStep());
   }
 
-  /** Runs one step of catching up from the history, unless that was compacted meanwhile. */
+  /** Runs one step of catching up. Ends the watch if the changes that it needs have been compacted meanwhile. */
   #catchUpStep(): void {
     if (this.#state !== "behind") return;
     if (!this.#isCompacted()) {
@@ -130,7 +133,7 @@ export class RangeWatch implements HubWatch {
     if (this.#state === "behind") this.#catchUp();
   }
 
-  /** Sends the changes of whole revisions up to a limit. */
+  /** Reads about `maxBatchBytes` of changes from the store's history, and sends them. A revision is never split. */
   *#sendHistoryBatch(): Steps<void> {
     const { store } = this.#hub;
     const { revision, history } = store;

@@ -5,7 +5,7 @@
  * - "behind": it began in the past, or its client is slow. It reads the history at its own speed until it is synced.
  *
  * So a change costs nothing for unrelated watches, and a slow client needs no buffer. Delivering many changes takes
- * several turns, during which a pin keeps the undelivered ones.
+ * several turns, during which a pin protects the undelivered changes from compaction.
  *
  * Example: at revision 100, a watch starts from 90. It reads 90 to 100 from the history, and the hub then pushes 101.
  */
@@ -27,8 +27,9 @@ const WORK_UNITS_PER_NOTIFICATION = 16;
 export interface HubWatch {
   readonly range: KeyRange;
   /**
-   * Delivers whole revisions up to `revision` to a synced watch. The list is shared with other watches. It may include
-   * changes from before the watch was added, or, after a snapshot, ones that were already delivered.
+   * Delivers whole revisions up to `revision` to a synced watch. The list is shared with other watches, so it may
+   * include changes from before this watch was added. After a snapshot is installed, it may also repeat delivered
+   * changes.
    */
   changed(changes: ChangeList, revision: Revision): void;
   /** Called when changes may be missing: the watch is no longer synced, and must read the history. */
@@ -55,8 +56,8 @@ export class WatchHub {
   /** Counters for metrics. */
   readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
   /**
-   * Called when a full copy of the source replaces a standby's store. The listeners must cancel their watches, because
-   * the new data may have another history.
+   * Called when a standby's store is replaced by a full copy of its source cluster. The listeners must cancel their
+   * watches, because the new revisions may not continue those that the clients have seen.
    */
   readonly fullCopyListeners = new Set<() => void>();
   #fullCopyCount: number;
@@ -69,8 +70,8 @@ export class WatchHub {
   readonly #deliveryWaiters: (readonly [revision: Revision, action: () => void])[] = [];
 
   /**
-   * `maxSliceBytes` limits the events that a watch sends at once, though a revision is never split. Without the
-   * scheduler `turns`, events are delivered synchronously.
+   * `maxSliceBytes` limits the size of one batch of events, though a revision is never split. If `turns` is null,
+   * events are delivered synchronously.
    */
   constructor(
     machine: StateReader,
@@ -108,8 +109,8 @@ export class WatchHub {
   }
 
   /**
-   * Protects the changes from revision `first` on, and the versions that they replaced, from being freed while a client
-   * reads them.
+   * Pins the changes at or after revision `first` while a client reads them. The pin also covers the previous version
+   * of each changed key.
    */
   pinChanges(first: Revision): ClientPin {
     return new ClientPin(this.#machine, this.#scheduler?.clock ?? null, first - 1);

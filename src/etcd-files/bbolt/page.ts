@@ -8,8 +8,9 @@
  *   meta            magic u32 | version u32 | page size u32 | flags u32 | root bucket | freelist page u64 | pages u64 |
  *                   transaction u64 | checksum u64
  *
- * A page goes on in `overflow` further pages, which have no header. A position counts from its element, and a value follows its
- * key. Pages 0 and 1 have a meta each, and the one with the later transaction counts. The values of the root bucket are buckets.
+ * A page is followed by `overflow` continuation pages, which have no header. `position` is the offset from an element
+ * to its key, and the value follows the key. Pages 0 and 1 are meta pages, and the one with the higher transaction id
+ * is current. The values of the root bucket are buckets.
  */
 
 export const MAGIC = 0xed0cdaed;

@@ -52,7 +52,7 @@ interface Meta {
   readonly txid: bigint;
 }
 
-/** Returns whether a file begins as a bbolt file does, in either byte order. */
+/** Returns whether a file has bbolt's magic number, in either byte order. */
 export function isBoltFile(file: ReadFile): boolean {
   const magic = Buffer.alloc(4);
   file.readInto(magic, 0, 4, PAGE_HEADER_BYTES + META_OFFSETS.magic);
@@ -130,7 +130,7 @@ export class BoltReader {
     return bytes;
   }
 
-  /** Reads ahead while the pages follow each other in the file, as most do. */
+  /** Reads pages through the cache. Reads ahead as long as access is sequential, which it usually is. */
   #readPages(offset: number, length: number): Buffer {
     const end = this.#cachedPages.offset + this.#cachedPages.bytes.length;
     if (offset < this.#cachedPages.offset || offset + length > end) {

@@ -17,7 +17,10 @@ export const PAGE_BYTES = 4096;
  */
 const MAX_UNUSED_LEAF_FRACTION = 1 / 32;
 
-/** The fan-out of a branch: this many revision keys fit into one page. */
+/**
+ * The number of children per branch node. One page has room for this many of etcd's encoded revisions, which are the
+ * keys of its largest tree.
+ */
 const BRANCH_FANOUT = 119;
 /** bbolt panics when it deletes from the only child of a branch. */
 const MIN_BRANCH_CHILDREN = 2;

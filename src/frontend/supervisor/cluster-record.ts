@@ -8,8 +8,8 @@
  *     "members": [{ "id": 0, "address": "", "voter": true }, { "id": 4, "address": "10.0.0.5:9001", "voter": false }]
  *   }
  *
- * Members ascend by id. An empty address stands for the one that config.ini gives. The record tells the next frontend
- * where to look for the leader; the servers' logs decide who the members are.
+ * Members are sorted by id. An empty address means the address in config.ini. The record only tells a restarted
+ * frontend where to look for the leader. The authoritative membership is in the Raft log.
  *
  * The file is replaced as a whole. Its state is "starting" from before StartRaft erases the old cluster until the new one
  * has a leader. A frontend that dies in between leaves no cluster: the next StartRaft removes what is left.
@@ -55,8 +55,9 @@ export function clusterRecordPath(stateDirectory: string): string {
 }
 
 /**
- * Reads cluster.json, and returns null if it is missing. An invalid file throws RaftKvError "corruption": if it were
- * ignored, a new cluster could erase the existing one. A newer format throws "failedPrecondition".
+ * Reads cluster.json, and returns null if it is missing. Throws RaftKvError "corruption" for an invalid file, because
+ * treating it as missing could let a new cluster erase the existing one. Throws "failedPrecondition" for a newer
+ * format.
  */
 export async function readClusterRecord(
   fs: FileSystem,
@@ -90,8 +91,8 @@ export async function writeClusterRecord(
 }
 
 /**
- * Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. With two
- * phases, a full disk is noticed before StartRaft stops any server.
+ * Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. This split lets
+ * the caller detect a full disk before it stops the old cluster's servers.
  */
 export async function prepareClusterRecord(
   fs: FileSystem,

@@ -94,14 +94,14 @@ async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise
   for (const server of running) if (!isMember(server.id)) await local.processes.terminate(server, graceMs);
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     if (isMember(id)) continue;
-    // Delete this users file, or the frontend would verify tokens with the former cluster's key. The survivor has the
-    // same users.
+    // Delete the users file of each former member, or the frontend would verify tokens with the former cluster's key.
+    // No users are lost, because the surviving server has them too.
     await removeFile(fs, usersPath(stateDirectory, id), "requested");
     const oldFiles = await setServerAside(fs, stateDirectory, id, new Date());
     if (oldFiles !== null) logger.info("a server of the former cluster is set aside", { id, oldFiles });
   }
-  // Without cluster.json, record nothing: the cluster may have grown since, and lost-record.ts finds its members from
-  // the state files.
+  // If cluster.json is missing, do not create it from the survivor's member list, because members may have been added
+  // since. lost-record.ts finds the members from all state files instead.
   if (record === null) return;
   await local.saveClusterRecord({
     clusterId,
@@ -109,7 +109,10 @@ async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise
   });
 }
 
-/** Returns the identities in the state files. Skips damaged and format-1 files, which cannot belong to a forced survivor. */
+/**
+ * Returns the identities in the servers' state files. Skips files that are damaged or in format 1, because
+ * --force-new-cluster leaves the surviving server with an intact file in a newer format.
+ */
 async function readableIdentities({ fs, stateDirectory }: LocalServers): Promise<readonly ServerIdentity[]> {
   const identities: ServerIdentity[] = [];
   for (const id of await serversIn(fs, stateDirectory)) {

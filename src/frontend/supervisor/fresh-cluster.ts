@@ -1,13 +1,15 @@
 /**
- * StartRaft and NewCluster replace the cluster by a fresh one, which keeps only the users and roles:
+ * Implements StartRaft and NewCluster, which replace the cluster with a fresh one. Only the users and roles are kept.
  *
- *   1. Check that the new servers' ports are free, and write the next record beside the current one.
- *      On failure nothing has changed.
+ *   1. Check that the new servers' ports are free, and write the new cluster.json to a temporary file.
  *   2. Kill every server.
- *   3. Put the next record in place, in state "starting". On failure so far, the old servers are started again.
- *   4. Erase the old servers' files, or for NewCluster move them aside (replaced-cluster.ts). Create those of the new
- *      servers, start them, and wait until all serve and one leads.
- *   5. Write the record in state "started". On failure since step 3 there is no cluster.
+ *   3. Rename the new cluster.json into place, with the state "starting".
+ *   4. Erase the old servers' files; NewCluster sets them aside instead (replaced-cluster.ts). Create the new
+ *      servers' files, start the servers, and wait until all serve and one is the leader.
+ *   5. Write cluster.json with the state "started".
+ *
+ * A failure in step 1 changes nothing. After a failure in step 2 or 3, the old servers are restarted. A later failure
+ * leaves no cluster.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { clearDefaultAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
@@ -41,16 +43,15 @@ export interface ClusterReplacement {
   /** Aborts the wait for the new cluster, which then fails with the signal's reason. */
   readonly signal: AbortSignal;
   /**
-   * Called with "changing" before the first server is stopped, and at the end with the resulting cluster, or null if
-   * none is left.
+   * Called with "changing" before the first server is stopped. Called again at the end with the resulting cluster, or
+   * with null if a failure has left no cluster.
    */
   readonly onClusterChanged: (cluster: Cluster | "changing" | null) => void;
 }
 
 /**
  * Replaces the cluster with a fresh one. Resolves to the directory with the old files, or null if none were kept.
- * Rejects with RaftKvError: the code "noCluster" means that the old cluster is gone; after any other code it keeps
- * running.
+ * Rejects with RaftKvError: the code "noCluster" means that the old cluster is gone; with any other code, the old cluster keeps running.
  */
 export async function replaceCluster(
   local: LocalServers,

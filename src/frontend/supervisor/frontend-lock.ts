@@ -6,8 +6,8 @@ import type { FileSystem, FileLock } from "../../engine/storage/fs/file-system.t
  * `<state directory>/frontend.lock`, locked while a frontend supervises the servers of that directory. It keeps two
  * frontends from undoing each other's work. The file is empty.
  *
- * An operator may delete the directory under a running frontend. The lock then guards a file without a name, and another
- * frontend can lock a new one. So the lock is taken again before each operation.
+ * An operator may delete the directory under a running frontend. The lock is then held on a deleted file, and another
+ * frontend can create and lock a new file. So the lock is taken again before each operation.
  */
 export class FrontendLock {
   readonly #fs: FileSystem;
@@ -25,8 +25,8 @@ export class FrontendLock {
   }
 
   /**
-   * Creates the directory if it is missing, and locks it. One call at a time. Rejects with RaftKvError
-   * "failedPrecondition" if another frontend has locked it, or "io".
+   * Creates the state directory if it is missing, and takes the lock. Calls must not overlap. Rejects with RaftKvError
+   * "failedPrecondition" if another frontend holds the lock, or with "io".
    */
   async take(): Promise<void> {
     await makeDirectoryDurably(this.#fs, this.#stateDirectory);

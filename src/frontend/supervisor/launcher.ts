@@ -69,7 +69,7 @@ export function serverLogPath(stateDirectory: string, id: MemberId): string {
 
 /**
  * Starts the process of server `id`, without waiting until it serves. `creation` holds flags such as --join, which
- * allow a server to create its files; without them it uses its existing files. Throws RaftKvError "io" if the process
+ * allow a server to create its files; without such flags, the server uses its existing files. Throws RaftKvError "io" if the process
  * cannot be started.
  */
 export function launchServer(

@@ -18,7 +18,7 @@ const STATUS_TIMEOUT_MS = 5000;
  * cluster. The member list may be stale, and an empty address means the default from config.ini.
  *
  * Rejects with RaftKvError "failedPrecondition" if the state files belong to different clusters, and with the error of
- * `readIdentities` if one is unreadable.
+ * `readIdentities` if a state file is unreadable.
  */
 export async function findUnrecordedCluster(
   dialer: Dialer,
@@ -32,7 +32,11 @@ export async function findUnrecordedCluster(
   );
 }
 
-/** Resolves to the addresses of the servers that a frontend without files may adopt, excluding those of another frontend. */
+/**
+ * Resolves to the addresses at which a frontend without files looks for a running cluster. Normally these are the
+ * addresses of all `ids`. With `onlyOwn`, or if one of those servers belongs to another frontend, the result has only
+ * the servers that run in this frontend's state directory.
+ */
 export async function adoptableSeeds(
   { processes, addressOf, authenticator }: LocalServers,
   ids: readonly MemberId[],
@@ -46,7 +50,7 @@ export async function adoptableSeeds(
   return adoptable.map((id) => ({ id, address: addressOf(id) }));
 }
 
-/** Finds the cluster from the state files. Its members are the files' owners and all members that the files list. */
+/** Finds the cluster from the state files. A server counts as a member if it has a state file, or is listed in one. */
 async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise<Cluster | null> {
   const identities = await readIdentities(fs, stateDirectory);
   const [clusterId, ...others] = new Set(identities.map((identity) => identity.clusterId));

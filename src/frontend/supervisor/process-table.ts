@@ -2,8 +2,9 @@
  * Finds the server processes of one state directory and signals them.
  *
  * A process is recognised by its user and its command line: its name is `raftserver<id + 1>`, and its arguments are
- * `--mode server --id <id> --state-dir <absolute path>`. A remembered pid proves nothing, because the system reuses
- * pids; neither does a port. This also finds servers that an earlier frontend started, that are paused (SIGSTOP), or
+ * `--mode server --id <id> --state-dir <absolute path>`. A saved pid or a port cannot identify a server, because other
+ * processes may reuse them. Matching command lines also finds servers that an earlier frontend started, that are paused
+ * (SIGSTOP), or
  * whose files were deleted.
  */
 import { readdir, readFile, stat } from "node:fs/promises";
@@ -19,7 +20,7 @@ const isLinux = process.platform === "linux";
 /** The separator between arguments in a CommandLine. /proc uses NUL, and `ps` uses spaces. */
 const ARGUMENT_SEPARATOR = isLinux ? "\0" : " ";
 
-/** A server process at the time when the table was read. */
+/** A server process that was running when the process table was read. It may have exited since. */
 export interface SupervisedProcess {
   readonly pid: number;
   readonly id: MemberId;
@@ -27,7 +28,7 @@ export interface SupervisedProcess {
 
 interface CommandLine {
   readonly pid: number;
-  /** Name and arguments, each followed by SEPARATOR. */
+  /** The process name and its arguments, each followed by ARGUMENT_SEPARATOR. */
   readonly command: string;
 }
 
@@ -53,7 +54,7 @@ export class ProcessTable {
       .toSorted((left, right) => left.id - right.id || left.pid - right.pid);
   }
 
-  /** Returns whether the process still exists and still is that server. */
+  /** Returns whether process `pid` exists and is still server `id`. */
   async isRunning({ pid, id }: SupervisedProcess): Promise<boolean> {
     const line = await readCommandLine(pid);
     return line !== undefined && this.#parseServerCommandLine(line)?.id === id;
@@ -83,8 +84,8 @@ export class ProcessTable {
   }
 
   /**
-   * Sends the signal if the process still is that server. Returns false if it is not.
-   * Throws RaftKvError "io" if the system refuses.
+   * Signals the server's process. Returns false if the process has exited, or its pid has been reused. Throws
+   * RaftKvError "io" if the signal cannot be sent.
    */
   async signal(server: SupervisedProcess, signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
     if (!(await this.isRunning(server))) return false;
@@ -138,7 +139,7 @@ async function readCommandLine(pid: number): Promise<CommandLine | undefined> {
   return isLinux ? readProcEntry(pid) : (await listProcessesFromPs("-ww", "-p", String(pid)))[0];
 }
 
-/** Reads /proc: minimal containers have no `ps`. */
+/** Lists processes by reading /proc, because minimal containers have no `ps`. */
 async function listProcessesFromProc(): Promise<readonly CommandLine[]> {
   const pids = (await readdir("/proc")).filter((name) => /^[0-9]+$/.test(name));
   const lines = await Promise.all(pids.map((pid) => readProcEntry(Number(pid))));
@@ -156,8 +157,8 @@ async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
 }
 
 /**
- * Returns whether an exiting process has closed its files. Linux clears its command line earlier than that, and its
- * main thread may be a zombie while other threads still hold the files.
+ * Returns whether an exiting process has closed its files. An empty command line does not prove it, because Linux
+ * clears the command line first. Nor does a zombie main thread, because other threads may still hold the files.
  */
 async function hasReleasedFiles(pid: number): Promise<boolean> {
   const state = await readProcessState(pid);
@@ -181,7 +182,7 @@ async function readProcessUid(pid: number): Promise<number> {
   return Number(/\nUid:\s+(\d+)/.exec(status)?.[1]);
 }
 
-/** Runs `ps` for the processes that `selection` selects. */
+/** Lists processes with `ps`. `selection` holds the `ps` flags that choose the processes. */
 async function listProcessesFromPs(...selection: readonly string[]): Promise<readonly CommandLine[]> {
   return parsePs(await runPs(...selection, "-o", "pid=,stat=,command="));
 }

@@ -6,7 +6,7 @@ import { votersOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 
-/** Returns whether all servers answer and are in one term, and one of them leads. */
+/** Returns whether all servers respond, all are in the same term, and exactly one is the leader. */
 export function hasOneLeader(answers: readonly StatusAnswer[]): boolean {
   const statuses = answers.flatMap(({ status }) => status ?? []);
   const terms = new Set(statuses.map(({ term }) => term));
@@ -14,7 +14,7 @@ export function hasOneLeader(answers: readonly StatusAnswer[]): boolean {
   return statuses.length === answers.length && terms.size === 1 && leaders.length === 1;
 }
 
-/** Returns "server 0 does not answer, server 1 is follower in term 3". */
+/** Describes each server's role, for example "server 0 does not answer, server 1 is follower in term 3". */
 export function describeRoles(answers: readonly StatusAnswer[]): string {
   const roles = answers.map(({ id, status }) =>
     status === null
@@ -25,9 +25,9 @@ export function describeRoles(answers: readonly StatusAnswer[]): string {
 }
 
 /**
- * Throws RaftKvError "failedPrecondition" unless there are enough other voters, and all are running and voting, so that
- * server `id` can safely lose its files. The server checks this again when it starts with --rejoin, but by then its
- * files have been set aside.
+ * Checks that server `id` can safely lose its files: there must be enough other voters, and all must be running and
+ * voting. Throws RaftKvError "failedPrecondition" otherwise. The server repeats this check when it starts with
+ * --rejoin, but by then its files have already been set aside.
  */
 export function checkOtherVotersReady(
   { members }: Cluster,
@@ -47,8 +47,8 @@ export function checkOtherVotersReady(
       refuse(
         `every other server must run, and server ${other} does not answer: "raftkv check" prints what works now`,
       );
-    // Replacing server `id` now would remove another vote, and might leave no leader for the abstaining server to catch
-    // up from.
+    // An abstaining server needs a leader to catch up from. If server `id` were replaced now, it would abstain too, and
+    // too few voters might remain to elect that leader.
     if (status?.abstains === true) {
       refuse(
         `server ${other} was replaced and has not caught up yet: wait, then try again; ` +

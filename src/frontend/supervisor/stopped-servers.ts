@@ -7,7 +7,7 @@ import { eraseServer } from "../../engine/storage/server-storage.ts";
 import { serverLogPath } from "./launcher.ts";
 import { removeFile, moveFile } from "../../engine/storage/fs/removal.ts";
 
-/** All names of server files. Nothing else in the state directory is touched. */
+/** Matches the names of a server's files and its directory. This module touches nothing else in the state directory. */
 const SERVER_FILE_PATTERN = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
 
 /** Returns the ids of all servers that have any file in the state directory, even just their server_<i>.log. */
@@ -31,15 +31,14 @@ export async function hasStateFile(fs: FileSystem, stateDirectory: string, id: M
 }
 
 /**
- * Moves a server's files to a new directory, where nothing looks for them, and from where an operator may restore them.
- * Moving works on a full disk, too.
+ * Moves a server's files to a new directory, from which an operator can restore them. This works even on a full disk.
  *
- *   <stateDir>/server_<i>.replaced-<time>/server_<i>.json    first: without it there is no such server
- *   <stateDir>/server_<i>.replaced-<time>/server_<i>/        its log and snapshots
+ *   <stateDir>/server_<i>.replaced-<time>/server_<i>.json    the state file, which is moved first
+ *   <stateDir>/server_<i>.replaced-<time>/server_<i>/        the log and snapshots
  *
- * A crash in between leaves a log without a state file. No server starts with that, and it can be set aside again.
- * Resolves to the new directory, or to null if there were no files. Rejects with RaftKvError "failedPrecondition" while a
- * process has the files locked, or "io".
+ * A crash between the two moves leaves a log without a state file. The server cannot start from that log, and another
+ * call sets it aside. Resolves to the new directory, or to null if there were no files. Rejects with RaftKvError
+ * "failedPrecondition" while a process has the files locked, or with "io".
  */
 export async function setServerAside(
   fs: FileSystem,
@@ -56,10 +55,7 @@ export function replacedPath(path: string, now: Date): string {
   return `${path}.replaced-${now.toISOString().replaceAll(":", "-")}`;
 }
 
-/**
- * Moves a server's files into the directory `aside`, in the order that `setServerAside` describes. Resolves to whether
- * there were any files.
- */
+/** Moves a server's files into the directory `aside`, beginning with the state file. Resolves to whether there were any files. */
 export async function moveServer(
   fs: FileSystem,
   stateDirectory: string,

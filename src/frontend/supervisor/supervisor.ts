@@ -36,13 +36,16 @@ export interface SupervisorTimings {
 const DEFAULT_TIMINGS: SupervisorTimings = { startRaftMs: 14_000, graceMs: 3000, portMs: 3000 };
 
 const STATUS_TIMEOUT_MS = 500;
-/** How long the other servers may take to answer when one is to be replaced. */
+/** The timeout of the status calls that check the other servers before a server is replaced. */
 const PEER_STATUS_TIMEOUT_MS = 3000;
 /** How long a killed process may remain in the process table. */
 const EXIT_WAIT_MS = 1000;
 
 export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
-  /** Called when calls should go to another cluster: null if there is none, "changing" while StartRaft replaces it. */
+  /**
+   * Called with the cluster to which calls should now be routed. The argument is null if there is no cluster, and
+   * "changing" while StartRaft replaces it.
+   */
   readonly onClusterChanged: (cluster: Cluster | "changing" | null) => void;
   readonly timings?: Partial<SupervisorTimings>;
   /** Whether another cluster may be using the servers' ports. If so, only processes of this state directory are adopted. */
@@ -52,9 +55,9 @@ export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
 /**
  * Starts, adopts and stops the server processes of one state directory.
  *
- * Operations run one after the other, so that no id ever gets two processes. Only the wait for a started server
- * happens outside of that queue: servers read their logs at the same time. A server that dies stays dead until
- * StartServer.
+ * Operations are queued, so that no server id ever gets two processes. Waiting for a started server happens outside the
+ * queue, so that several servers can replay their logs in parallel. A server that dies is restarted only by a
+ * StartServer call.
  */
 export class Supervisor {
   readonly #options: SupervisorOptions;
@@ -195,8 +198,8 @@ export class Supervisor {
 
   /**
    * Sets a stopped server's files aside, and starts it with --rejoin. The server then fetches its data from the other
-   * members, and votes once it has caught up (src/server/lifecycle/steps/rejoin.ts). When it serves, resolves to the
-   * directory with its old files, or to null if it had none. Rejects with RaftKvError, whose code is
+   * members, and votes once it has caught up (src/server/lifecycle/steps/rejoin.ts). Waits until the server is serving.
+   * Resolves to the directory with its old files, or to null if it had none. Rejects with RaftKvError, whose code is
    * "failedPrecondition" if this server is running or another voter is not.
    */
   async replaceServer(id: MemberId, deadline: Deadline): Promise<string | null> {
@@ -332,7 +335,10 @@ export class Supervisor {
     return this.#localServers.launch(id, "--join", members.map(({ address }) => address).join(","));
   }
 
-  /** Returns the cluster if server `id`, a member or not, can run on this machine. Throws RaftKvError otherwise. */
+  /**
+   * Returns the current cluster. Throws RaftKvError if there is none, or if server `id` cannot run on this machine. The
+   * server need not be a member yet.
+   */
   #requireClusterForLocalServer(id: MemberId): Cluster {
     if (!Number.isSafeInteger(id) || id < 0) {
       throw new RaftKvError("invalidArgument", `a server's id is 0 or more, not ${id}`);

@@ -1,6 +1,6 @@
 import { VanishedFileError, type AppendData, type AppendFile } from "../fs/file-system.ts";
 
-/** A file of a segment that is open for appending. Its syncs run beside the appends, one after the other. */
+/** A segment file that is open for appending. Syncs may overlap appends, but only one sync runs at a time. */
 export class GrowingFile {
   readonly #file: AppendFile;
   /** The latest sync. It stays rejected after a failure, because the kernel reports a lost write only once. */
@@ -30,7 +30,10 @@ export class GrowingFile {
     return this.#afterLastSync(() => this.#file.sync());
   }
 
-  /** Flushes early, to shorten the next `sync`. Tolerates a deleted file, because its segment may be repaired before then. */
+  /**
+   * Flushes early, to shorten the next `sync`. A deleted file is not an error here, because the segment may still be
+   * repaired before that `sync`.
+   */
   writeBack(): Promise<void> {
     return this.#afterLastSync(() => this.#file.sync().catch(ignoreVanished));
   }

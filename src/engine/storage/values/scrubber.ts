@@ -10,7 +10,7 @@ export class Scrubber {
   #files: StreamedFile[] = [];
   #verifier: ChecksumVerifier | null = null;
 
-  /** `onError` returns whether it has dealt with the error. Then the pass goes on with the next file. */
+  /** If `onError` returns true, the error counts as handled, and scrubbing continues with the next file. */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
     this.#onError = onError;
     this.#fs = fs;

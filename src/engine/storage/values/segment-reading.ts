@@ -1,4 +1,4 @@
-/** Reads the files of value segments (kv/store/value-segment.ts), or the parts of a backup that have the same bytes. */
+/** Reads value segments (kv/store/value-segment.ts), either from their own files or from their copies inside a backup file. */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";

@@ -1,9 +1,10 @@
 /**
- * The files of a running server's value segments. A segment gets a number when its first bytes are written. Nothing counts as
- * durable before a checkpoint has synced it. The log has the same data until then.
+ * Manages the segment files of a running server. A segment gets a file number when its first bytes are written. Its
+ * data is durable only after a checkpoint has synced it. Until then, recovery relies on the log.
  *
- * The files of a number are deleted when the state file does not name it, no store has a segment with it, and nothing holds it.
- * They are set aside instead if they were collected without a copy of each value (rule P15).
+ * A segment's files are deleted once they are not listed in the state file, used by a store, or protected by
+ * `retainSegments`. If garbage collection could not copy every value out of them, they are set aside instead (rule P15
+ * in src/RULES.md).
  */
 import { assert } from "../../../base/assert.ts";
 import { keepSegmentsOpen, type FrozenSegment } from "../../kv/store/frozen-store.ts";
@@ -41,8 +42,8 @@ interface SegmentFiles {
   readonly number: number;
   values: FilePart | null;
   /**
-   * The files stay open until the segment is sealed and synced, because fsync reliably reports write errors only on the
-   * same descriptor.
+   * The files stay open until the segment is sealed and synced, because fsync reliably reports a write error only on
+   * the descriptor that did the write.
    */
   readonly appenders: Partial<Record<SegmentPart, GrowingFile>>;
   readonly syncedBytes: Record<SegmentPart, number>;
@@ -56,7 +57,7 @@ export class ValueFiles {
   readonly #segmentNumbersOnDisk: Set<number>;
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /**
-   * The file numbers of garbage-collected segments with a value that was too damaged to copy. Their files are set
+   * The file numbers of segments from which garbage collection could not copy a damaged value. Their files are set
    * aside, not deleted.
    */
   readonly #segmentsWithLostValues = new Set<number>();
@@ -299,7 +300,10 @@ export class ValueFiles {
     if (segments.length > 0) await this.#removeUnusedFiles();
   }
 
-  /** Hands a segment's file to the retention rule, or deletes it at once if no store has ever used it. */
+  /**
+   * Passes a segment's file to `ReplacedFiles`, which decides when to delete it. A file that no store has used is
+   * deleted at once.
+   */
   #remove(number: number, part: SegmentPart): Promise<void> {
     const path = this.pathOf(number, part);
     const bytes = this.#closedSegmentSizes.get(number)?.[part];
@@ -325,7 +329,10 @@ export class ValueFiles {
   }
 }
 
-/** Resolves to whether a values file matches its checksum. If so, its lost values were already damaged in an earlier segment. */
+/**
+ * Resolves to whether a values file matches its checksum. If it does, any lost value was damaged before it was moved to
+ * this segment, so this file cannot help to recover it.
+ */
 async function isValuesFileIntact({ values }: ValueSegment, part: FilePart): Promise<boolean> {
   return (await tryRead(() => verifyPart(part, values))).kind === "intact";
 }
