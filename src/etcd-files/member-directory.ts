@@ -1,8 +1,7 @@
 /**
  * Operators' scripts expect etcd's data in the directory "member", which they may check, delete, move or replace.
  * RaftKV's files lie outside that directory, so RaftKV keeps a placeholder in it. At startup, RaftKV moves its own
- * files to match what happened to the
- * placeholder.
+ * files to match what happened to the placeholder.
  *
  *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of serving an empty store
  *   raftkv-id                the same id, written after the placeholder, and empty until then

@@ -1,6 +1,7 @@
 /**
- * The bucket "raftkv" holds the RaftKV state that does not fit etcd's schema: the cluster's id and members, the log position, retry ids,
- * sessions, the token signing key, the passwords' auth revisions, and each revision's time and author. etcd ignores the bucket, and keeps it.
+ * The bucket "raftkv" holds the RaftKV state that does not fit etcd's schema: the cluster's id and members, the log
+ * position, retry ids, sessions, the token signing key, the passwords' auth revisions, and each revision's time and
+ * author. etcd ignores the bucket, and keeps it.
  *
  *   line-00000000 …   the lines of a snapshot file (snapshot-file.ts) of the state without its keys and leases
  *   revision          the store's revision when the bucket was written, in decimal digits
