@@ -52,8 +52,8 @@ export class ClientGate {
   }
 
   /**
-   * Delays client calls until `ended` resolves, which must take seconds at most. If it resolves to false, the calls are
-   * refused. Health checks are unaffected.
+   * Delays client calls until `ended` resolves. The caller must resolve it within seconds: to true to run the calls, or
+   * to false to refuse them. Health checks are not delayed.
    */
   delayCallsUntil(ended: Promise<boolean>): void {
     this.#delayUntil = ended.then((mayServe) => {

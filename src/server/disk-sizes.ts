@@ -5,7 +5,7 @@ export async function freeDiskBytes(system: System, directory: string): Promise<
   return (await system.diskSize(directory))?.freeBytes ?? null;
 }
 
-/** Resolves to the space that would be free without the files in `directory`. What cannot be measured counts as 0. */
+/** Resolves to the disk's free space plus the size of `directory`. A size that cannot be measured counts as 0. */
 export async function freeBytesWithoutDirectory(system: System, directory: string): Promise<number> {
   return (await system.directoryBytes(directory)) + ((await freeDiskBytes(system, directory)) ?? 0);
 }

@@ -19,7 +19,10 @@ import type { MemberProcess } from "./options.ts";
 import { GrpcLink } from "../routing/grpc-link.ts";
 import type { System } from "./system.ts";
 
-/** The most entries in one AppendEntries: enough for one fsync of a fast disk, yet read and stored within a heartbeat. */
+/**
+ * The entry limit of one AppendEntries. A batch is large enough to make good use of an fsync on a fast disk, and small
+ * enough to be read and stored within one heartbeat interval.
+ */
 const MAX_BATCH_ENTRIES = 1024;
 /**
  * The size limit of one AppendEntries. A follower acknowledges it only once it has fully arrived. That takes 2 s at 1
@@ -99,7 +102,7 @@ export function engineParts(
   };
 }
 
-/** Returns a function that gives the "host:port" at which this server reaches another one; null if that is no member. */
+/** Returns a function that maps a member id to the "host:port" to dial, or to null for an unknown id. */
 function memberAddresses(node: Node, addresses: Addresses): (id: MemberId) => string | null {
   return (id) => {
     const member = memberOf(node.status().configuration, id);

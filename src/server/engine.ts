@@ -1,6 +1,6 @@
 /**
- * Creates the Raft node and the components that run without any client, as the second stage of a start. The simulator
- * uses this too.
+ * Creates the Raft node, request routing, the storage quota and automatic compaction. A starting member does this after
+ * it has opened its files. The simulator runs the same code.
  */
 import type { Config } from "../base/config/config.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";

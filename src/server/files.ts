@@ -1,4 +1,4 @@
-/** The first stage of serving: repairs the files of a member if necessary, and opens them. */
+/** Opens the files of a starting member, and repairs them if necessary. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
 import { logFileBytes } from "../engine/node/maintenance/disk-policy.ts";

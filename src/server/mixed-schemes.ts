@@ -16,8 +16,8 @@ import { msUntilNextPoll, type Clock } from "../base/clock.ts";
 
 const CONNECTION_REFILL_INTERVAL_MS = 100;
 /**
- * An https member opens idle connections to http peers, which use them to call back. An unused one is replaced after
- * this time, because it would not notice that the peer's machine has restarted.
+ * How long an https member keeps an unused connection open for an http peer to call back on. It then opens a new one,
+ * because an idle connection does not detect a reboot of the peer's machine.
  */
 const IDLE_REVERSE_CONNECTION_TTL_MS = 3000;
 
@@ -26,7 +26,7 @@ interface Member {
   readonly id: MemberId;
   readonly clusterId: string;
   readonly members: Members;
-  /** The port for the other members. */
+  /** This member's peer port. */
   readonly port: number;
   readonly isTls: boolean;
   readonly authenticator: Authenticator;
@@ -64,8 +64,8 @@ function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortS
   /** The connections offered to http peers and not yet used, with each peer's address. */
   const open = new Map<ByteStream, string>();
   /**
-   * The addresses of the peers to which this member opens reverse connections. A peer whose URL has changed to https
-   * stays in the set until it stops.
+   * The addresses of the peers to which this member opens reverse connections. A peer whose listed URL changes to https
+   * stays in the set until its process stops.
    */
   const targets = new Set<string>();
   const offer = (address: string): void => {
@@ -89,7 +89,8 @@ function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortS
     for (const event of ["error", "end", "close"]) connection.on(event, ended);
     connection.once("data", (bytes: Buffer) => {
       open.delete(connection);
-      // An http peer has no certificate, so it is trusted because this member has dialled its listed URL.
+      // The http peer has no certificate. It is trusted anyway, because this member opened the connection to the peer's
+      // listed URL.
       member.authenticator.treatAsServer(connection);
       member.serve(connection);
       connection.emit("data", bytes);
@@ -102,7 +103,7 @@ function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortS
     for (const { address } of plain) targets.add(address);
     for (const address of targets) {
       const count = [...open.values()].filter((each) => each === address).length;
-      // Open only one connection while none is open, because the peer may be down.
+      // If no connection to the peer is open, the peer may be down, so try just one.
       for (let missing = count === 0 ? 1 : MAX_REVERSE_CONNECTIONS - count; missing > 0; missing--)
         offer(address);
     }

@@ -1,12 +1,12 @@
 /**
- * The open ports of a member's process. A port that has opened stays open until the member ends (rule P22). Each stage of a start only
- * replaces the server behind it, also for the connections that exist.
+ * Manages a member's listening ports. Once opened, a port stays open until the member stops (rule P22). Each startup
+ * stage only replaces the port's RPC handlers, for both new and existing connections.
  *
- *   waiting     the member has no usable files yet (lifecycle/steps/new-server.ts). Probes and other members get answers.
- *   starting    it has its services (ports.ts), and looks for its leader.
- *   ready       it serves clients. A member with intact files begins in this stage.
+ *   waiting     The member has no usable files yet (lifecycle/steps/new-server.ts). It answers health checks and peers.
+ *   starting    The member has created its services (ports.ts), and is looking for its leader.
+ *   ready       The member serves clients. A member with intact files begins in this stage.
  *
- * As at etcd, a client's call is held until the member is ready. Its rights are checked then.
+ * As in etcd, a client's call is queued until the member is ready, and is authorized only then.
  */
 import { RpcServer, type GrpcPort, type RpcServerOptions } from "../api/rpc-server.ts";
 import { defined } from "../base/assert.ts";
@@ -25,8 +25,8 @@ import type { System } from "./system.ts";
  */
 const CLIENT_PORT_MAX_QUEUE_MS = 30_000;
 /**
- * The longest that a client's call at the peer port is queued while the member starts. It is short, because this port
- * accepts gRPC connections at once, so only an error makes clients fail over.
+ * How long a client's call may be queued at the peer port while the member starts. The limit is short because the
+ * client's connection has succeeded, so the client tries another member only after the call fails.
  */
 const PEER_PORT_MAX_QUEUE_MS = 2000;
 /**
@@ -59,7 +59,10 @@ export class OpenPorts {
     return this.#ports.values().some((port) => port.isQueueingCalls);
   }
 
-  /** Returns a port by its position among those of its kind. Port numbers cannot be the key, because several may be 0. */
+  /**
+   * Returns the peer or client port with index `position`, and creates it if necessary. Ports are not keyed by port
+   * number, because several may be configured as port 0.
+   */
   portAt(kind: "peer" | "client", position: number): ListeningPort {
     return this.#ports.getOrInsertComputed(
       `${kind} ${position}`,
@@ -103,7 +106,7 @@ export class ListeningPort {
     return this.#stage !== "ready";
   }
 
-  /** Creates a server to pass to `serve`. The port keeps the TLS settings and limits of its first server. */
+  /** Creates an RPC server to pass to `serve`. Its TLS settings and limits apply only if it is the first server on this port. */
   newServer(options: RpcServerOptions, gate: ClientGate | null = null): RpcServer {
     const shared: GrpcPort = {
       serve: (connection) => this.#transport?.serve(connection),
@@ -121,7 +124,10 @@ export class ListeningPort {
     return server;
   }
 
-  /** Lets `server` take the calls from now on, and opens the port unless it is open. Resolves and rejects as `Listener.listen`. */
+  /**
+   * Routes all further calls to `server`, and opens the port if necessary. Resolves to the bound port number, or
+   * rejects if the port cannot be opened.
+   */
   serve(server: RpcServer, { hosts, port }: ListenAddress, stage: Exclude<Stage, "ready">): Promise<number> {
     const options = defined(this.#optionsByServer.get(server), "the server was made for this port");
     this.#current = { server, options };
@@ -175,8 +181,9 @@ export class ListeningPort {
   }
 
   /**
-   * Returns whether a call must be queued until the member is ready. That includes a stream that multiplexes many
-   * calls, which would otherwise stay bound to the startup handlers. Its client makes ordinary calls meanwhile.
+   * Returns whether a call must be queued until the member is ready. Besides client calls, this applies to multiplexed
+   * streams, which carry many calls and would otherwise keep using the startup handlers. While such a stream is queued,
+   * the caller sends ordinary calls instead.
    */
   #shouldQueue(call: ServerCall, path: string): boolean {
     if (!this.isQueueingCalls) return false;

@@ -1,4 +1,7 @@
-/** Carries out the steps of a member that does not serve yet (model/step.ts). steps/ has the protocol of each. */
+/**
+ * Executes the startup steps that `decide` chooses, such as join or bootstrap. The steps are declared in model/step.ts,
+ * and implemented in steps/.
+ */
 import type { Handlers } from "../../api/rpc-server.ts";
 import { defined, unreachable } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
@@ -150,8 +153,8 @@ export class StepRunner {
   }
 
   /**
-   * Warns that the member joins or rejoins although its flags did not ask for it. `way` is null for a new learner,
-   * which has lost nothing.
+   * Warns that the member joins or rejoins although its flags did not ask for that. Pass null as `way` for a new
+   * learner: it is expected to have no data, so it needs no such warning.
    */
   #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, asksForRestore } = this.#options;
@@ -247,7 +250,7 @@ export class StepRunner {
     const own = requireOwnFiles(facts);
     const server = this.#member.server();
     const { backupPath, archive, bump } = asAutomaticIntent(facts.intent).origin;
-    // Before a recovery order sets files in use aside, check that the backup which replaces them is readable.
+    // These files are still in use, so check that the backup is readable before they are set aside for a restore.
     if (isActiveMembership(own) && backupPath !== null) {
       await this.#attemptRecoveryOrder(recoveryOrderText(facts), async () => {
         const backup = await openBackup(server, archive ?? backupPath, bump, this.#options.stop);
@@ -278,7 +281,8 @@ export class StepRunner {
       await checkDisk(server);
       if (hasPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
     } else if (intent.force !== null) {
-      // Ignore --force-new-cluster: a new member's flags may have been copied from the forced survivor.
+      // Ignore --force-new-cluster on a member without data. Its flags may have been copied from the member that forced
+      // the new cluster.
       await new ForcedStartMarker(fs, stateDirectory, id).ignoreFlagAtFirstStart(server.log);
     }
     await create(server);

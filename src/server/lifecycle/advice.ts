@@ -220,8 +220,8 @@ function unreachableMembersText({ members, isMajorityUnreachable, remedy }: Reco
 }
 
 /**
- * Returns advice on forcing versus restoring for a member without --auto-join; "" unless it has no leader and knows of
- * an archive.
+ * Returns advice on whether to force a new cluster or to restore a backup, for a member without --auto-join. Returns ""
+ * unless the member has had no leader for a while and knows of a backup archive.
  */
 export function manualRecoveryAdviceText({ local, leaderlessMs }: Facts): string {
   const own = ownReplicaState(local);
@@ -321,8 +321,8 @@ function sendBackupInstructions(
 }
 
 /**
- * Explains how to give a recovery order. Uses kubectl on Kubernetes, because a pod cannot know the Helm command of its
- * installation.
+ * Returns the instructions with which the operator gives a recovery order. On Kubernetes they use kubectl instead of
+ * Helm, because a pod does not know the Helm arguments that it was installed with.
  */
 function recoveryOrderInstructions(
   intent: AutomaticIntent,

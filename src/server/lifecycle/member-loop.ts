@@ -30,7 +30,10 @@ import { checkFlagsAgainstFiles } from "./steps/refusing.ts";
 const RETRY_MS = 1000;
 /** The poll interval for waits that end by themselves within seconds. */
 const SHORT_RETRY_MS = 200;
-/** While a startup action waits for other members, it is checked at this interval whether it is still the right action. */
+/**
+ * How often `decide` is called again while a startup action waits for other members. The action is aborted if the
+ * decision has changed.
+ */
 const DECISION_RECHECK_INTERVAL_MS = 2000;
 /** The delay before the process restarts after a failed start. A retry needs a new process, because files may still be open. */
 const RESTART_DELAY_MS = 30_000;
@@ -127,7 +130,7 @@ class MemberLoop {
   async #runAction(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
     await this.#stepRunner.run(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
-    // Keep the new membership status in memory too, because a full disk may have failed to store it.
+    // Keep the new membership status in memory too, because writing it may have failed on a full disk.
     if (step.kind === "giveUp") this.#learnedFileState = { standing: step.standing };
     else if (step.kind !== "refuseOrder") {
       this.#learnedFileState = {};
@@ -158,7 +161,7 @@ class MemberLoop {
 
   /**
    * Bootstraps a cluster. If an existing cluster contacts this member meanwhile, the bootstrap pauses until `decide`
-   * has chosen it again.
+   * confirms that it should continue.
    */
   async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
     const { incomingClusterCalls } = this.#member;
@@ -269,8 +272,9 @@ class MemberLoop {
   }
 
   /**
-   * Resolves to whether a failed start should be retried, because a running cluster lists this member and may accept it
-   * later. That cluster may have become reachable only after the failed decision.
+   * Resolves to whether an empty member should retry its failed start. A retry helps if a running cluster lists the
+   * member, and may accept it later. Such a cluster may only just have become reachable, so this may survey the peers
+   * again.
    */
   async #mayRejoinLater(intent: ManualIntent, error: RaftKvError, failed: Decision | null): Promise<boolean> {
     if (

@@ -1,4 +1,7 @@
-/** Tells the operator of a member that cannot serve what to do. That depends on the other members, so they are asked first. */
+/**
+ * Builds the operator's advice for a member that cannot serve. The right advice depends on the rest of the cluster, so
+ * the other members are first asked for their status.
+ */
 import { resolve } from "node:path";
 import { isCorruptionError, nullIfExpected } from "../../base/errors.ts";
 import {
@@ -147,8 +150,8 @@ function firstStartAdvice(id: MemberId): string {
 }
 
 /**
- * Returns the commands that back up this member's data. A shared directory is split first, or `snapshot save` might
- * pick another member.
+ * Returns the commands that back up this member's data. If several members share the directory, the commands first move
+ * this member's files out, because `snapshot save` might otherwise pick another member's.
  */
 async function backupAdvice({ options: { id, stateDirectory }, system }: MemberProcess): Promise<string> {
   if ((await listServers(system.fileSystem(), stateDirectory)).length === 1)
@@ -172,7 +175,7 @@ async function gatherAdviceContext(
     .map((member) => server.addresses.dialAddress(member));
   const situation = await surveyRunningCluster(server, [...new Set([...contacts, ...listed, ...hinted])], id);
   if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;
-  // cluster.json shows that a frontend supervises these members, so the suggested commands go to it.
+  // cluster.json shows that a frontend supervises these members, so the suggested commands use the frontend's address.
   const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });
   return {
     members: Array.from(situation.members, (member) => ({ ...member, supervised: true })),

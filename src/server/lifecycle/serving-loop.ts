@@ -1,6 +1,6 @@
 /**
- * Calls `decide` periodically while a member serves. A step that changes the data files ends the process, and is
- * carried out at the next start. A follower that has a leader sends no surveys: the leader does.
+ * Calls `decide` periodically while a member serves. If the chosen step would change the data files, the process
+ * restarts and carries out the step at startup. While the cluster has a leader, only the leader surveys the peers.
  */
 import { notifyListedMember } from "../../api/peer/peer-check.ts";
 import { assert, defined } from "../../base/assert.ts";
@@ -40,8 +40,8 @@ const POLL_MS = 1000;
 const LEADER_SURVEY_INTERVAL_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
 /**
- * How long the platform's state is cached, in case its watch fails silently. The leader needs it fresher, because
- * departing members wait only 20 s to be removed.
+ * The maximum age of the cached platform state, in case the watch on the platform fails silently. The leader's limit is
+ * lower, because it must notice a scale-down within the 20 s that a stopping member waits for its removal.
  */
 const LEADER_PLATFORM_CACHE_TTL_MS = 10_000;
 const FOLLOWER_PLATFORM_CACHE_TTL_MS = 60_000;
@@ -133,8 +133,8 @@ export class ServingLoop implements MemberSupervision {
     const { clock } = this.#server.system;
     const own = this.#replicaState();
     const isForced = this.#ownFiles.formerClusters.length > 0;
-    // A forced cluster or a sole voter also surveys addresses outside its membership. A competing forced cluster could
-    // run there, or the real cluster if these files are an old copy.
+    // Two kinds of member also survey addresses outside their configuration. A member of a forced cluster looks for a
+    // competing forced cluster. A sole voter looks for its real cluster, in case its files are an old copy.
     const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
     const isDue = clock.nowMs() >= this.#nextSurveyAtMs || (looksFurther && isOnlyVoter(own));
     const asksPeers = own.leaderId === null || (isLeading(own) && isDue);
@@ -158,8 +158,8 @@ export class ServingLoop implements MemberSupervision {
   }
 
   /**
-   * Handles a survey answer. If a different server answers at a member's address, tells it by a Claim RPC that this
-   * cluster lists the address. Returns whether the answering server's cluster has replaced this one.
+   * Returns whether a survey answer shows that this member's cluster has been replaced. Also sends a Claim RPC if an
+   * unexpected server has answered at a member's address, to tell that server that this cluster lists the address.
    */
   #handleSurveyAnswer(answer: SurveyAnswer): boolean {
     const { clusterId } = this.#ownFiles;
@@ -177,8 +177,8 @@ export class ServingLoop implements MemberSupervision {
   }
 
   /**
-   * Carries out a decision. Resolves to why the process must start again; null if it need not. Rejects if a member with
-   * a manual intent must end.
+   * Carries out a decision. Resolves to the reason for restarting the process, or to null to keep serving. Rejects if
+   * the member must exit, which happens only without --auto-join.
    */
   async #runStep({ step, facts }: Decision): Promise<string | null> {
     const { gate, options, incidents } = this.#server;

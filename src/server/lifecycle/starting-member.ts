@@ -1,4 +1,7 @@
-/** A member's process before it serves: its ports, its answers to peers, and the components for its provisional id. */
+/**
+ * Holds the state of a member that is not serving yet: its open ports, the status that it reports to peers, and
+ * components such as its logger and metrics.
+ */
 import type { ServerStatus } from "../../../proto/raft.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -30,13 +33,13 @@ export class StartingMember {
   readonly addresses: readonly string[];
   unwatchCertificates: () => void = () => {};
   /**
-   * Whether peers may read this member's files. Set while a recovery order declares this member lost: a survivor that
-   * runs release 0.5 has no other way to compare their logs.
+   * Whether peers may read this member's files. Set while a recovery order declares this member lost. The member that
+   * forces the new cluster must compare the two logs, and release 0.5 can do so only by reading the files.
    */
   servesFilesToPeers = false;
   #id: MemberId;
   #process: MemberProcess | null = null;
-  /** The state reported to peers; null while a step uses the ports, or they are closed. */
+  /** The state reported to peers. Null while the ports are closed, or are being used by a startup step such as a bootstrap. */
   #reportedState: PeerState | null = null;
   #waitReason = "it is looking for its cluster";
 
@@ -58,7 +61,8 @@ export class StartingMember {
       this.unwatchCertificates();
       this.#id = id;
       this.#process = createMemberComponents({ ...this.options, id }, this.ports, this.incomingClusterCalls);
-      // Watch for renewed certificates already: with an expired one, the start could wait for peers for ever.
+      // Reload renewed certificates even during startup. Otherwise a member with an expired certificate could wait for
+      // its peers forever.
       this.unwatchCertificates = this.#process.certificates.start();
     }
     return this.#process;
@@ -79,7 +83,10 @@ export class StartingMember {
     return { ...this.process(id), ...listening, fs: reserve.wrapFileSystem(fs), stateDirectory, id };
   }
 
-  /** Reports `peerState` to peers, and opens the ports if necessary. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
+  /**
+   * Starts answering surveys with `peerState`, and opens the ports if necessary. `why` is shown in errors such as
+   * "server 1 waits: <why>". Rejects with RaftKvError "io" if a port cannot be opened.
+   */
   async reportStateToPeers(
     peerState: PeerState,
     further: PeerHandlers,

@@ -4,7 +4,10 @@ import type { MemberProcess } from "../options.ts";
 const AWAITING_STANDBY_MESSAGE =
   'a new cluster with --await-standby serves when "raftkv follow run" has claimed it, at a peer port';
 
-/** Refuses clients of an unused cluster, because one write would keep it from becoming a standby. Call it before the ports open. */
+/**
+ * With --await-standby, refuses client calls until the new cluster has become a standby. Only an unused cluster can
+ * become one, so a single client write would prevent it. Call this before the ports open.
+ */
 export function refuseClientsUntilStandby(
   { options, gate, log }: MemberProcess,
   { machine, onApplied }: Engine,

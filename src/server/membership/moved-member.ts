@@ -28,8 +28,8 @@ export async function announceNewPeerUrl(
   stop: AbortSignal,
 ): Promise<void> {
   /**
-   * This member's listed address, once a server with its id has answered there, so that no move needs reporting. If
-   * that server is a duplicate process, own-address.ts stops this one.
+   * The listed address at which a server with this member's id has answered. Since that address works, no new URL needs
+   * announcing. If the answer came from another process, own-address.ts stops this process as a duplicate.
    */
   let answeredAt: string | null = null;
   let hasWarned = false;
@@ -60,8 +60,8 @@ export async function announceNewPeerUrl(
 }
 
 /**
- * Returns the peer URL that this member should report to the others. Returns null if the cluster already lists one of
- * its URLs, or peers could reach none of them.
+ * Returns the peer URL that this member should announce. Returns null if the cluster already lists one of the URLs in
+ * `own`, or if all of them are wildcard or loopback addresses that peers cannot reach.
  */
 function unlistedUrl(own: readonly ServerUrl[], listed: readonly ServerUrl[]): ServerUrl | null {
   if (own.some((url) => listed.map(formatAddress).includes(formatAddress(url)))) return null;

@@ -1,4 +1,7 @@
-/** Checks that a member is the process which responds at its listed address. The listed address wins over any other (rule P19). */
+/**
+ * Checks that the address which the cluster lists for this member leads to this process. If two processes run as the
+ * same member, the one at the listed address continues, and the other stops (rule P19).
+ */
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll, successfulAnswers } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
@@ -112,7 +115,10 @@ function reportSwappedAddresses(
   log.warn(`${found}. DNS may be out of date. If it is not, ${advice}`);
 }
 
-/** Resolves to null unless a member of the cluster responds. */
+/**
+ * Resolves to the status of the server at `member`'s address, or to null if it does not respond or belongs to another
+ * cluster.
+ */
 async function statusAt(
   { addresses, authenticator, clusterId }: AddressCheckContext,
   member: Member,

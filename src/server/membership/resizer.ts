@@ -31,13 +31,13 @@ const STATUS_TIMEOUT_MS = 1000;
 /** How long a departing member waits for its removal after SIGTERM. Kubernetes kills the pod after 30 s. */
 const REMOVAL_TIMEOUT_MS = 20_000;
 /**
- * Removal is delayed by this time, so that the member can finish its in-flight calls. Once removed, it learns of no
- * further commit.
+ * How long the leader waits before it removes a member, so that the member can finish its in-flight calls. A removed
+ * member cannot finish them, because it no longer learns of commits.
  */
 const REMOVAL_DRAIN_DELAY_MS = 3000;
 /**
- * A learner within this many entries counts as caught up, because under load it always lags. Raft checks its pace again
- * before promotion.
+ * A learner that lags by at most this many entries counts as caught up, because under load it always lags a little. The
+ * Raft core makes its own check before it promotes the learner.
  */
 const MAX_LEARNER_LAG_ENTRIES = 4096;
 
@@ -59,8 +59,8 @@ export class Resizer {
   readonly #formerClusters: readonly string[];
   #membershipRecord: MembershipRecord;
   /**
-   * These two functions let the member accept client calls again, which it refuses while it joins or leaves. Each is
-   * null if calls were not refused for that reason.
+   * Callbacks that reopen the client gate, which is closed while the member joins or leaves. Each is null unless the
+   * gate was closed for that reason.
    */
   #acceptClientsAfterJoin: (() => void) | null = null;
   #acceptClientsIfStaying: (() => void) | null = null;
@@ -69,7 +69,7 @@ export class Resizer {
   #isPlatformDown = false;
   #nextVoterWarningAtMs: number | null = null;
 
-  /** A member that has never served refuses client calls from now on, until it has joined. */
+  /** If the member has never served, closes the client gate until it has joined. */
   constructor(
     server: MemberProcess,
     autoJoin: AutoJoin,
@@ -116,8 +116,8 @@ export class Resizer {
   }
 
   /**
-   * Resolves when the member may stop after SIGTERM. A member that is being scaled away keeps voting until the cluster
-   * has shrunk, because the removals may need it for a majority. `drain` sends its clients to other members.
+   * Resolves when the member may stop after SIGTERM. During a scale-down, a departing member keeps voting until the
+   * cluster has shrunk, because the removals may need its vote to commit. `drain` sends its clients to other members.
    */
   async waitForScaleDownRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
     const clock = this.#clock;
@@ -174,8 +174,8 @@ export class Resizer {
   }
 
   /**
-   * Recreates a missing cluster record, after a majority has confirmed that this is the live cluster and not a leftover
-   * volume.
+   * Recreates the platform's cluster record if it is missing. A linearizable read first confirms that a majority
+   * follows this leader, so that a leftover volume is not recorded as the live cluster.
    */
   async #recreateClusterRecord(): Promise<void> {
     const { clusterId } = this.#membershipRecord;
@@ -191,9 +191,11 @@ export class Resizer {
   }
 
   /**
-   * Stores the index of a configuration with several voters in the platform's cluster record, so that an old copy of
-   * the first voter cannot start alone. Resolves to whether the index is stored. It waits for the configuration to be
-   * committed, or the first voter's current files could be taken for an old copy.
+   * Records on the platform the log index at which the cluster had several voters. A member that later starts as the
+   * sole voter with an older configuration can then tell that its files are outdated. Resolves to whether the index is
+   * recorded.
+   *
+   * Only a committed index is recorded, because even up-to-date files may lack an uncommitted entry.
    */
   async #recordMultiVoterIndex(view: PlatformState | null): Promise<boolean> {
     const { platform } = this.#autoJoin;
@@ -257,8 +259,9 @@ export class Resizer {
     });
     const view = await this.#readPlatform();
     const change = nextResize(members, id, this.#desiredSizeOf(view));
-    // Before promoting the third voter, store on the platform that the cluster has grown. From then on writes can
-    // commit without the first voter, whose old files must no longer start alone.
+    // Before promoting the third voter, record on the platform that the cluster has grown. With three voters, writes
+    // can commit without the first one. Those writes would be lost if it later started alone from an old copy of its
+    // files.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#recordMultiVoterIndex(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;

@@ -1,7 +1,7 @@
 /**
  * Decides how an --auto-join cluster reaches its desired size, one change at a time (rule M9).
  *
- * Example: five healthy voters, 0 to 4, are scaled to 3 while 4 leads. It transfers leadership to 0, which removes 4
+ * Example: five healthy voters, 0 to 4, are scaled to 3 while 4 leads. Member 4 transfers leadership to 0, which removes 4
  * and then 3.
  */
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
@@ -73,8 +73,8 @@ export function nextResize(
 }
 
 /**
- * Returns whether a new member may begin to serve clients. It waits until there are enough voters to give writes the
- * redundancy of the desired cluster size.
+ * Returns whether a new member may begin to serve clients. If the platform wants three or more members, this member
+ * must be one of at least three voters, so that even the first writes survive a failure.
  */
 export function mayServeClients(isVoter: boolean, voters: number, size: WantedSize): boolean {
   if (size === Infinity || (isVoter && voters >= MIN_VOTERS_FOR_REJOIN)) return true;

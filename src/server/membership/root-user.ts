@@ -1,8 +1,8 @@
 /**
- * Gives a new cluster the user root, and enables authentication, before it serves clients (ETCD_ROOT_PASSWORD).
+ * Creates the user root and enables authentication before a new cluster serves clients (ETCD_ROOT_PASSWORD).
  *
- * The next step follows from the replicated state alone. So any leader continues the work of another one, and a cluster whose
- * authentication was disabled later stays that way.
+ * Each setup step is chosen from the replicated state alone. A new leader can therefore finish an interrupted setup,
+ * and the setup does not run again if an operator later disables authentication.
  */
 import { Passwords } from "../../auth/passwords.ts";
 import { describeError } from "../../base/errors.ts";
@@ -23,8 +23,8 @@ const AUTH_REQUIRED_MESSAGE =
   'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
 
 /**
- * Implements --require-auth: refuses clients while authentication is disabled, as it may be in existing, restored or
- * standby data. Call it before the ports open.
+ * Implements --require-auth: refuses clients while authentication is disabled. That can happen if the data already
+ * existed, was restored, or was copied to a standby. Call this before the ports open.
  */
 export function refuseClientsWhileAuthDisabled(
   { options, gate, log }: MemberProcess,

@@ -1,8 +1,10 @@
 /**
- * A member that was down or cut off may have missed AuthEnable, or the revocation of a right. Catching up needs a leader, and can take
- * minutes. Until then, the member asks the other members for their users, and checks its clients against the newest (rule B12).
+ * Authorizes clients against the peers' newest users and roles until this member has caught up (rule B12). A member
+ * that was down or partitioned may have missed AuthEnable or a revoked permission, and catching up needs a leader and
+ * can take minutes.
  *
- * These users stay in memory: after a majority was rolled back, they may be from a history that the log never reaches.
+ * The fetched users are never written to disk. If a majority's disks were rolled back, those users may come from
+ * entries that are no longer in the cluster's log.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
@@ -16,7 +18,10 @@ import { otherMembersOf } from "../peer-watch.ts";
 import type { Services } from "../services.ts";
 import { decodeUsers } from "../lifecycle/steps/first-users.ts";
 
-/** The timeout for a peer's answer, and so the longest that unreachable peers delay clients after a start. */
+/**
+ * The timeout for a peer's answer. Client calls wait for these answers at startup, so an unreachable peer delays them
+ * by at most this long.
+ */
 const ANSWER_TIMEOUT_MS = 2000;
 const POLL_MS = 500;
 const LEADER_POLL_MS = 50;
@@ -39,7 +44,10 @@ export class UsersWatch {
   readonly #firstPollDone = Promise.withResolvers<boolean>();
   readonly #usersByPeer = new Map<MemberId, PeerUsersReply["users"]>();
   #isPollingPeers = false;
-  /** An authentication state that rejects every client, used while a peer withholds its users. */
+  /**
+   * An authentication state that rejects every client. Used while a peer reports that authentication is enabled, but
+   * refuses to send its users.
+   */
   #denyAllAuth: AuthState | null = null;
 
   constructor(server: MemberProcess, { node, machine }: Engine, services: Services, clusterId: string) {
@@ -114,7 +122,7 @@ export class UsersWatch {
     if (status.clusterId !== this.#clusterId) return null;
     const isLeader = status.role === "leader";
     if (check.users !== "") return { isLeader, users: decodeUsers(check.users, address) };
-    // Ignore `authEnabled` from a peer that is not ahead: it may have missed AuthDisable.
+    // Ignore `authEnabled` unless the peer's log is ahead of this member's. A lagging peer may have missed AuthDisable.
     const mayBeAhead = status.lastLogIndex > this.#machine.appliedIndex;
     return { isLeader, users: check.authEnabled && mayBeAhead ? "withheld" : null };
   }

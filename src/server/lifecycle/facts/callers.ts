@@ -1,8 +1,9 @@
 /**
- * Tracks the calls that this process receives from existing clusters (rule P19). A member's flags may name none of its
- * current peers, so the cluster has to find the member. If an empty server, or one of another cluster, answers at a
- * member's address, the cluster sends it a membership notice: the Claim RPC, which says "this address is one of my
- * members".
+ * Tracks the calls that this process receives from existing clusters (rule P19).
+ *
+ * A member's flags may name none of its current peers, so the cluster has to find the member. The cluster calls the
+ * member's address, and may reach a server that is empty or belongs to another cluster. It then sends that server a
+ * membership notice: the Claim RPC, which means "this address is one of my members".
  */
 import type { ClaimArgs } from "../../../../proto/raft.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
@@ -22,8 +23,8 @@ import type { Incidents } from "../../recording/incidents.ts";
 import type { Intent } from "../model/intent.ts";
 
 /**
- * After a Raft message from an unknown cluster, how long to wait for its Claim RPC, which says that it lists this
- * address as a member. A leader sends one every five seconds; releases before 0.4 send none.
+ * How long to wait for a membership notice (Claim RPC) after an unknown cluster has sent a Raft message. A leader sends
+ * the notice every five seconds, but releases before 0.4 never send it.
  */
 const MEMBERSHIP_NOTICE_TIMEOUT_MS = 12_000;
 
@@ -51,10 +52,11 @@ export class IncomingClusterCalls {
   }
 
   /**
-   * Returns the id of a cluster that has recently sent Raft messages here, but not yet its member list (the Claim RPC);
-   * otherwise null. Such a cluster blocks a bootstrap, but only for a while, because stale DNS may have misdirected the
-   * messages. If a single member restores a backup, the block never expires, because the restored cluster would not
-   * stop for the existing one later.
+   * Returns the id of a cluster that has sent Raft messages here but no member list (Claim RPC) yet, or null. This
+   * server may belong to that cluster, so it must not bootstrap a new one.
+   *
+   * The block normally expires, because stale DNS may have misdirected the messages. It never expires for a restore
+   * into a single-member cluster: once restored, that cluster would keep serving even if the existing one called again.
    */
   clusterBlockingBootstrap(intent: Intent): string | null {
     const call = this.#lastRaftMessage;

@@ -1,11 +1,13 @@
 /**
- * Lets --force-new-cluster act once.
+ * Makes --force-new-cluster take effect only once.
  *
- * A service manager starts a server with the same flags every time. If the flag acted at each start, it would take the server out of
- * the cluster that has since grown around it. So it acts only if the previous start did not have it (rule B6). An empty file records that:
- * it is durable before the server serves, and a start without the flag deletes it.
+ * A service manager starts a server with the same flags every time. If the flag took effect at each start, it would cut
+ * the server off from the members that have joined since. So the flag is ignored if the previous start also had it
+ * (rule B6). An empty marker file records a start with the flag, and is synced before the server serves. A start
+ * without the flag deletes the file.
  *
- * A refusal lasts in the same way, with its reason in that file. A retry would otherwise succeed as soon as the other members are down.
+ * If the flag is refused, the file holds the reason, and later starts refuse the flag too. Otherwise an automatic
+ * restart would force a new cluster as soon as the other members were down.
  */
 import { dirname } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
@@ -42,7 +44,7 @@ export class ForcedStartMarker {
       throw this.#refusalError(`it waits for an operator, because an earlier start found that ${why}`);
   }
 
-  /** Records the refusal, and rejects with it. */
+  /** Saves the reason for refusing --force-new-cluster in the marker file, and then rejects with "failedPrecondition". */
   async refuse(why: string): Promise<never> {
     await this.set(why);
     throw this.#refusalError(why);

@@ -73,8 +73,8 @@ export class FactCollector {
     const unasked = this.decideFromSurvey(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
-    // Just before serving, read the platform even if it is backing off after a failure. A sole voter waits only briefly
-    // for the platform's cluster record, and must not miss it.
+    // Platform reads normally back off after a failure. Skip that backoff just before serving, because a sole voter
+    // waits only briefly to learn which cluster id the platform has recorded.
     const isAboutToServe = local.kind === "files" && local.phase === "opened";
     const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
     return this.decideFromSurvey(local, await this.survey(local, wanted));
@@ -94,8 +94,8 @@ export class FactCollector {
       waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
-    // Forget that another cluster has listed this address as its member. That cluster repeats its Claim RPC as long as
-    // this is true.
+    // A Claim RPC, in which another cluster lists this address as its member, counts for one decision only. That
+    // cluster sends the RPC again as long as it lists the address.
     if (local.kind === "files" && local.phase === "serving")
       this.#rememberedFacts = { ...this.#rememberedFacts, addressListedByCluster: null };
     return { step: decide(facts), facts };
@@ -184,8 +184,8 @@ export class FactCollector {
   }
 
   /**
-   * Resolves to whether this member was removed. A majority must confirm it: a deposed leader may not know the member,
-   * and an uncommitted removal can be undone.
+   * Resolves to whether this member was removed from its cluster. Only a leader that a majority confirms is trusted,
+   * because a deposed leader may have an outdated member list, and an uncommitted removal can be undone.
    */
   async #isRemoved(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
     const cluster = groupPeersByCluster(peers).find(({ clusterId }) => clusterId === local.clusterId);

@@ -1,11 +1,12 @@
 /**
- * What a member with --auto-join knows about its files, and where it keeps those that it has given up.
+ * Stores the membership status of a member with --auto-join, and sets aside the files that it no longer uses.
  *
  *   raftkv-standing.json          a `MembershipRecord`. It counts only for the files that it names
  *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here
  *   raftkv-replaced-CLUSTER-N/    any other files. They may have the last copy of writes, so only an operator deletes them
  *
- * Such a directory is laid out as a data directory. Its name ends with ".tmp" until it has all files, so that a start finishes the move.
+ * Both kinds of directory have the layout of a data directory. The name ends with ".tmp" until all files have been moved,
+ * so that the next start can finish an interrupted move.
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
@@ -52,7 +53,7 @@ function parseMembershipRecord(bytes: Uint8Array | null): MembershipRecord | nul
   }
 }
 
-/** Stores the membership status durably. New files get their status before they are created. */
+/** Stores the membership status durably. For a new member, call this before its other files are created. */
 export async function writeMembershipRecord(
   { fs, stateDirectory }: StateLocation,
   mark: MembershipRecord,
@@ -65,8 +66,8 @@ export async function writeMembershipRecord(
 }
 
 /**
- * Moves the member's files into a subdirectory, and resolves to its path. `own` is null for the remains of an
- * interrupted creation.
+ * Moves the member's files into a subdirectory, and resolves to that subdirectory's path. `own` is null if the files
+ * are incomplete because their creation was interrupted.
  */
 export async function setMemberFilesAside(
   location: StateLocation,
@@ -83,7 +84,10 @@ export async function setMemberFilesAside(
   return target;
 }
 
-/** Resolves to a cluster whose files were set aside here, with the members that were running then; null if there is none. */
+/**
+ * Looks for set-aside files in the state directory. Resolves to their cluster's id and the peer addresses saved with
+ * them, or to null if there are no such files.
+ */
 export async function findSetAsideCluster({
   fs,
   stateDirectory,

@@ -6,7 +6,7 @@
  *   server_N.forced           the previous start was told to force a cluster (force-mark.ts)
  *   server_N/damage-found     a running member has found damage
  *   server_N/retired          the member has rejoined with other files
- *   server_N/other-history    the cluster that goes on has another history. The file has the reason, or is empty
+ *   server_N/other-history    these files have diverged from the running cluster. The file has the reason, or is empty
  *   server_N/claimed          another cluster lists this address
  *
  * server_N/corrupt makes every reader of the data fail, so it shows as damage that is beyond repair.
@@ -98,8 +98,8 @@ async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise
 }
 
 /**
- * Recovers the member's identity from its other files when the state file is damaged. That reads the whole log, so
- * without --auto-join it is left to the later repair.
+ * Recovers the member's identity when the state file is damaged. This requires reading the whole log, so only a member
+ * with --auto-join does it here. Other members get a blank identity until their files are repaired.
  */
 async function recoverIdentity(fs: FileSystem, files: ServerFiles, intent: Intent): Promise<ServerIdentity> {
   const { serverId } = files;
@@ -136,7 +136,7 @@ export async function readLogSummary(
     lastLogTerm: last.term,
     abstains: hardState.abstainsUntil !== null,
     members: configurations[0] ?? [],
-    // The last index is an upper bound of the configuration's index, which is enough until the files are open.
+    // The configuration's real index is at most the last log index. This estimate is enough until the files are open.
     configurationIndex: last.index,
   });
   const rank = rankingFromFiles(stopped);

@@ -24,7 +24,10 @@ import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaState } from "../model/facts.ts";
 
-/** A call that fails within this time counts as refused. A connection to an unresponsive port times out after a second. */
+/**
+ * A call that fails within this time counts as a refused connection. The value is just below the connect timeout of one
+ * second.
+ */
 const CONNECTION_REFUSED_WITHIN_MS = 900;
 
 /**
@@ -49,14 +52,14 @@ export interface SurveyQuery {
   readonly contacts?: readonly string[];
   /** Members of the cluster, which are asked besides `contacts`. */
   readonly members?: Configuration;
-  /** The cluster of the caller's files, or the one that it looks for; "": none is known. */
+  /** The id of the cluster that the surveying member belongs to or wants to join; "" if unknown. */
   readonly clusterId: string;
   /** The caller's member id, which the survey skips. */
   readonly ownId: MemberId | null;
   readonly ownAddress?: string;
   /**
-   * Other addresses of the surveying member. They help to recognize its cluster, because a cluster that lists no known
-   * address is ignored.
+   * Other addresses of the surveying member. The survey ignores a cluster whose member list has no known address, and
+   * these addresses count as known.
    */
   readonly aliases?: readonly string[];
   readonly timeoutMs: number;
@@ -68,13 +71,16 @@ export interface SurveyQuery {
    *   votes      also its state file; only voters are asked
    */
   readonly detailLevel: "status" | "logs" | "patiently" | "votes";
-  /** Gets each answer as it arrives. Returning true ends the survey without the others. */
+  /** Called with each answer as it arrives. If it returns true, the survey does not wait for the remaining answers. */
   readonly onAnswer?: (answer: SurveyAnswer) => boolean;
 }
 
 export type SurveyAnswer = SurveyedPeer & {
   readonly status: ServerStatus | null;
-  /** The peer's stored state, read only for "votes". `copyEnd` is the end of its log if it is starting from copied files. */
+  /**
+   * The peer's state file, read only if `detailLevel` is "votes". For a peer that is starting from copied files,
+   * `copyEnd` is the last position in the copied log.
+   */
   readonly saved?: { readonly state: ServerState; readonly copyEnd: SnapshotPosition | null };
 };
 
@@ -123,8 +129,8 @@ async function surveyPeer(
   known: readonly string[],
 ): Promise<SurveyAnswer> {
   using remote = remoteFileSource(authenticator.privilegedDialer, address, query.clusterId, query.timeoutMs);
-  // Read the state file before the status: a peer stops abstaining after its log has grown, so the log's end must be
-  // the newer reading.
+  // Read the state file before the status. In the opposite order, the peer could catch up between the two reads, and
+  // would then appear as a voting member with its old, incomplete log.
   const state = query.detailLevel === "votes" ? await readLatestState(remote.source) : null;
   if (query.detailLevel === "votes" && state === null) return { kind: "silent", address, status: null };
   const reply = await statusOrFailure(authenticator.dialer, query, address);
@@ -180,13 +186,16 @@ async function peerStateFromStatus(
     return { ...replica, formerClusters: peer?.formerClusters ?? [] };
   }
   if (replica.last.term !== undefined || detailLevel !== "patiently") return replica;
-  // Releases before 0.5 do not report the last entry's term, so read it from the peer's log files. The oldest releases
-  // do not serve those either.
+  // Releases before 0.5 do not report the last entry's term, so read it from the peer's log files. If the peer is too
+  // old to serve its log files, the term stays unknown.
   const end = await readLogEnd(files).catch(nullIfExpected);
   return { ...replica, last: { index: replica.last.index, term: end?.term } };
 }
 
-/** Finds out a peer's state through ReadFile, because a member that is waiting with files answers no status request. */
+/**
+ * Reads a peer's state through the ReadFile RPC after its status request has failed. A member that has data but is
+ * still waiting to start answers ReadFile, but no status request.
+ */
 async function peerStateFromFiles(
   files: FileSource,
   { clusterId, detailLevel }: SurveyQuery,
@@ -194,8 +203,8 @@ async function peerStateFromFiles(
 ): Promise<PeerState> {
   const unknown: PeerState =
     failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
-  // A refused status request may also come from a waiting member, because releases before 0.5 do not say that they are
-  // starting.
+  // A peer that refuses the status request may still be waiting to start, because releases before 0.5 do not report
+  // that they are starting.
   const mayWait = failure === "starting" || (failure === "refused" && detailLevel === "patiently");
   if (!mayWait || detailLevel === "status" || detailLevel === "votes") return unknown;
   const [replica, notice, stateFile] = await Promise.all([
@@ -211,7 +220,7 @@ async function peerStateFromFiles(
   return last === null ? { kind: "starting", hasFiles: true } : minimalReplicaState(clusterId, last);
 }
 
-/** Reads a JSON text record from a peer. Resolves to null if it has none of that name. */
+/** Reads the file `name` from a peer, and parses its first record as JSON. Resolves to null if the file cannot be read. */
 export async function readRecord<T>(files: FileSource, name: string): Promise<T | null> {
   return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfExpected)) ?? "null") as T | null;
 }

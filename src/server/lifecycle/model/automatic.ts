@@ -1,21 +1,22 @@
 /**
- * The steps of a member with an automatic intent. The first matching row applies; otherwise the member waits. "Order"
- * means a recovery order (order.ts). The cluster record and the
- * wanted size come from a platform. Even a restart asks first, because nothing else keeps replaced files from running.
+ * Chooses the next step of a member with --auto-join. The first matching row applies; otherwise the member waits.
+ * An "order" is a recovery order (order.ts), and the "record" is the cluster id stored on the platform. Files are
+ * "pending" if their new cluster is not in the record yet. Even a member with intact files surveys its peers first,
+ * because its cluster may have been replaced while it was down.
  *
- *   files            the others                                                   step
- *   none             a leader lists this address                                  rejoin
- *   none             a leader does not, and the member is wanted                  apply
- *   none             no evidence of a cluster; all wanted members are empty       found on a platform, or else bootstrap
- *   in use           they show the files to be removed, replaced or outdated      giveUp
- *   pending          another cluster has got the record, or has a leader          putAway
- *   pending          the record names them, or there is none                      record
- *   given up         an empty member would rejoin or apply                        putAway
- *   in use           the record, or else a leader, names another cluster          wait
- *   in use           the order names this member as lost                          wait, until the order cannot act any more
- *   in use           the cluster goes on in spite of an order                     refuseOrder
- *   any              an order may act (verdict.ts), and is this member's job      see `stepForRecoveryOrder`
- *   in use           unless they are a copy from elsewhere, or beyond repair      serve
+ *   files       situation                                                       step
+ *   none        a leader lists this address                                     rejoin
+ *   none        the leader does not list it, but the member is wanted           apply (ask to join)
+ *   none        no evidence of a cluster, and all wanted members are empty      found on a platform, or else bootstrap
+ *   in use      the files turn out to be removed, replaced or outdated          giveUp
+ *   pending     another cluster is in the record, or has a leader               putAway
+ *   pending     the record names this cluster, or there is no record            record
+ *   given up    an empty member would rejoin or apply                           putAway
+ *   in use      the record, or else a leader, names another cluster             wait
+ *   in use      the order declares this member lost                             wait until the order is void
+ *   in use      the cluster still works despite an order                        refuseOrder
+ *   any         this member has a valid order to carry out (verdict.ts)         see `stepForRecoveryOrder`
+ *   in use      the files are not from another installation or beyond repair    serve
  */
 import { ADVISED_REVISION_BUMP, MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
@@ -47,13 +48,13 @@ import {
 } from "./verdict.ts";
 
 /**
- * How long a starting member with files waits for unreachable peers, whose answers it needs to carry out a recovery
- * order. Then it serves with its old files, because the cluster may need it for a majority.
+ * How long a starting member waits for unreachable peers whose answers it needs for a recovery order. After this time
+ * the member serves with its existing files, because the cluster may need it for a majority.
  */
 const RECOVERY_PEER_WAIT_MS = 10_000;
 /**
- * How long a sole voter waits for the platform before it starts anyway. Only the cluster record on the platform can
- * show that its files are an old copy from before the cluster grew.
+ * How long a sole voter waits for the platform before it starts anyway. Its files may be an old copy from before the
+ * cluster grew, and only the cluster record on the platform would reveal that.
  */
 const CLUSTER_RECORD_TIMEOUT_MS = 20_000;
 
@@ -67,7 +68,7 @@ export function decideAutomatic(context: DecisionContext): Step {
     return waitStep("otherCluster");
   if (isActiveMembership(local)) return decideWithFilesInUse(context, local);
   const next = stepToEnterCluster(context);
-  // Without a platform, only an operator removes a member, and it must not come back by itself.
+  // Without a platform, a removal is always the operator's decision, so the member must not join again by itself.
   if (local.standing === "removed" && context.intent.platform === null && next?.kind !== "rejoin")
     return waitStep("removed");
   if (next === null) return decideWithoutLeader(context);
@@ -121,7 +122,7 @@ function bootstrapStep(context: DecisionContext): Step {
   );
 }
 
-/** Returns the step with which a member without files gets into the cluster; null if that has no leader. */
+/** Returns the next step for a member without files that wants to join or rejoin. Returns null if the cluster has no leader. */
 function stepToEnterCluster(context: DecisionContext): Step | null {
   const { intent, clusters, self } = context;
   const { platformState } = context.survey;
@@ -153,8 +154,8 @@ function decideWithUnregisteredCluster(context: DecisionContext, local: OwnFiles
   }
   if (!isDesiredMember(context, context.self)) return waitStep("notWanted");
   if (local.forcedAt !== undefined) return decideWithoutLeader(context);
-  // Release 0.5 does not store which recovery order created the new cluster. Its files may be the only data, so
-  // register it unless the current order has been invalidated.
+  // Release 0.5 does not store which recovery order created the new cluster. These files may be the only copy of the
+  // data, so register the cluster unless the current order has been invalidated.
   if (local.order === undefined)
     return { kind: context.invalidOrderReason === OBSOLETE_RECOVERY_ORDER_TEXT ? "putAway" : "record" };
   const objection = context.order && reasonToRefuseRecovery(context.order, context);
@@ -176,8 +177,8 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   if (local.log === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
   if (isCopy) return stepForRecoveryOrder(context) ?? waitStep("copy", buildRecoveryAdvice(context));
-  // A recovery order may declare this member lost. The member keeps serving if it has a leader, because that leader
-  // invalidates the order within seconds.
+  // Even if a recovery order declares this member lost, the member keeps serving while it has a leader. That leader
+  // will invalidate the order within seconds.
   if (isNamedAsLost && (!isServing || isLeaderless)) return decideWhenDeclaredLost(context, order);
   if (intent.platform !== null && survey.platformState === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
@@ -186,8 +187,8 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
     return decideWithLeader(context, local, self);
-  // If this member's history has diverged and another cluster has a leader, do not force a new cluster from its files.
-  // That would cause a split brain again.
+  // Never force a new cluster from diverged files while a cluster with a leader is running. That would cause another
+  // split brain.
   const hasLostToRival =
     local.condition === "forked" && context.clusters.some(({ leader }) => leader !== null);
   if (hasLeader || hasLostToRival || local.log === "unread" || (isServing && !isLeaderless))
@@ -215,8 +216,8 @@ function decideWhileNoRecoveryApplies(context: DecisionContext, local: OwnFiles)
   const { intent, order, recoveryOrderText, self, members } = context;
   const objection = order && reasonToRefuseRecovery(order, context);
   const isSurvivor = order?.kind === "force" && order.survivor === self.name;
-  // The old cluster is working again. The order's designated survivor must invalidate the order, or the members that it
-  // declares lost would wait for ever.
+  // The old cluster is working again, and this is the member that was ordered to force a new one. It must invalidate
+  // the order, or the members that the order declares lost would wait forever.
   if (isSurvivor && order.lostMembers.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
   const advice = buildRecoveryAdvice(context);
@@ -229,9 +230,11 @@ function decideWhileNoRecoveryApplies(context: DecisionContext, local: OwnFiles)
 }
 
 /**
- * Returns the next action for a member that a recovery order declares lost. The designated survivor may have forced a
- * new cluster and be unreachable now, so writes that this member acknowledges could be dropped later. The member runs
- * again only if the survivor, or the platform's cluster record, shows that this has not happened.
+ * Returns the next step for a member that a recovery order declares lost.
+ *
+ * The order tells another member, the survivor, to force a new cluster. If the survivor has already done so, any write
+ * that this member acknowledges will be lost. So this member waits until the survivor or the platform's cluster record
+ * shows that no new cluster was forced.
  */
 function decideWhenDeclaredLost(context: DecisionContext, order: ForceRecoveryOrder): Step {
   const { intent, survey, members, recoveryOrderText } = context;
@@ -253,8 +256,8 @@ function hasSurvivorCancelledRecovery(
   { members, clusters, clusterId, recoveryOrderText }: DecisionContext,
   order: ForceRecoveryOrder,
 ): boolean {
-  // Members that are declared lost invalidate the recovery order only after the survivor has cancelled it. So it is
-  // enough that one of them has done so.
+  // A member that the order declares lost refuses the order only after the survivor has cancelled it. So one such
+  // refusal proves the cancellation.
   if (
     peersWithData(members).some(
       ({ name, refusedOrder }) => refusedOrder === recoveryOrderText && order.lostMembers.includes(name),
@@ -285,7 +288,7 @@ function decideWithoutLeader(context: DecisionContext): Step {
  *   force            the survivor forces its files       the same
  *   restore, empty   the first member bootstraps alone   all set their files aside, and bootstrap together
  *
- * On a platform, the new files are pending. They are entered in the cluster record if the order is still valid then.
+ * On a platform, a later "record" step registers the new cluster, provided that the order is still valid.
  */
 function stepForRecoveryOrder(context: DecisionContext): Step | null {
   const { intent, local, survey, order, self } = context;
@@ -315,9 +318,11 @@ function reasonToAbandonFiles(
 }
 
 /**
- * Returns whether the files are an old copy from when this member was the only voter, so that it would wrongly elect
- * itself. A peer's configuration with only two voters is no evidence, because a leader replicates that entry before its
- * own disk has it.
+ * Returns whether the files are an old copy from when this member was the only voter. With such files, it would wrongly
+ * elect itself.
+ *
+ * A peer that reports two voters does not prove this. A leader replicates an entry before it syncs its own disk, so
+ * even current files may lack the entry that added the second voter.
  */
 function isStaleSoleVoterCopy({ survey }: DecisionContext, local: OwnFiles): boolean {
   const log = ownReplicaState(local);
@@ -332,14 +337,17 @@ function isStaleSoleVoterCopy({ survey }: DecisionContext, local: OwnFiles): boo
   );
 }
 
-/** Returns whether the wrong volume is mounted. Once the member serves, only the platform's cluster record can show that. */
+/**
+ * Returns whether the files belong to another cluster, as when the wrong volume is mounted. A member that is already
+ * serving checks only the platform's cluster record, and ignores its peers.
+ */
 function hasFilesOfOtherCluster(
   { intent, survey, clusters }: DecisionContext,
   { clusterId, formerClusters, phase }: OwnFiles,
 ): boolean {
   if (clusterId === "") return false;
   if (survey.platformState?.record) return survey.platformState.record.clusterId !== clusterId;
-  // Ignore clusters that this one has replaced: their members stop when they see it running.
+  // Ignore the clusters that this member's cluster has replaced. Their members stop when they see the replacement.
   const led = clusters.filter(
     (cluster) => cluster.leader !== null && !formerClusters.includes(cluster.clusterId),
   );

@@ -46,8 +46,8 @@ export function groupPeersByCluster(peers: readonly SurveyedPeer[]): readonly Di
 }
 
 /**
- * Delays a bootstrap, so that an existing cluster which the flags do not name can contact this member. Returns null
- * when the wait is over.
+ * Returns a wait step that delays a bootstrap, or null when the wait is over. The delay lets an existing cluster
+ * contact this member, even if the flags name none of that cluster's members.
  */
 export function waitStepBeforeBootstrap(
   { rememberedFacts, waitedMs }: Facts,
@@ -58,8 +58,9 @@ export function waitStepBeforeBootstrap(
 }
 
 /**
- * Returns "serve", unless that would cause a split brain. A one-member cluster stops if another cluster lists its
- * address as a member, or if a competing cluster that was forced from the same original is ahead.
+ * Returns the "serve" step, unless serving would cause a split brain. A one-member cluster stops in two cases:
+ * - Another cluster lists this member's address.
+ * - A second cluster was forced from the same original cluster, and wins according to `competingClusterWins`.
  */
 export function serveUnlessSplitBrain(
   { intent, survey, rememberedFacts }: Facts,
@@ -89,8 +90,8 @@ export function serveUnlessSplitBrain(
 }
 
 /**
- * Returns a running member of a cluster that this one has replaced. Only a cluster that does not list this member's
- * address counts: it never contacts this member, and so never learns that it was replaced.
+ * Finds a peer that still serves an old cluster, which this member's cluster has replaced. An old cluster that lists
+ * this member's address is skipped, because it will contact this member and learn of the replacement.
  */
 function findMemberOfReplacedCluster(
   local: OwnFiles,
@@ -109,7 +110,10 @@ function findMemberOfReplacedCluster(
   );
 }
 
-/** Returns the running members of rivals: other clusters that were forced from the same one while this member was unreachable. */
+/**
+ * Returns the peers that serve a competing cluster. Such a cluster was forced from this member's current or former
+ * cluster while this member was unreachable.
+ */
 function membersOfCompetingClusters(
   { clusterId, formerClusters }: OwnFiles,
   peers: readonly SurveyedPeer[],
@@ -122,8 +126,9 @@ function membersOfCompetingClusters(
 }
 
 /**
- * Returns whether a rival cluster wins: by having several members, a longer log, or a lower member id. Terms of two
- * clusters are not comparable.
+ * Returns whether this one-member cluster must stop in favour of `rival`. A rival with several members always wins.
+ * Otherwise the longer log wins, and the lower member id breaks a tie. Terms are ignored, because they are not
+ * comparable across clusters.
  */
 function competingClusterWins(rival: ReplicaState, own: ReplicaState): boolean {
   if (rival.members.length > 1) return true;

@@ -31,8 +31,8 @@ export function addressesToSurvey(
 ): readonly string[] {
   const guessed = platformState === null ? guessedPeers(intent, local, desiredMembers) : [];
   const order = parseRecoveryOrder(platformState?.order || intent.order);
-  // Do not contact the survivor named in a recovery order that was already carried out. If it is gone, its timeout
-  // would delay every restart.
+  // Once a recovery order has been carried out, stop contacting the survivor that it names. That member may no longer
+  // exist, and waiting for it would delay every restart.
   const isPast = local.kind === "files" && isActiveMembership(local) && local.clusterId !== order?.clusterId;
   const survivor =
     order?.kind === "force" && !isPast ? addressForMemberName(intent, desiredMembers, order.survivor) : null;
@@ -40,16 +40,16 @@ export function addressesToSurvey(
   return [
     ...[...desiredMembers, ...guessed].map(({ address }) => address),
     ...(survivor === null ? [] : [survivor]),
-    // Ignore saved addresses on a platform: it names all members, and the files may be a copy from another
-    // installation.
+    // Ignore saved addresses on a platform. The platform already lists all members, and the saved addresses may have
+    // been copied from another installation.
     ...(intent.platform === null ? (saved ?? []) : []),
     ...(rememberedFacts.cluster?.addresses ?? []),
   ].filter((address) => address !== intent.self.address);
 }
 
 /**
- * Guesses peers from the name pattern. A later member also asks the ordinals near its own, because the first machines
- * may be gone.
+ * Guesses peers from a name pattern such as kv-{n}, starting at 0. A member that joins after the bootstrap also tries
+ * the ordinals near its own, because the initial members may no longer exist.
  */
 function guessedPeers(
   intent: AutomaticIntent,

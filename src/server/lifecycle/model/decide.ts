@@ -9,7 +9,7 @@
  * manual.ts and automatic.ts have the table for each intent. Whatever the intent is:
  *
  *   1. No member bootstraps while it has evidence of an earlier cluster, unless a recovery order (order.ts) asks for exactly that.
- *   2. A member that knows that it is named as lost, or that its cluster is replaced, neither votes nor acknowledges with its old files.
+ *   2. A member stops voting and acknowledging writes once it knows that an order declares it lost, or that its cluster was replaced.
  *   3. Committed entries that the surviving history lacks stay on disk until an operator discards them, and `raftkv check` reports them.
  *   4. A start that may have lost acknowledged writes shows in `raftkv check`.
  *   5. An order acts once, and is harmless when it stays in the flags. Without a platform, only the members' files can tell that it has acted.

@@ -130,8 +130,8 @@ function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused
 }
 
 /**
- * Returns this member, the desired members, all peers with files, and all members that those list. Unreachable guessed
- * addresses are left out.
+ * Returns all known members: this one, the desired members, the peers that have files, and the members in those peers'
+ * configurations. Guessed addresses that did not answer are left out.
  */
 function collectMembers(
   base: PartialContext,
@@ -167,8 +167,8 @@ function collectMembers(
 }
 
 /**
- * Turns a peer into a "stranger" if it belongs to another cluster or was reached through stale DNS. It then says
- * nothing about the member at that address.
+ * Marks a peer as a "stranger" if it belongs to another cluster or was reached through stale DNS. This keeps its answer
+ * from being attributed to the member that should be at that address.
  */
 function markUnrelatedPeer(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
   if (peer.kind !== "holder") return peer;

@@ -1,4 +1,4 @@
-/** Everything from which `decide` chooses a step. facts/ gathers it. */
+/** The inputs from which `decide` chooses a member's next step. The modules in facts/ collect them. */
 import { assert } from "../../../base/assert.ts";
 import type { ArchiveProgressReport } from "../../../health/archive-choice.ts";
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
@@ -43,13 +43,16 @@ export interface OwnFiles extends MembershipRecord {
   readonly savedMemberAddresses: readonly string[];
   readonly formerClusters: readonly string[];
   /**
-   * Whether the member bootstrapped a one-member cluster while its real cluster may only have been down. It then stops
-   * if another cluster reports that it lists this address as a member.
+   * Whether this member must stop if another cluster lists its address (Claim RPC). Set if it bootstrapped a one-member
+   * cluster, although it may belong to a cluster that was merely down at the time.
    */
   readonly yieldsToClaims: boolean;
   /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
   readonly log: ReplicaState | "unread" | "unreadable";
-  /** "repairing": the member waits for others to supply data. "opened": it has read its files, and has not sent a message yet. */
+  /**
+   * How far the member has started. In "repairing", it waits for peers to supply data. In "opened", it has read its
+   * files but sent no message yet.
+   */
   readonly phase: "closed" | "repairing" | "opened" | "serving";
 }
 
@@ -59,7 +62,7 @@ export type FilesCondition =
   | "damaged"
   /** A start has found damage that no other member can repair. */
   | "beyondRepair"
-  /** The member has since rejoined with other files. */
+  /** These files are obsolete, because the member has rejoined its cluster with new files. */
   | "retired"
   /** The files' history has diverged from that of the surviving cluster. */
   | "forked"
@@ -87,11 +90,11 @@ export interface MembershipRecord {
   readonly id: MemberId;
   /** Whether the files may still serve, and if not, why. */
   readonly standing: MembershipStatus;
-  /** While a new cluster awaits registration on the platform ("pending"): the id of the cluster that it replaces, if any. */
+  /** The id of the cluster that this new cluster replaces, if any. Set only while `standing` is "pending". */
   readonly replaces?: string | null;
-  /** While a new cluster awaits registration on the platform: the recovery order that created it. */
+  /** The recovery order that created this new cluster. Set only while `standing` is "pending". */
   readonly order?: string;
-  /** While a forced cluster awaits registration on the platform: where this member's log ended in the former cluster. */
+  /** Where this member's log ended before it forced a new cluster. Set only while `standing` is "pending". */
   readonly forcedAt?: LogEnd;
   /** The addresses of the members that were running when the files were abandoned. */
   readonly contacts?: readonly string[];
@@ -115,7 +118,7 @@ export type SurveyedPeer = PeerState & { readonly address: string };
 export type PeerState =
   | ReplicaState
   | { readonly kind: "empty" }
-  /** The peer has files that will never run again. */
+  /** The peer has files, but will never serve from them again. */
   | { readonly kind: "stopped" }
   /** The peer is still starting, and does not report its last log entry. */
   | { readonly kind: "starting"; readonly hasFiles: boolean }
@@ -140,9 +143,12 @@ export interface ReplicaState extends SurvivorRanking {
   readonly formerClusters: readonly string[];
   /** The last recovery order that this member has invalidated; "" if there is none. */
   readonly refusedOrder: string;
-  /** Whether the member has joined but lacks the entry that adds it, so that no cluster can be forced from it. */
+  /**
+   * Whether the member has joined, but has not yet received the log entry that adds it. Such a member cannot force a
+   * new cluster.
+   */
   readonly isBlank: boolean;
-  /** Whether the member's files can run again only as a forced new cluster. */
+  /** Whether the member can serve from its files again only by forcing a new cluster. */
   readonly needsForce: boolean;
   /** The member's progress in forcing a new cluster; null if it is not doing so. */
   readonly forceState: "asking" | "decided" | "refused" | null;

@@ -1,9 +1,10 @@
 /**
- * Decides from the peers' answers whether a new cluster may be forced, just before the files change (rule B6).
+ * Checks the peers' answers just before this member forces a new cluster, and decides whether that is safe (rule B6).
  *
- * Several members may be forced at once, as by a shared setting (rule B10). Each first announces that on its port, and
- * then asks the others. So of two members that reach each other, at least one sees the other. It gives up if that one
- * has the better log, or has already decided. Otherwise it waits for that one's decision.
+ * Several members may try to force a cluster at once, for example because they share their flags (rule B10). Each
+ * member first announces its attempt, and then surveys its peers. So if two members can reach each other, at least one
+ * sees the other's attempt. A member gives up if its rival has the better log or has already decided to proceed.
+ * Otherwise it waits for the rival's decision.
  *
  * Example: servers 0 and 1 are both forced, and their logs end at entries 90 and 95 of the same term. Server 0 sees the
  * longer log and refuses. Server 1 asks again until server 0 has refused, and then proceeds.
@@ -33,7 +34,7 @@ type SurveyedReplica = SurveyedPeer & ReplicaState;
 const JOIN_FORCED_CLUSTER_ADVICE = "Remove the flag, and add this member there with an empty directory";
 
 export function checkForceNewCluster(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
-  // Ignore this member's own announcement, which stale DNS may lead back to.
+  // With stale DNS, this member may have surveyed itself. Ignore that answer.
   const others = peersWithData(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
   const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
   const forced = others.find(
@@ -68,7 +69,10 @@ export function checkForceNewCluster(own: ForcedMember, peers: readonly Surveyed
   return { kind: rivals.length > 0 ? "askAgain" : "allow" };
 }
 
-/** Returns what shows that the cluster goes on without server `ownId`; null if nothing does. */
+/**
+ * Returns a message that describes the evidence that the cluster still works without server `ownId`, or null if there
+ * is no such evidence.
+ */
 function liveClusterEvidence(ownId: MemberId, members: readonly SurveyedReplica[]): string | null {
   const leader = members.find(isLeading);
   if (leader !== undefined) return `${describePeer(leader)} leads the cluster`;

@@ -1,4 +1,4 @@
-/** What the operator allows a member to do at its start. cli/ translates all flags and settings into it. */
+/** Defines the intent: what the operator allows a starting member to do. cli/ derives the intent from the flags and settings. */
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { assert } from "../../../base/assert.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
@@ -7,7 +7,7 @@ import type { AutoJoin } from "./platform.ts";
 
 export type Intent = ManualIntent | AutomaticIntent;
 
-/** The operator adds and removes members. A member that cannot start exits. */
+/** The intent of a member without --auto-join. The operator adds and removes members, and a member that cannot start exits. */
 export interface ManualIntent {
   readonly kind: "manual";
   /** The member id from the flags. If null, it comes from the only member in the data directory, or from the cluster. */
@@ -36,12 +36,15 @@ export interface ForcedStart {
   readonly bump: number;
 }
 
-/** How a member without files gets them. */
+/** How a member with an empty data directory creates its files. */
 export type MemberCreationMethod =
   | BootstrapStep
   | JoinStep
   | RejoinStep
-  /** The id is looked up in the running cluster, where the member was added but never started, or has lost its files. */
+  /**
+   * The member looks up its id in the running cluster. An "added" member has never started, and a "lost" member has
+   * lost its files.
+   */
   | { readonly kind: "added" | "lost" }
   /** The flags allow no way to create files. `error` says why. */
   | { readonly kind: "invalid"; readonly error: Error };

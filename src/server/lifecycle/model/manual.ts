@@ -1,18 +1,19 @@
 /**
- * The steps of a member with a manual intent. The first matching row applies. A member with files needs no survey before it serves.
+ * Chooses the next step of a member without --auto-join. The first matching row applies. A member that has files may
+ * serve without surveying its peers first.
  *
- *   files             intent            the others                                 step
- *   any               force, refused                                               refuse
- *   any               force, new                                                   force      (force-guard.ts may object)
- *   any                                 one has replaced the cluster               fence
- *   forked, claimed                                                                refuse
- *   of one member                       a rival is ahead, or a cluster claims it   fence
- *   any                                                                            serve
- *   none              rejoinsIfListed   a cluster lists this address               rejoin, or join if it has never started
- *   none              rejoinsIfListed   a cluster has called                       wait
- *   none              added, lost       a cluster lists this address as such       join, rejoin
- *   none              a creation                                                   that creation
- *   none                                                                           refuse
+ *   files             intent                  situation                              step
+ *   any               force, refused before                                          refuse
+ *   any               force, first attempt                                           force (force-guard.ts may object)
+ *   any                                       a peer's cluster has replaced this one fence
+ *   forked, claimed                                                                  refuse
+ *   of a sole member                          another cluster takes precedence       fence
+ *   any                                                                              serve
+ *   none              rejoinsIfListed         a cluster lists this address           rejoin, or join if never started
+ *   none              rejoinsIfListed         a cluster has sent Raft messages       wait
+ *   none              added, lost             a cluster lists this address           join if added, rejoin if lost
+ *   none              `creation` is set                                              the step in `creation`
+ *   none                                                                             refuse
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
@@ -26,7 +27,7 @@ import { type Facts, type NoFiles, type OwnFiles, type PeerSurvey, peersWithData
 import type { JoinStep, ManualIntent, RejoinStep } from "./intent.ts";
 import { type Step, waitStep } from "./step.ts";
 
-/** How long to look for the cluster. It allows for an election, if a majority is running. */
+/** How long an empty member searches for its cluster. This is long enough for a running majority to elect a leader. */
 const CLUSTER_SEARCH_TIMEOUT_MS = 10_000;
 
 interface ListedMembership {
@@ -53,8 +54,8 @@ function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
   if (overruling !== null) return overruling;
   switch (creation.kind) {
     case "bootstrap": {
-      // With several initial members, the peers would reveal an existing cluster. A single member can only wait for
-      // that cluster's calls.
+      // With several initial members, a survey of them reveals an existing cluster. A single member has no peers to
+      // ask, so it waits in case such a cluster contacts it.
       const listenMs = creation.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
       return (rejoinsIfListed ? waitStepBeforeBootstrap(facts, listenMs) : null) ?? creation;
     }
@@ -70,8 +71,8 @@ function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
 }
 
 /**
- * Returns the action that joins or rejoins a cluster which lists this member; null if none is known. The action checks
- * its own preconditions again, so a wrong choice fails safely.
+ * Returns the next step toward joining or rejoining a cluster that lists this member, or null if no such cluster is
+ * known. Joins and rejoins check their own preconditions, so a wrong choice here fails safely.
  */
 function joinOrRejoinIfListed(intent: ManualIntent, { survey, rememberedFacts }: Facts): Step | null {
   if (survey === null) return { kind: "survey" };

@@ -6,7 +6,7 @@
  *   ID[@TERM]:empty                        begin without data
  *
  * For example, `c1@7:force:kv-0:kv-1+kv-2` replaces cluster c1 with the files of kv-0, unless c1 has had a leader after
- * term 7. An order has no comma, at which `helm --set` would split it.
+ * term 7. The syntax avoids commas, because `helm --set` splits values at them.
  */
 
 /** The cluster id in a recovery order for an installation that has never had a cluster. */

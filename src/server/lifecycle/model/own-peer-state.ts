@@ -1,6 +1,6 @@
 /**
- * Describes this member's own state for judging a recovery order. Peers get the same description, so all reach the same
- * verdict.
+ * Computes the state that this member reports to its peers' surveys. The member uses the same state in its own
+ * decisions, so all members judge a recovery order from the same facts.
  */
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import {
@@ -27,10 +27,11 @@ export function needsManualRecovery({ condition }: OwnFiles): boolean {
 }
 
 /**
- * Returns whether the files were copied from another installation on the platform, as when a namespace is restored
- * under another name. Such files list the original's addresses, so this process would impersonate a member there, or
- * direct new members there. A single member whose address is not a pod's, such as a converted etcd at localhost, does
- * not count as a copy.
+ * Returns whether the files were copied from another installation, as when a Kubernetes namespace is restored under a
+ * new name. Such files list the original cluster's addresses. Serving from them would impersonate a member of that
+ * cluster, or send new members to it.
+ *
+ * The files of a single member with a non-pod address, such as a converted etcd at localhost, never count as a copy.
  */
 export function isFromOtherInstallation({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
   const listed = ownReplicaState(local)?.members.map(({ address }) => address) ?? local.savedMemberAddresses;
@@ -68,14 +69,14 @@ export function ownPeerState(
   if (!isActiveMembership(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
   if (log === "unread") return { kind: "starting", hasFiles: true };
   const replica = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
-  // Files copied from another installation report an empty membership. Otherwise peers would go on to survey the
-  // original's members.
+  // Report no members if the files were copied from another installation. Otherwise peers would follow the copied
+  // addresses, and survey the original cluster.
   if (isFromOtherInstallation(intent, local))
     return { ...replica, mayVote: false, needsForce: true, members: [] };
   return needsManualRecovery(local) ? { ...replica, mayVote: false, needsForce: true } : replica;
 }
 
-/** The answer of a member that says nothing about its files. */
+/** The survey answer that a member gives when it cannot describe its files. */
 export const UNKNOWN_PEER_STATE: PeerState = { kind: "starting", hasFiles: false };
 
 /**
@@ -86,8 +87,8 @@ export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: Wa
   if (local.kind === "etcd") return UNKNOWN_PEER_STATE;
   if (step?.obstacle === "otherCluster") return { kind: "stopped" };
   if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.platformState ?? null);
-  // Report an empty server. An existing cluster sends its membership (the Claim RPC) only to a server that answers
-  // Status.
+  // While waiting for an existing cluster to make contact, answer Status requests as an empty server. A cluster sends
+  // its member list (the Claim RPC) only to a server that answers them.
   const awaitsClaim =
     step?.obstacle === "listening" ||
     step?.obstacle === "called" ||

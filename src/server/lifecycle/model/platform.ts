@@ -1,8 +1,9 @@
 /**
- * What a member with --auto-join knows from outside its volume.
+ * Defines what a member with --auto-join learns from its platform, such as Kubernetes.
  *
- * An empty member cannot tell a first installation from a lost volume whose peers are down, and a signal does not tell a resize from a
- * restart. So a platform, such as Kubernetes, supplies the wanted size and a record of the cluster.
+ * The platform records the cluster's id, because an empty member whose peers are down cannot tell a first installation
+ * from a lost volume. It also supplies the wanted number of members, because a stop signal looks the same for a
+ * scale-down and for a restart.
  */
 import { parseHostAndPort } from "../../../base/config/peers.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
@@ -16,7 +17,10 @@ export interface PeerName {
 
 /** The source of peer addresses: a list, a name pattern, or SRV records. */
 export interface PeerList {
-  /** Resolves to the first members of a cluster without a platform, in the same order at all members. Rejects with RaftKvError if a lookup fails. */
+  /**
+   * Resolves to the members that bootstrap the cluster when there is no platform. Every member gets them in the same
+   * order. Rejects with RaftKvError if a lookup fails.
+   */
   initialMembers(): Promise<readonly PeerName[]>;
   /** Returns the peer with this ordinal in the name pattern; null if there is no pattern. */
   at(ordinal: number): PeerName | null;
@@ -41,14 +45,14 @@ export interface PlatformClusterRecord {
 }
 
 export interface PlatformState {
-  /** The desired number of members. Those with an ordinal below it should run. */
+  /** The desired number of members. The members with ordinals 0 to `wantedSize` - 1 should run. */
   readonly wantedSize: number;
   readonly record: PlatformClusterRecord | null;
   /** The operator's recovery order (order.ts); "" if there is none. */
   readonly order: string;
   /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
   readonly archive?: readonly string[];
-  /** The names of the members that keep earlier settings, because a rollout waits for a ready member. */
+  /** The names of the pods that still have old settings, because the rolling update is waiting for a pod to become ready. */
   readonly outdated?: readonly string[];
 }
 
@@ -59,8 +63,8 @@ export interface PollOptions {
 }
 
 /**
- * The orchestrator, such as Kubernetes. Calls end within seconds, or reject with RaftKvError "unavailable". A rejected
- * swap may have taken effect.
+ * The orchestrator, such as Kubernetes. Each call finishes within seconds, or rejects with RaftKvError "unavailable".
+ * `compareAndSwapRecord` may have taken effect even if it rejects.
  */
 export interface Platform {
   /** Reads the desired size, the cluster record and the recovery order. Uses a cache only as far as `poll` allows. */

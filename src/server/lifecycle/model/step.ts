@@ -21,16 +21,16 @@ export type Action =
   /** Registers this member's newly created cluster on the platform, as the only cluster that may serve. */
   | { readonly kind: "record" }
   /**
-   * Forces a one-member cluster from this member's files. With `isCopy`, the files come from another installation:
-   * their address is replaced with this member's, and the original's members are not contacted.
+   * Forces a one-member cluster from this member's files. `isCopy` means that the files were copied from another
+   * installation. The stored address is then replaced with this member's, and the original cluster is not contacted.
    */
   | { readonly kind: "force"; readonly isCopy: boolean }
   /**
-   * Marks the member's files as permanently unusable. The mark is stored, because the peer that supplied the evidence
-   * may be down at the next start.
+   * Marks the member's files as permanently unusable. The mark is written to disk, because the peer that reported them
+   * as obsolete may be down at the next start.
    */
   | { readonly kind: "giveUp"; readonly standing: "removed" | "replaced" | "outdated" }
-  /** Keeps the files from running until an operator acts, because another cluster, found at `address`, takes precedence. */
+  /** Stops the member from serving until an operator acts, because another cluster, found at `address`, takes precedence. */
   | { readonly kind: "fence"; readonly why: "replaced" | "rival" | "claimed"; readonly address: string }
   /** Sets the member's files aside in a subdirectory. */
   | { readonly kind: "putAway" }
@@ -58,7 +58,10 @@ export interface RefuseStep {
 export interface ServeStep {
   readonly kind: "serve";
   readonly advice: RecoveryAdvice | null;
-  /** A member of a competing cluster: one forced from the same origin as this one, or a replaced one that still runs. */
+  /**
+   * A member of a competing cluster, if any. That cluster was either forced from the same original as this member's
+   * cluster, or has been replaced but is still running.
+   */
   readonly competingReplica: ReplicaState | null;
 }
 
@@ -104,7 +107,7 @@ export type Remedy =
   | RecoveryOrder
   | { readonly kind: "scale"; readonly size: number }
   | { readonly kind: "removeOrder" }
-  /** These members serve another cluster, and only the operator knows which one has the right data. */
+  /** The members in `others` serve another cluster. Only the operator knows which cluster has the right data. */
   | { readonly kind: "chooseCluster"; readonly others: readonly SurveyedMember[] }
   /** The recovery order is valid, and the member called `name` has yet to carry it out. */
   | { readonly kind: "awaitMember"; readonly name: string };

@@ -9,7 +9,10 @@ import type { RecoveryAdvice, SurveyedMember, Remedy } from "./step.ts";
 
 /** A cluster counts as leaderless after this time, which is longer than an election. */
 export const LEADERLESS_THRESHOLD_MS = 5000;
-/** Most partitions end within this time. Until then, no recovery order is advised that could cut off a serving majority. */
+/**
+ * How long to wait before suggesting a recovery order while a majority is unreachable. That majority may still be
+ * serving behind a network partition, and most partitions end within this time.
+ */
 export const PARTITION_GRACE_MS = 20_000;
 
 export interface RecoveryRefusal {
@@ -56,8 +59,8 @@ export function reasonToRefuseRecovery(
 }
 
 /**
- * Returns whether a member's log has a later term than the recovery order names. The cluster has then elected a leader
- * since, which invalidates the order.
+ * Returns whether the cluster has elected a leader since the recovery order was given, which invalidates the order. A
+ * log entry with a later term than the order's proves such an election.
  */
 export function hasElectedLeaderSinceOrder({ last }: ReplicaState, { term }: RecoveryOrder): boolean {
   return (last.term ?? 0) > (term ?? Infinity);

@@ -8,7 +8,7 @@
  *   4. The server with the lowest id creates its own files last, and starts.
  *
  * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
- * as a new one, because it has forgotten its votes and the entries that it acknowledged (rule P9). It cannot: the id of the
+ * as a new one, because it has forgotten its votes and the entries that it acknowledged (rule P9). This is prevented because the id of the
  * cluster is sent only once. The server finds the cluster running and stops with an error that names the next step.
  *
  * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
@@ -54,8 +54,8 @@ const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
 /**
- * While the lowest-id server, which coordinates the bootstrap, is absent, the other members are asked at this interval
- * whether the cluster already runs.
+ * How often to ask the other members whether the cluster already runs. Applies only while the bootstrap's coordinator,
+ * the server with the lowest id, is unreachable.
  */
 const CLUSTER_SEARCH_INTERVAL_MS = 500;
 const LOG_INTERVAL_MS = 5000;
@@ -102,7 +102,10 @@ export async function bootstrap(
   if (path !== null && backup !== null) logRestored(server, path, backup, bump);
 }
 
-/** Creates the server's files, and erases them on failure. A partial restore would fill the disk, and block the next attempt. */
+/**
+ * Creates the server's files, and erases them on failure. Otherwise a partial restore could fill the disk, and block
+ * the next attempt.
+ */
 export async function createFilesOrRollBack(
   { fs, stateDirectory, id }: NewServer,
   identity: ServerIdentity,
@@ -118,7 +121,7 @@ export async function createFilesOrRollBack(
   }
 }
 
-/** Returns the other members that are not waiting for the new cluster. */
+/** Resolves to the initial members that are not ready to bootstrap, each with the reason. */
 export async function absentMembers(
   server: NewServer,
   members: Configuration,
@@ -140,7 +143,10 @@ export async function absentMembers(
   });
 }
 
-/** Returns whether a server knows none of the addresses of `members`. Stale DNS may have led to it. */
+/**
+ * Returns whether the server that sent `status` lists none of the addresses in `members`. Such a server belongs to an
+ * unrelated cluster, and may have been reached through stale DNS.
+ */
 function isUnrelatedServer({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
   const known = members.flatMap((member) => [member.address, addresses.advertised(member)]);
   if (status.clusterId !== "") return hasNoMemberAt(status, known);
@@ -168,12 +174,15 @@ class WaitingServer {
   readonly #bootstrapSettings: string;
   readonly #log: Logger;
   readonly #existingClusterCalls: ExistingClusterCalls | null;
-  /** The creation of the files; null until the cluster id is known. */
+  /** Resolves when this server's files have been created. Null until the cluster id is known. */
   #fileCreation: Promise<void> | null = null;
   /** A description of each missing member, as last logged. */
   #absenceReasons: readonly string[] = [];
   #nextClusterSearchAtMs = -Infinity;
-  /** When this server first saw a running cluster that lists it, while the bootstrap's coordinator (the lowest id) was absent. */
+  /**
+   * When this server first found itself listed in a running cluster. Reset to null when the bootstrap's coordinator
+   * (the lowest id) is ready.
+   */
   #existingClusterSeenAtMs: number | null = null;
   #advice: string = ALL_MEMBERS_NEEDED_ADVICE;
 
@@ -191,8 +200,8 @@ class WaitingServer {
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [backup.name]),
       ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
-      // This text makes a bootstrap with a member of release 0.1 fail, because that release does not send it. Such a
-      // member would keep the backup's key for signing tokens, and so start with a different state.
+      // Release 0.1 does not add this text, so its settings differ and a mixed bootstrap fails. That is intended:
+      // release 0.1 would keep the backup's token signing key, and so start with a different state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
@@ -204,9 +213,9 @@ class WaitingServer {
   async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
     const { id, system } = this.#server;
     const isLowest = this.#members[0]?.id === id;
-    // The server with the lowest id coordinates the bootstrap, and the others poll only that one. It starts last, so if
-    // it runs, this server has missed the cluster id. Any other running peer may just have received the id a moment
-    // earlier.
+    // The server with the lowest id coordinates the bootstrap, and the others poll only the coordinator. The
+    // coordinator starts serving after it has sent the cluster id to all members, so a serving coordinator proves that
+    // this server has missed the id. Any other serving peer may simply have received the id a moment earlier.
     const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
     let logAtMs = system.clock.nowMs();
     for (;;) {
@@ -238,8 +247,9 @@ class WaitingServer {
   }
 
   /**
-   * Rejects if a running cluster already lists this server, which then was added later or has lost its files. An
-   * initial member first waits `CREATE_TIMEOUT_MS`, because the new cluster's id may still be on its way.
+   * Rejects if a running cluster already lists this server, which means that the server was added later or has lost its
+   * files. For an initial member, it rejects only after `CREATE_TIMEOUT_MS`, because the Bootstrap RPC may still be in
+   * flight.
    */
   async #throwIfAlreadyMember(): Promise<void> {
     const { id, addresses } = this.#server;
@@ -315,8 +325,8 @@ class WaitingServer {
   }
 
   /**
-   * Sends the new cluster id. Retries only a call that has certainly not arrived, as on a busy machine: a server that receives the id twice could
-   * have lost its disk in between.
+   * Sends the new cluster's id to a member. A call is retried only if it certainly did not arrive. Otherwise the member
+   * could receive the id, lose its disk, and then bootstrap a second time.
    */
   async #sendClusterId(member: Member, ids: NewClusterIds): Promise<void> {
     const { addresses, authenticator, system } = this.#server;

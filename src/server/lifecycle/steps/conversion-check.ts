@@ -1,8 +1,10 @@
 /**
- * Makes the checks of a conversion (conversion.ts), without a write, a lock or a call to another member.
+ * A dry run of the conversion of etcd's files (conversion.ts). It writes nothing, takes no lock, and calls no other
+ * member.
  *
- * etcd may be running. It then reuses pages of its database while they are read, and the end of its log may be half written.
- * So a failure counts only if the files have not changed around it. Otherwise the step is repeated, and at last left undecided.
+ * etcd may still be running, so database pages may change while they are read, and the last WAL record may be
+ * incomplete. A failed check therefore counts only if the files did not change meanwhile. Otherwise the check is
+ * retried a few times, and then reported as skipped.
  */
 import { access, constants, stat, statfs } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
@@ -34,7 +36,7 @@ export interface CheckedDirectory {
 
 export interface Findings {
   readonly refusals: string[];
-  /** What could not be checked, and what a start would do that may be unexpected. */
+  /** Warnings about skipped checks, and about effects of the conversion that may surprise the operator. */
   readonly warnings: string[];
 }
 
@@ -84,8 +86,8 @@ class ConversionCheck {
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
-    // While etcd runs, its database may lag its WAL, so skip the comparison. Compare for etcd 3.4 anyway: its database
-    // does not record entries that changed nothing, so it would still lag after a stop.
+    // A running etcd's database may lag its WAL until etcd stops, so skip this check while etcd runs. The exception is
+    // etcd 3.4: its database does not record entries that changed nothing, so a stop would not remove the lag.
     const isRunning = await isLocked(this.#databasePath);
     await this.#read("whether the database has every write of the log", async (etcd) => {
       if (!(isRunning && etcd.hasExactConsistentIndex)) etcd.requireWalFullyApplied();

@@ -1,18 +1,19 @@
 /**
- * Turns a stopped member of etcd into a server of the same cluster.
+ * Converts a stopped etcd member into a RaftKV member of the same cluster.
  *
  *   1. Listen on the peer port, and read etcd's files.
- *   2. Wait until every voter has reported the same members and data. Refuse if one reports others.
- *   3. Create the server's files, and set etcd's aside (etcd-files/conversion-files.ts).
+ *   2. Wait until every voter has reported the same members and data. Fail if any voter differs.
+ *   3. Create the member's files, and set etcd's files aside (etcd-files/conversion-files.ts).
  *
- * A majority with equal data and no further writes in its logs has everything that etcd has acknowledged, so it would be safe
- * to go on without the rest. But a member that differs would then be found when there is no way back to etcd's files.
+ * Step 2 waits for all voters, although a majority with equal data and fully applied logs would have every acknowledged
+ * write. Otherwise a voter with different data would be found only when it is too late to return to etcd.
  *
- * Members can have different hashes of the same password. So all take those of the first voter, which waits with step 3 until
- * the other voters have made it.
+ * etcd's members can have different hashes of the same password, so all members copy the first voter's hashes. The
+ * first voter therefore does step 3 last.
  *
- * A member that is interrupted in step 3 begins again. If the cluster has committed entries by then, the member cannot be told
- * from one that has voted and was put back to etcd's files. So it comes back as after a lost disk (rejoin.ts).
+ * A member that is interrupted in step 3 starts over. If the cluster has committed entries by then, the member rejoins
+ * as after a lost disk (rejoin.ts). It cannot rule out that it has voted in the new cluster, and was then reset to
+ * etcd's files.
  */
 import { readFile, stat } from "node:fs/promises";
 import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
@@ -54,13 +55,17 @@ import type { Conversion } from "../../options.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const POLL_MS = 50;
-/** How long a member keeps answering after it has compared the voters' data, so that they can reach the same result. */
+/**
+ * How long a converting member keeps answering status requests after its own comparison of the voters' data. This lets
+ * the other voters finish their comparisons.
+ */
 const KEEP_ANSWERING_PEERS_MS = 300;
 const LOG_INTERVAL_MS = 5000;
 
 /**
- * Creates the server's files. Rejects with RaftKvError: "failedPrecondition" if the files cannot be converted or the members
- * differ; "unavailable" when `stop` is aborted; "io"; "diskFull". Then etcd still starts on its files.
+ * Creates the server's files from etcd's. After a failure, etcd can still start from its own files. Rejects with
+ * RaftKvError: "failedPrecondition" if the files cannot be converted or the members differ; "unavailable" if `stop` is
+ * aborted; "io"; or "diskFull".
  */
 export async function convert(server: NewServer, conversion: Conversion, stop: AbortSignal): Promise<void> {
   await using etcd = conversion.etcd;
@@ -146,8 +151,8 @@ class ConvertingServer {
     if (auth === null || (isLate && this.#isVoter())) return null;
     if (isFirst && hasPasswords) {
       await this.#pollVotersUntil("have converted their files", async ({ clusterId, commitIndex }) => {
-        // Stop waiting once the cluster has committed entries: the remaining voters must rejoin, which needs this
-        // server to run.
+        // Stop waiting once the cluster has committed entries. Any unconverted voter must now rejoin, and it can do so
+        // only when this server is running.
         if (commitIndex > CONVERTED_LOG_POSITION.index) return "all";
         return clusterId !== "";
       });
@@ -169,7 +174,7 @@ class ConvertingServer {
     const { id, addresses, stateDirectory } = this.#server;
     const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
     const known = this.#conversion.members.map(({ address }) => address);
-    /** The members at whose address a different server has answered, perhaps through stale DNS, with the reason to log. */
+    /** The warning to log for each member whose address has led to the wrong server, for example through stale DNS. */
     const mistaken = new Map<Member, string>();
     const ask = async (member: Member): Promise<void> => {
       const address = addresses.dialAddress(member);
@@ -226,8 +231,8 @@ class ConvertingServer {
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
-        // If neither authentication nor certificates are in use, any caller may get the users: it could also download a
-        // whole snapshot from this port later.
+        // Without authentication or certificates, any caller may read the users. That exposes nothing new, because the
+        // same caller could later download a whole snapshot from this port.
         const mayKnow =
           this.#server.authenticator.isFromServer(call) ||
           !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
@@ -265,8 +270,8 @@ function describeDataMismatch(status: ServerStatus, { origin, identity }: Conver
 }
 
 /**
- * Throws if the members are on several machines, where they cannot authenticate each other without certificates or a
- * configured secret.
+ * Throws unless there is only one member, or all members are on this machine. Called if authentication is enabled
+ * without certificates or a configured secret, because remote members then cannot authenticate each other.
  */
 export function requirePeerAuthentication(
   { path }: Pick<EtcdDirectory, "path">,
@@ -281,8 +286,8 @@ export function requirePeerAuthentication(
 }
 
 /**
- * Resolves to whether etcd has locked its database. Works only on Linux; elsewhere the port and `requireUnchanged`
- * detect a running etcd.
+ * Resolves to whether a process has locked the file, as a running etcd locks its database. Always false outside Linux,
+ * where a running etcd is detected by its busy port or by `requireUnchanged`.
  */
 export async function isLocked(path: string): Promise<boolean> {
   const [locks, { dev, ino }] = await Promise.all([

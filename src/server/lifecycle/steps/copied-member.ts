@@ -1,10 +1,10 @@
 /**
- * Starts a member from a copy of its files (rule P20). It asks all voters what the original may have voted for or
- * acknowledged since (term-poll.ts).
+ * Starts a member from a copy of its files (rule P20). The original may have voted or acknowledged entries after the
+ * copy was made, so the member first asks all voters for their terms and log positions (term-poll.ts).
  *
- * If some voters do not respond, the copy starts with the same risks as a volume snapshot. It does so at once if a
- * running majority has all entries that the copy records as synced, and otherwise after a timeout, provided that its
- * files are consistent. An inconsistent copy keeps asking in rebuilding.ts.
+ * If some voters do not respond, the member starts anyway, with the same risks as a start from a volume snapshot. It
+ * starts at once if a running majority has every entry that the copy records as synced. Otherwise it starts after a
+ * timeout. If the copied files are inconsistent, it keeps polling instead (rebuilding.ts).
  */
 import { readFileHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";
@@ -31,8 +31,9 @@ import { mayHaveAuthEnabled } from "./saved-users.ts";
 import { type TermPoll, pollTerms } from "./term-poll.ts";
 
 /**
- * How long a member that starts from copied files waits for all voters to report their log positions. Copies end at
- * different entries, and if two older ones elected a leader, the newest would diverge.
+ * How long a member with copied files waits for all voters to report their log positions. The members' copies may end
+ * at different entries. Without the wait, two members with shorter logs could elect a leader that lacks the third
+ * member's entries.
  */
 const TERM_POLL_TIMEOUT_MS = 5000;
 const RETRY_MS = 100;
@@ -47,7 +48,10 @@ interface CopiedServer extends NewServer {
   readonly process: MemberProcess;
 }
 
-/** Prepares copied files for a start, and leaves original files alone. Resolves to whether they are a copy without damage. */
+/**
+ * Prepares the member's files for a start if they are a copy. Resolves to true if a usable checkpoint and log were
+ * recovered from the copy.
+ */
 export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
   const copy = await detectCopiedFiles(fs, files);
@@ -71,7 +75,10 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   }
 }
 
-/** Resolves to the consistent checkpoint and log in copied files that the member has not adopted yet; null if there are none. */
+/**
+ * Resolves to a consistent checkpoint and log from copied files. Resolves to null if none is found, if the files are
+ * not a copy, or if `adoptCopy` has already accepted them.
+ */
 export async function findUnadoptedCopy(server: CopiedServer): Promise<RecoveryCandidate | null> {
   const copy = await detectCopiedFiles(server.fs, server.files);
   return copy && findUsableStateInCopy(server, copy);
@@ -79,7 +86,7 @@ export async function findUnadoptedCopy(server: CopiedServer): Promise<RecoveryC
 
 /**
  * Finds a consistent checkpoint and log in copied files. Resolves to null if a truncated log file has lost synced
- * entries, which only --force-new-cluster accepts.
+ * entries, because only --force-new-cluster may accept such a loss.
  */
 async function findUsableStateInCopy(
   { fs, files }: CopiedServer,
@@ -93,8 +100,8 @@ async function findUsableStateInCopy(
 }
 
 /**
- * Makes the copied files the member's state, if the term poll has shown the last entry that the original member may
- * have acknowledged. Resolves to whether it did. The caller holds the lock.
+ * Accepts the copied files as this member's state, and resolves to true. Resolves to false if the term poll gives no
+ * upper bound for the entries that the original member may have acknowledged. The caller must hold the member's lock.
  */
 export async function adoptCopy(
   { fs, files, id }: CopiedServer,
@@ -102,7 +109,7 @@ export async function adoptCopy(
   { highestLogPosition, highestTerm }: TermPoll,
 ): Promise<boolean> {
   const { state, last, configuration } = candidate;
-  // A member that has not learned its cluster yet knows no voter to ask.
+  // With an empty configuration, the poll had no voters to ask, and so proves nothing.
   if (highestLogPosition === null || configuration.length === 0) return false;
   const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, last.term), id);
   const hardState = isLessUpToDate(last, highestLogPosition)
@@ -127,8 +134,8 @@ async function awaitVoters(
   const keepAsking = async (): Promise<void> => {
     for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, RETRY_MS)) {
       const poll = await pollTerms(server, clusterId, configuration);
-      // Answers from a mere majority suffice only if the files are certainly a copy. If only their attributes have
-      // changed, they may be a damaged original, and all voters must answer.
+      // A majority's answers are enough only if the files are certainly a copy. If changed file attributes are the only
+      // evidence, the files may be a damaged original, so all voters must answer.
       const majorityBound = copy.kind === "copy" ? poll.highestPositionInMajority : null;
       const isEnough =
         !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);

@@ -1,7 +1,7 @@
 /**
- * Gives a new server the users and roles of its cluster before it serves. Otherwise it would require no authentication
- * until it has caught up. Without TLS, any program could then send it a forged log with the right terms, which the
- * leader would never replace.
+ * Copies the cluster's users and roles to a new server before it serves. Otherwise the server would accept
+ * unauthenticated calls until it has caught up. Without TLS, any program could then send it forged log entries, and the
+ * leader would never overwrite them if their terms matched.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { authSectionItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";

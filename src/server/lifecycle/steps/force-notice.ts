@@ -16,8 +16,9 @@ const DNS_UPDATE_TIMEOUT_MS = 35_000;
 const POLL_MS = 1000;
 
 /**
- * Opens the ports to tell peers that this member is forcing a new cluster. A pod has a new IP address after each start,
- * so with `mayBePod` this also waits until its DNS name leads here. Rejects like `serveStartupHandlers`.
+ * Opens the ports to tell peers that this member is forcing a new cluster. If `mayBePod` is set, also waits until the
+ * member is reachable under its own DNS name, because a restarted pod has a new IP address. Rejects with RaftKvError
+ * "io" if a port cannot be opened.
  */
 export async function announceForce(
   server: NewServer & MemberProcess,

@@ -38,8 +38,8 @@ interface SurvivingServer extends SurveyDependencies, StateLocation {
 }
 
 /**
- * Lets the other members read `notice`, which says that this member is forcing a new cluster. They also see later
- * changes to the object.
+ * Publishes `notice`, which tells the other members that this one is forcing a new cluster. The object is not copied,
+ * so they also see later changes to it.
  */
 export type ForceAnnouncer = (former: FormerCluster, notice: ForceAnnouncement) => Promise<void>;
 
@@ -101,7 +101,10 @@ export async function forceClusterForRecovery(
   logForcedCluster(log, forced, clusterId, "The other members join by themselves");
 }
 
-/** Surveys the peers until no concurrent forced start can still win. Resolves to why this one is refused, or to null. */
+/**
+ * Resolves to the reason why this member must not force a new cluster, or to null if it may. If another member is
+ * trying the same, surveys the peers repeatedly until the conflict is settled.
+ */
 async function reasonToRefuseForce(
   server: SurvivingServer,
   former: FormerCluster,

@@ -5,7 +5,7 @@ import { systemClock } from "../../system.ts";
 
 const INTERVAL_MS = 2000;
 
-/** Logs how far the reading of etcd's data has got, if it takes long. */
+/** Returns a callback that logs the progress of reading etcd's data, at most every two seconds. */
 export function createImportProgressLogger(log: Logger): ImportProgress {
   let logAtMs = systemClock.nowMs() + INTERVAL_MS;
   return (step, bytes, totalBytes) => {

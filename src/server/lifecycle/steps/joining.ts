@@ -11,7 +11,7 @@
  *   3. Create the files with no members, currentTerm = T and votedFor = itself. The server abstains until its log
  *      reaches J (HardState). Its incarnation is J, which is at least that of any earlier member with its id (rule P18).
  *
- * Why this is safe: up to term T this server votes for no other one. After T there are two kinds of candidates.
+ * Why this is safe: this server grants no vote up to term T. After T there are two kinds of candidates.
  * One whose log reaches J knows that the old member was removed. It counts this id only after it has been added again,
  * which means this server. One whose log ends before J, such as another removed server, may still count the old member.
  * It gets no vote: when this server's own log reaches J, it denies its vote to shorter logs (Raft §5.4.1).
@@ -35,7 +35,7 @@ import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 
-/** How long to look for the leader. It allows for an election, if a majority is running. */
+/** How long a joining server searches for the leader. This is long enough for a running majority to elect one. */
 const FIND_LEADER_TIMEOUT_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 1000;
 const RETRY_MS = 50;
@@ -43,14 +43,19 @@ const RETRY_MS = 50;
 interface ConfirmedLeader {
   readonly address: string;
   readonly status: ServerStatus;
-  /** The leader had committed the log up to here before it reported its status. */
+  /** The index that the leader returned for ReadIndex. It was committed by the time `status` was read. */
   readonly readIndex: LogIndex;
 }
 
 /**
- * Creates the server's files. `contacts` are the addresses of any servers of the cluster, whose id may be known.
- * Rejects with RaftKvError: "failedPrecondition" when no leader is found in 10 s or until `stop` is aborted, or the cluster has a
- * member of this id, or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
+ * Creates the files of a server that joins a running cluster. `contacts` are addresses of the cluster's servers. If
+ * `knownId` is set, servers with another cluster id are ignored.
+ *
+ * Rejects with RaftKvError:
+ * - "failedPrecondition" if no leader is found before the timeout or `stop`, if the member id is taken, or if files
+ *   exist
+ * - "io" if the port is in use or a file cannot be written
+ * - "diskFull"
  */
 export async function join(
   server: NewServer,
@@ -127,9 +132,11 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
 }
 
 /**
- * Confirms a leader with ReadIndex and then reads its status, so that the configuration in the status is up to date.
- * Resolves to the reason if that fails. A new leader is refused until it has committed up to its read index, because a
- * member's removal could still be undone before then.
+ * Confirms a leader with ReadIndex, and then reads its status, which therefore has an up-to-date configuration.
+ * Resolves to an error message on failure.
+ *
+ * A new leader counts as unconfirmed until it has committed up to its read index. Until then, a removal in its
+ * configuration could still be undone.
  */
 export async function confirmLeader(
   authenticator: Authenticator,

@@ -1,6 +1,6 @@
 /**
- * Stores the decisions that change no data: to abandon the files, to stop for another cluster, or to invalidate a
- * recovery order. A serving member can make them too.
+ * Stores three kinds of decision: to abandon the member's files, to stop in favour of another cluster, and to
+ * invalidate a recovery order. None of them changes the data files, so they can be stored while the member serves.
  */
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import { offlineBackupCommand } from "../../../health/command-text.ts";
@@ -20,8 +20,9 @@ import type { Action } from "../model/step.ts";
 export type PersistedDecision = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
 
 /**
- * Stores a decision in a marker file or in the platform's cluster record. For "fence", then rejects with the reason why
- * the member stops. A failed compare-and-swap of the record is not reported: the next read reveals it.
+ * Stores a decision in a marker file or in the platform's cluster record. After storing a "fence" decision, always
+ * rejects with the reason why the member must stop. A compare-and-swap conflict on the record is ignored, because the
+ * next read of the record reveals it.
  */
 export async function persistDecision(
   location: StateLocation,

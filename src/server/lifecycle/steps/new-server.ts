@@ -59,11 +59,13 @@ export interface NewServer extends TlsPorts {
 }
 
 /**
- * Runs `create` while listening on the server's port. This proves that an earlier process of the server has ended, and
- * keeps another one from starting. Rejects with RaftKvError "io" if the port is in use. Calls without a handler are
- * refused with "unavailable", so that a frontend which still takes this server for the leader looks for another one.
- * All ports answer health checks: the server is alive, and not ready. `whyWaiting` completes "server 1 …" for `raftkv status`.
- * Afterwards the ports stay open, without the `handlers` (open-ports.ts).
+ * Runs `create` while listening on the server's port. Holding the port proves that the server's previous process has
+ * ended, and keeps a second process from starting. Rejects with RaftKvError "io" if the port is in use.
+ *
+ * Meanwhile, health checks report the server as alive but not ready, and `raftkv status` shows "server 1 <whyWaiting>".
+ * Calls that are not in `handlers` fail with "unavailable", so that a frontend looks for the leader elsewhere.
+ *
+ * Afterwards `handlers` are removed, but `newServer.openPorts` stay open.
  */
 export async function whileHoldingPort<T>(
   newServer: NewServer,
@@ -87,8 +89,8 @@ export async function whileHoldingPort<T>(
 }
 
 /**
- * Opens the ports if necessary, and serves only `handlers` and health checks on them, until the next stage of the start
- * replaces them.
+ * Opens the ports if necessary, and serves only `handlers` and health checks. The next stage of the startup installs
+ * its own handlers on the same ports.
  */
 export async function serveStartupHandlers(
   newServer: NewServer,
@@ -147,8 +149,8 @@ export async function serveStartupHandlers(
 }
 
 /**
- * Returns the HTTP handler of a member that has no files yet. Where the JSON API is disabled, only Status is accepted,
- * because other JSON calls would be queued and then served after the start.
+ * Returns the HTTP handler of a member that has no files yet. If the port's JSON API is disabled, Status is the only
+ * JSON call accepted. Any other call would be queued, and wrongly served once the member has started.
  */
 function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
@@ -169,7 +171,10 @@ function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () =
   return (request) => (request.target === STATUS_URL_PATH ? withJson : withoutJson)(request);
 }
 
-/** Rejects if the server cannot write. That must be known before the other members count on its new files. */
+/**
+ * Writes and syncs a test file, and rejects if that fails. An unwritable disk must be detected before the cluster
+ * starts to rely on this member.
+ */
 export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
   const { stateFileTemporary } = serverFiles(stateDirectory, id);
   await makeDirectoryDurably(fs, stateDirectory);
@@ -181,8 +186,9 @@ export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<
 }
 
 /**
- * Returns whether a server uses 64-bit, etcd-style member ids, or will support them once it is created. If an initial
- * member runs an older release, all use the server id plus one, so that their answers agree.
+ * Returns whether a server uses 64-bit member ids, as etcd does. For a server without a cluster yet, returns whether
+ * its release supports them. Members must agree on their ids, so if any initial member lacks support, every member's
+ * etcd id is its server id plus one.
  */
 export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
   return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);

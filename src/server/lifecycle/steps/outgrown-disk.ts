@@ -1,4 +1,7 @@
-/** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (rule I9). starting-over.ts does it. */
+/**
+ * Decides when a follower should discard its files to make space for the leader's snapshot (rule I9). starting-over.ts
+ * discards them.
+ */
 import { waitForNextPoll, type Clock } from "../../../base/clock.ts";
 import { diskBytesNeededForSnapshot } from "../../../engine/node/maintenance/disk-policy.ts";
 import type { DiskSpace } from "../../../engine/node/maintenance/disk-space.ts";
@@ -13,7 +16,7 @@ const POLL_MS = 1000;
  */
 const STUCK_TIMEOUT_MS = 10_000;
 /**
- * A member that has started empty waits this long before it discards its files again, because each time costs a
+ * A member that started without data keeps its new files for at least this long, because every discard costs a full
  * snapshot transfer.
  */
 const MIN_DISCARD_INTERVAL_MS = 600_000;
@@ -44,9 +47,12 @@ export interface FullDiskFollower {
   readonly freeBytesAfterDiscard: () => Promise<number>;
   /** Resolves to the status of each other voter, with null for those that do not respond. */
   readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
-  /** Resolves to whether every value of the leader's checkpoint was read, and is intact. */
+  /** Reads all values of the leader's checkpoint, and resolves to whether they are intact. */
   readonly verifyLeaderCheckpoint: () => Promise<boolean>;
-  /** Called with each new reason why the member must keep its files, although the snapshot does not fit beside them. */
+  /**
+   * Called when the snapshot does not fit on the disk, but the member must not discard its files. Called again only if
+   * the reason changes.
+   */
   readonly onDiscardBlocked: (reason: string) => void;
 }
 
@@ -68,8 +74,8 @@ export async function waitUntilSnapshotCannotFit(
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
     if (clock.nowMs() < stuck.sinceMs + STUCK_TIMEOUT_MS) continue;
     const others = await follower.askOtherVoters();
-    // Take the snapshot's size from the leader's status. The leader retains its log for a follower with a full disk, so
-    // it may never try to send the snapshot.
+    // Read the snapshot's size from the leader's status instead of waiting for a transfer. The leader retains its log
+    // for a follower with a full disk, and so may never send that follower a snapshot.
     const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};
     if (snapshotBytes === undefined || snapshotIndex <= follower.appliedIndex()) continue;
     const neededBytes = diskBytesNeededForSnapshot(snapshotBytes);
@@ -88,7 +94,10 @@ export async function waitUntilSnapshotCannotFit(
   return false;
 }
 
-/** Returns why the cluster may still need the files of a member that lacks entry `index`; null if it does not. */
+/**
+ * Returns why this member must not discard its files, or null if the cluster can do without them. `index` is the index
+ * of the leader's snapshot.
+ */
 function reasonToKeepFiles(
   others: readonly (OtherVoter | null)[],
   voters: number,

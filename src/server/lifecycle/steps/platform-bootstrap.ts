@@ -1,7 +1,7 @@
 /**
- * Bootstraps a cluster on a platform such as Kubernetes (rule M8). One member creates pending files with a new cluster
- * id, updates the cluster record by compare-and-swap, and only then runs. So the record never names a cluster without
- * files, and if two members bootstrap, only one ever serves.
+ * Bootstraps a cluster on a platform such as Kubernetes (rule M8). One member first creates its files with a new
+ * cluster id. It then writes that id to the platform's cluster record by compare-and-swap, and serves only if the swap
+ * succeeds. So the record never names a cluster without files, and if two members bootstrap, only one ever serves.
  */
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";

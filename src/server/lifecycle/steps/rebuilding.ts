@@ -52,11 +52,11 @@ import type { ServerStatus } from "../../../../proto/raft.ts";
 import { pollTerms } from "./term-poll.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
-/** The pause between two attempts doubles, because each may read the logs of all members. */
+/** Repair attempts back off exponentially, because each one may read the logs of all members. */
 const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
 /**
- * The timeout for finding a leader to rejoin through. It is short, because the cluster may be unable to elect one until
- * a later attempt has repaired this member's files.
+ * How long one repair attempt looks for a leader in order to rejoin. The timeout is short so that the other repairs are
+ * soon tried again: the cluster may need this member's repaired files to elect a leader.
  */
 const FIND_LEADER_TIMEOUT_MS = 2000;
 const RETIRED_MESSAGE =
@@ -83,8 +83,8 @@ export async function replaceRetiredFiles(server: DamagedServer): Promise<void> 
 }
 
 /**
- * Repairs damaged files. Resolves to false if there is no damage. Rejects with the damage if no other member can have
- * the data.
+ * Repairs damaged files. Resolves to false if there is no damage. Rejects with the original corruption error if no
+ * other member is known that could supply the data.
  */
 export async function rebuild(server: DamagedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
@@ -96,8 +96,8 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
   try {
     const damaged = await readDamagedFile(fs, damage.path);
     let left: StorageDamage | null = damage;
-    // Skip the repair of a lost log tail for copied files. It makes the member abstain until it has the missing entries
-    // again, and in a copy those may be entries that no member has.
+    // Do not truncate a damaged log tail in copied files. The member would abstain until it has received the lost
+    // entries again. If all members start from copies, those entries may exist nowhere.
     const cuts = (await findUnadoptedCopy(server)) === null ? [truncateDamagedLogTail] : [];
     for (const repair of [repairStateFileBitFlip, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
@@ -108,15 +108,15 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
-    // Mention the saved copy only if it holds the damaged file. If that file is missing, the state file was saved
-    // instead.
+    // Mention the saved copy only if it is a copy of the file that the error names. If the error is about a missing
+    // file, the saved copy is of the state file.
     const isCopy = damaged.bytes.length > 0 && pathOfFileError(damage.error) === damage.path;
     const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
     process.metrics.repairs.record({ what: "rebuild", why });
     return true;
   } catch (error) {
-    // Remove the empty directory that this repair has created. Otherwise an operator who moves the original back with
-    // `mv` would put it inside the empty one.
+    // Remove the empty directory that this repair has created. Otherwise, if an operator restored the original
+    // directory with `mv`, it would end up inside the empty one.
     if (!hadDirectory) {
       await removeFile(fs, files.lock, "noData");
       await fs.removeDirectory(files.directory);
@@ -268,7 +268,10 @@ async function tryReplaceLostStateFile(
   return (await findDamage(fs, files, id)) === null;
 }
 
-/** Returns whether `other` has every committed entry, because it is part of every majority. */
+/**
+ * Returns whether `other` must have every committed entry. That holds if it is the only voter besides `id` and is not
+ * abstaining, because every majority then includes it.
+ */
 function hasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean {
   const voters = other.members.filter((member) => member.voter && member.id !== id);
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
@@ -283,7 +286,10 @@ function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): str
   );
 }
 
-/** Returns the addresses of the other members: as the files have them, or else as the flags or the state directory do. */
+/**
+ * Returns the addresses of peers that may help with a repair: the members of `configuration`, and the contacts from the
+ * flags. If the configuration is lost, the other servers in the same state directory take its place.
+ */
 async function knownPeerAddresses(
   server: DamagedServer,
   configuration: Configuration,
@@ -300,7 +306,10 @@ async function knownPeerAddresses(
   return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contacts)])];
 }
 
-/** Treats a full disk as a failed rebuild, because the fallback of rejoining empty needs less space. */
+/**
+ * Turns a full-disk error into false, and rethrows other errors. The caller can then fall back to rejoining with empty
+ * files, which needs less space.
+ */
 function falseIfDiskFull(error: unknown): false {
   if (isDiskFull(error)) return false;
   throw error;

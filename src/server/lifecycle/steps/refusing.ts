@@ -1,4 +1,7 @@
-/** The errors with which a member refuses to start, and the warnings about flags that its files overrule. */
+/**
+ * Builds the errors with which a member refuses to start. Also warns about flags that are ignored because the member
+ * already has files.
+ */
 import { assert, unreachable } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
@@ -72,12 +75,13 @@ export async function refuseStart(
   throw new RaftKvError("failedPrecondition", `${stateDirectory} has just changed: start the member again`);
 }
 
-/** The flags give the member another id than its cluster does. */
+/** Thrown if --id differs from the id under which the running cluster lists this address. */
 export class MemberIdMismatchError extends Error {}
 
 /**
- * Logs the flags that have no effect on existing files. They are no error, because a service manager starts a member with the same flags
- * every time. Rejects with RaftKvError "failedPrecondition" if they name another cluster.
+ * Warns about flags that have no effect because the member already has files. Such flags are allowed, because a service
+ * manager passes the same flags at every start. Rejects with RaftKvError "failedPrecondition" if the flags and the
+ * files name different clusters.
  */
 export async function checkFlagsAgainstFiles(
   { fs, stateDirectory, log }: StateLocation & { readonly log: Logger },
@@ -101,8 +105,8 @@ export async function checkFlagsAgainstFiles(
     log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);
   }
   if (force !== null && previousForceOutcome === "done") mark.logIgnored(log);
-  // A start without --force-new-cluster clears a stored refusal already here, because a damaged member may never open
-  // its files.
+  // A start without --force-new-cluster clears the stored refusal of that flag. Opening the files clears it too, but a
+  // member with damaged files may never get that far.
   if (force === null && previousForceOutcome === "refused" && fs.exists(files.lock)) {
     const lock = await takeLock(fs, files, id);
     await mark.clear().finally(() => lock.release());

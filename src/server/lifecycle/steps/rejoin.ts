@@ -1,22 +1,22 @@
 /**
- * Replaces a member that has lost its disk, or whose files are damaged, by an empty server of the same id (rule P9).
+ * Replaces a member that has lost its disk, or whose files are damaged, with an empty server of the same id (rule P9).
  *
- * The old server's votes are forgotten, and so are entries that it acknowledged. An ordinary empty server could vote a
- * second time in a term, or elect a leader that lacks those entries. So:
- *   1. Listen on the server's port: its old process has ended, and no other one can start.
- *   2. Ask the leader to commit a configuration entry J that gives the member a new incarnation. Files of an earlier one refuse every
- *      request from a server that has J (node/messenger.ts), so the majority that commits it consists of other members.
- *   3. Create the files with that incarnation and the leader's term. The server abstains until its log has J (HardState).
+ * The member has forgotten its votes and the entries that it acknowledged. An ordinary empty server could therefore
+ * vote twice in a term, or elect a leader that lacks those entries. These steps prevent that:
+ *   1. Listen on the member's port. This proves that the old process has ended, and keeps a second one from starting.
+ *   2. Ask the leader to commit a configuration entry J that gives the member a new incarnation. A process with the old
+ *      files refuses all requests from servers that have J (node/messenger.ts), so only other members can commit J.
+ *   3. Create the files with that incarnation and the leader's term. The member abstains until its log has J.
  *
- * Why this is safe: every majority includes one of the members that have committed J, and that one denies its vote to a log without J
- * (Raft §5.4.1). So every later leader has J. The old files never get J, and never vote for a candidate that has it (rule P18). So their votes
- * elect no further leader, also if they come back. With J, the new files have every entry that the old ones have helped to commit.
+ * Why this is safe: J is committed, so every later leader has J (Raft §5.4.1). A process with the old files never
+ * receives J, and never votes for a candidate that has J (rule P18). So it cannot help to elect a leader, even if it
+ * comes back. Once the new log has J, it has every entry that the member helped to commit before.
  *
  * For example, server 2 of three loses its disk. Servers 0 and 1 commit entry 500, which gives it incarnation 500. It
- * starts empty, and votes again once it has entry 500. The leader stays, so writes go on meanwhile.
+ * starts empty, and votes again once it has entry 500. The leader does not change, so writes continue meanwhile.
  *
- * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
- * file. The next start treats that as damage (rebuilding.ts).
+ * Step 3 creates the state file last, and atomically. An earlier crash may leave a log without a state file, which the
+ * next start treats as damage (rebuilding.ts).
  */
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
@@ -42,7 +42,7 @@ import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const ANSWER_TIMEOUT_MS = 5000;
-/** How long to look for the leader. It allows for an election, if a majority is running. */
+/** How long a rejoining member searches for the leader. This is long enough for a running majority to elect one. */
 const FIND_LEADER_TIMEOUT_MS = 10_000;
 const RETRY_MS = 100;
 
@@ -56,7 +56,7 @@ interface Voter extends ServerStatus {
 /** A cluster that has lost the disk of one of its members. */
 export interface ClusterToRejoin {
   readonly clusterId: string;
-  /** All voters, the lost server among them. */
+  /** All voters, including the member that has lost its disk. */
   readonly members: Configuration;
   /** The clusters that this one has replaced. Their members stop when they reach this server. */
   readonly formerClusters?: readonly string[];
@@ -80,8 +80,8 @@ export async function rejoin(server: NewServer, cluster: ClusterToRejoin): Promi
       { hardState },
     );
   };
-  // Answer FetchValues meanwhile: a leader with a damaged value may send no checkpoint and commit nothing until every
-  // member has answered.
+  // Answer FetchValues during the rejoin. A leader that is repairing a damaged value asks every member for a copy.
+  // Until all have answered, it may be unable to send a checkpoint or commit, which would block this rejoin.
   await whileHoldingPort(server, create, {
     FetchValues: fetchValuesHandler(fs, serverFiles(stateDirectory, id), cluster.clusterId),
   });
@@ -127,7 +127,10 @@ export async function planRejoin(
   }
 }
 
-/** Resolves to the other voters that respond, and to what is wrong with each of the rest. */
+/**
+ * Asks the other voters for their status. Resolves to their answers in `voters`, and an error message for each missing
+ * voter in `absent`.
+ */
 async function askVoters(
   { id, addresses, authenticator }: NewServer,
   { clusterId, members }: ClusterToRejoin,
@@ -195,8 +198,8 @@ async function planLegacyRejoin(
   checkVoters(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
   await fetchUsers(server, clusterId, latest.address);
-  // Transfer leadership to reach the next term at once. The rejoining member's term would otherwise depose the leader,
-  // and stop writes for an election timeout.
+  // This member rejoins with a term above the leader's, which would depose the leader and stop writes for an election
+  // timeout. A leadership transfer moves the cluster to that term without the pause.
   const [leader, successor] = [true, false].map((leads) =>
     voters.find(({ role }) => (role === "leader") === leads),
   );
@@ -214,16 +217,18 @@ async function planLegacyRejoin(
 }
 
 /**
- * Returns whether this is an --auto-join learner, which also gets its first files by a rejoin. It needs no minimum of
- * voters, because no majority has relied on it.
+ * Returns whether this server is a learner with --auto-join. Such a learner uses the rejoin protocol even for its first
+ * start. The usual minimum of three voters does not apply, because a learner never counts toward a majority.
  */
 function joinsAsLearner({ id, options }: NewServer, members: Configuration): boolean {
   return options?.intent.kind === "automatic" && memberOf(members, id)?.voter !== true;
 }
 
 /**
- * Throws unless the voters given by --peers (`named`) include all actual voters, this server is still a member, and
- * there are at least three voters.
+ * Throws unless all of these hold:
+ * - `named`, the list from --peers, includes every voter of `configuration`.
+ * - This server is still a member.
+ * - There are at least three voters.
  */
 function checkVoters(id: MemberId, configuration: Configuration, named: Configuration): void {
   const voters = configuration.filter(({ voter }) => voter);

@@ -1,4 +1,7 @@
-/** Sends a backup to the member that waits to restore it, because an archive's volume can often be mounted in only one pod. */
+/**
+ * Sends a backup over the network to the member that restores it. The member often cannot read the archive itself,
+ * because the archive's volume can be mounted in only one pod.
+ */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { pause } from "../../../base/clock.ts";
@@ -18,15 +21,18 @@ export interface RestoreSender {
   /** The peer address of the member that restores the backup, which is the one with ordinal 0. */
   readonly address: string;
   readonly dialer: Dialer;
-  /** The recovery order that this backup is for, so that a leftover sender cannot answer a later order with the wrong backup. */
+  /**
+   * The recovery order that this backup is for. The receiver checks it, so that a sender left over from an earlier
+   * order cannot supply the wrong backup.
+   */
   readonly order: string;
   readonly log: Logger;
   readonly newTransferId: () => string;
-  /** Yields a snapshot file. Throws RaftKvError. */
+  /** Yields the bytes of the backup's snapshot file. Throws RaftKvError. */
   readonly read: () => AsyncIterable<Uint8Array>;
 }
 
-/** Sends the backup whenever the member waits for it. Resolves when `stop` is aborted. */
+/** Polls the restoring member, and sends the backup whenever that member expects it. Resolves when `stop` is aborted. */
 export async function sendBackupWhenRequested(sender: RestoreSender, stop: AbortSignal): Promise<void> {
   const { address, dialer, order, log } = sender;
   let lastReason = "";
@@ -69,7 +75,10 @@ async function* inChunks(parts: AsyncIterable<Uint8Array>): AsyncGenerator<Buffe
   if (rest.length > 0) yield rest;
 }
 
-/** Writes the backup to a file beside the member's. It needs no fsync, because a new process asks for it again. */
+/**
+ * Receives a backup into a file in the state directory. The file needs no fsync, because the backup is sent again after
+ * a restart.
+ */
 export class RestoreReceiver {
   readonly path: string;
   readonly #fs: FileSystem;

@@ -34,8 +34,8 @@ export async function openBackup(
     log.info("restoring from an archive", { step: text });
     logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
   };
-  // Work beside the member's files, so that segments can be moved by a rename. First clear what a killed restore has
-  // left.
+  // Restore into a subdirectory of the state directory, so that the segments can be renamed into place. First delete
+  // any files from an interrupted restore.
   const directory = `${stateDirectory}/restoring_${id}`;
   const remove = async (): Promise<void> => {
     for (const name of (await fs.listDirectory(directory)) ?? [])
@@ -79,8 +79,8 @@ export function logRestored(
 }
 
 /**
- * Returns extra advice if a peer's bootstrap settings (`peers`) show that it has read another state of the archive;
- * otherwise "".
+ * Returns advice if a peer is restoring a different point of the archive than this server, and "" otherwise. `peers` is
+ * the text of that peer's bootstrap settings.
  */
 export function restorePointMismatchAdvice(backup: RestoreSource | null, peers: string): string {
   if (backup === null || backup.archived === null || peers.includes(backup.name)) return "";

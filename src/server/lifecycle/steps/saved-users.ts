@@ -26,8 +26,8 @@ export async function usersAtStart(
 ): Promise<AuthState> {
   const { stateDirectory } = server.options;
   const { identity } = recovered;
-  // Prefer the latest users of any server in the directory: this one may have been down when authentication was
-  // enabled. If a file is damaged, try this server's own.
+  // Use the newest users file of all servers in the state directory, because this server may have been down when
+  // authentication was enabled. If any of those files is damaged, read only this server's file.
   const read = (): Promise<AuthState> =>
     latestUsers(fs, stateDirectory, identity.clusterId).catch(() => savedUsers(fs, stateDirectory, identity));
   try {
@@ -52,7 +52,7 @@ async function fetchUsersFromPeers(
   const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.dialAddress(member)));
   const states = checks.flatMap(({ member, answer }) => {
     if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
-    // With authentication disabled it is safe to start without users, which the log then supplies.
+    // If authentication is disabled, it is safe to start without users. Applying the log restores them.
     return answer.authEnabled ? decodeUsers(answer.users, addresses.dialAddress(member)) : new AuthState();
   });
   return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
@@ -71,7 +71,7 @@ function snapshotUsersIfSafe({ hardState, snapshot, log, committed }: RecoveredS
 }
 
 /**
- * Resolves to whether authentication is, or may be, enabled in the cluster. A member with damaged files then accepts
+ * Resolves to whether authentication may be enabled in the cluster. If it may, a member with damaged files must accept
  * calls only from other members.
  */
 export async function mayHaveAuthEnabled(

@@ -1,6 +1,7 @@
 /**
- * A follower whose disk cannot hold the leader's snapshot beside its own files gives them up, and rejoins (rules I9, P9).
- * outgrown-disk.ts decides when, after it has read every value of that snapshot at the leader (rule P15).
+ * Discards a follower's files and rejoins the cluster, if the disk cannot hold both those files and the leader's
+ * snapshot (rules I9, P9). outgrown-disk.ts makes that decision, after verifying that every value of the leader's
+ * snapshot is intact (rule P15).
  */
 import { NO_USERS } from "../../../auth/guard.ts";
 import { describeError, RaftKvError, nullIfExpected } from "../../../base/errors.ts";
@@ -26,8 +27,9 @@ const STATUS_TIMEOUT_MS = 2000;
 const NO_SPACE_MESSAGE = "the leader's snapshot does not fit beside the files of this member";
 
 /**
- * Watches for a snapshot that does not fit, until `stop`. If there is one, calls `halt`, discards the files, and rejects with
- * NeedsRebuildError to restart.
+ * Checks periodically whether this member must discard its files to make space for the leader's snapshot. If so, calls
+ * `halt`, discards the files, and rejects with NeedsRebuildError so that the process restarts. Resolves when `stop` is
+ * aborted.
  */
 export async function rejoinIfSnapshotCannotFit(
   process: MemberProcess,
@@ -74,8 +76,8 @@ async function discardFilesAndRejoin(
 ): Promise<void> {
   const { id, stateDirectory, listening } = process.options;
   const files = serverFiles(stateDirectory, id);
-  // If a write finds the disk full, delete segment files to make space. That is safe: the first write comes after the
-  // peers' data was verified, and after a crash a missing segment is detected as damage.
+  // If a write finds the disk full, delete segment files to make space. No data is lost, because the leader's copy has
+  // already been verified. After a crash, the next start detects the missing segments as damage.
   const fs = retryingFileSystem(plainFs, async (error) => {
     const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
     if (name === undefined) throw error;

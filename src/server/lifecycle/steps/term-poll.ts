@@ -1,21 +1,23 @@
 /**
- * The term poll lets a member that has forgotten votes or entries take part again without a leader, when all other
- * voters answer (rule P21). They answer
- * from their files, so those that wait for a rebuild count, too.
+ * A term poll lets a member that has forgotten votes or entries return to a cluster without a leader (rule P21). All
+ * other voters must answer. Their terms are read from their state files, so even a voter that awaits a repair can
+ * answer.
  *
- * Votes. A candidate saves its term before it asks for votes. So the member has voted, and followed a leader, only in terms that some voter
- * has saved. It takes the highest one, and gives no further vote in it. Its earlier process has ended, because this one holds the port.
- * The candidate may have lost its state file as well, so such a member also skips more terms than it can have forgotten (lost-state.ts).
+ * Votes. A candidate saves its term before it asks for votes, so the member can have voted or followed a leader only in
+ * terms that some voter has saved. The member adopts the highest such term, and grants no vote in it. Its earlier
+ * process cannot vote either: it has ended, since this process holds the port. A member that has lost its state file
+ * also skips further terms, in case the candidate has lost its state file too (lost-state.ts).
  *
- * Entries. The member needs a bound for what it may have acknowledged. Below that bound it neither campaigns nor votes (rule P17).
- *   a lost state file   The mark of the log's end is the bound, as at any start.
- *   a copy              The original has gone on. Each entry that it has helped to commit is also at another voter, unless that is a copy,
- *                       too. So the bound is the most complete log that any voter has, or knows that it has lost.
+ * Entries. The member needs an upper bound for the entries that it may have acknowledged. It neither campaigns with nor
+ * votes for a log that ends below the bound (rule P17).
+ * - After a lost state file, the bound is the recorded end of the log, as at any start.
+ * - For copied files, the bound is the most complete log that any voter has, or knows that it has lost. Each entry that
+ *   the original helped to commit is also on another voter, unless that voter runs from a copy too.
  *
  * For example, a copy ends at entry 90 in term 4, and the other voters report terms 5 and 6 and logs up to 100 and 120.
- * It takes term 6, and its bound is entry 120. An ordinary election follows. A log that reaches all bounds gets every
- * vote. A log that lacks a committed entry gets no majority, because
- * each majority has a member whose log or bound includes the entry (Raft §5.4.1).
+ * The member adopts term 6, and its bound is entry 120. An ordinary election follows. A candidate whose log reaches all
+ * bounds gets every vote. A candidate that lacks a committed entry cannot win, because each majority has a member whose
+ * log or bound includes that entry (Raft §5.4.1).
  */
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { Term, MemberId } from "../../../engine/raft/entry.ts";
@@ -54,7 +56,7 @@ interface Answer extends Pick<TermPoll, "highestLogPosition"> {
   readonly status: ServerStatus | null;
 }
 
-/** Asks the voters in `configuration`, and all voters that those name. */
+/** Collects the terms and log positions of the voters in `configuration`, and of any further voters that their answers list. */
 export async function pollTerms(
   server: NewServer,
   clusterId: string,
