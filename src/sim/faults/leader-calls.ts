@@ -5,7 +5,7 @@ import type { SimServer } from "../world/server.ts";
 /** After this time an operator no longer waits for an answer. */
 const CALL_TIMEOUT_US = 1_000_000;
 
-/** A call that has arrived at a server. A server that has crashed since will not answer it. */
+/** A call that has reached a server, with the server's state at that time. A later crash leaves the call unanswered. */
 interface PendingCall {
   readonly server: SimServer;
   readonly state: SimServer["state"];
@@ -40,7 +40,7 @@ export class OperatorLeaderClient {
     return leader ?? null;
   }
 
-  /** Runs `action` at a server that claims to lead. Returns null if there is none, or if no answer arrives in time. */
+  /** Runs `action` at a server that claims to lead. Resolves to null if no server claims to lead, or if the call times out. */
   callLeader<T>(action: (server: SimServer, node: Node) => Promise<T>): Promise<T | null> {
     const { network, timeline, fail } = this.#cluster;
     const leader = this.findLeader();

@@ -25,9 +25,12 @@ const RETRY_DELAY_US = 200_000;
 const MAX_ATTEMPTS = 15;
 /** The longest pause between two steps of an operator. */
 const MAX_OPERATOR_PAUSE_US = 300_000;
-/** The longest delay from a requested change to the loss of its leader. The change is then appended, but perhaps uncommitted. */
+/**
+ * The longest delay between requesting a membership change and disrupting the leader. It is short, so that the change
+ * is in the leader's log but may not be committed yet.
+ */
 const MAX_LEADER_FAILURE_DELAY_US = 20_000;
-/** How long a lost leader is away: long enough for an election. */
+/** A disrupted leader stays unavailable long enough for the other servers to hold an election. */
 const MIN_LEADER_OUTAGE_US = 300_000;
 const MAX_LEADER_OUTAGE_US = 1_500_000;
 /** The refusals of a membership change that are temporary, so that the operator retries. */
@@ -79,7 +82,7 @@ export class MembershipActions {
     if (cluster.settings.faults.includes("membership")) this.#runActionLoop().catch(cluster.fail);
   }
 
-  /** Abandons all sequences at their next step: no server may be stopped or lose its files from now on. */
+  /** Abandons all running membership actions, so that they kill no more servers and delete no more files. */
   stop(): void {
     this.#isStopped = true;
   }
@@ -125,7 +128,7 @@ export class MembershipActions {
     await first?.();
   }
 
-  /** A server has got new files in place of damaged ones. Sometimes an operator removes it soon. */
+  /** Called when a server's damaged files have been replaced. Usually removes the server from the cluster and adds it back. */
   onFilesReplaced(server: SimServer): void {
     const { random, settings, fail } = this.#cluster;
     this.#serversWithReplacedFiles.add(server.id);
@@ -257,7 +260,7 @@ export class MembershipActions {
     }
   }
 
-  /** Resolves after a random time, unless the random faults are over by then. */
+  /** Resolves after a random delay. Never resolves if `stop` is called first. */
   #sleepUpTo(maxUs: number): Promise<void> {
     return new Promise((resolve) =>
       this.#scheduleUnlessStopped(this.#cluster.random.skewed(0, maxUs), resolve),
@@ -271,7 +274,7 @@ export class MembershipActions {
   }
 }
 
-/** Returns the configuration after a change. A server that is only added does not vote, so "add" changes nothing here. */
+/** Returns the configuration after a change, for counting voters. Ignores "add", because a new member is a non-voter. */
 function configurationAfter(configuration: Configuration, { kind, id }: Change): Configuration {
   if (kind === "add") return configuration;
   if (kind === "remove") return configuration.filter((member) => member.id !== id);

@@ -2,7 +2,10 @@ import { check } from "../checks/violation.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 
 const LARGE_VALUE = "x".repeat(1000);
-/** The put's transfer time. It exceeds every message deadline, and the leader's timeout for stalled replication. */
+/**
+ * How long the large put takes to cross a throttled link. This is longer than every message deadline, and longer than
+ * the leader's timeout for stalled replication.
+ */
 const TRANSFER_SECONDS = 4;
 
 /** Throttles the leader's links. A put that takes seconds to replicate must commit without an election (rule R12). */

@@ -43,7 +43,7 @@ export class OperatorActions {
     this.#membership.startRandomAction();
   }
 
-  /** Asks a leader to transfer leadership, usually to a randomly chosen server, and otherwise to any. */
+  /** Asks a leader to transfer leadership. The request usually names a random target; otherwise the leader chooses one. */
   transferLeadership(): void {
     const { random, faults, servers, record } = this.#cluster;
     const to = random.chance(0.3) ? null : random.pick(servers).id;
@@ -76,7 +76,7 @@ export class OperatorActions {
     return true;
   }
 
-  /** A server has got new files in place of damaged ones. */
+  /** Called when a server's damaged files have been replaced. */
   onFilesReplaced(server: SimServer): void {
     this.#cluster.faults.count("serverReplaced");
     this.#membership.onFilesReplaced(server);

@@ -23,11 +23,11 @@ const MIN_FAULT_DURATION_US = 50_000;
 const MAX_FAULT_DURATION_US = 3_000_000;
 /** The window within which simultaneous faults begin. Most faults last longer, so they overlap. */
 const OVERLAP_WINDOW_US = 200_000;
-/** How long after a crash point the server crashes, at most. */
+/** The longest delay between a server's reaching a crash point and its crash. */
 const MAX_CRASH_DELAY_US = 50_000;
 /** A full disk has at most this much free space left. */
 const FULL_DISK_MAX_FREE_BYTES = 2000;
-/** How often the disks of all servers fill up together, as if they were one. */
+/** The probability that a "diskFull" fault hits all servers at once, as if they shared one disk. */
 const ALL_DISKS_FULL_CHANCE = 0.2;
 
 export class RandomFaults {
@@ -69,7 +69,7 @@ export class RandomFaults {
     this.#operator.onFilesReplaced(server);
   }
 
-  /** Retries the repair of a server that refused to start with damaged files, until one succeeds. */
+  /** Called when a server refuses to start because its files are damaged. Retries the repair until it succeeds. */
   onStartRefused(server: SimServer): void {
     this.#afterRandomDelay(() => {
       if (server.state.kind !== "refused") return;
@@ -78,7 +78,7 @@ export class RandomFaults {
     });
   }
 
-  /** A server with new files has caught up with the others. */
+  /** Called when a server whose files were replaced has caught up with the cluster. */
   onCaughtUp({ id, isDamaged }: SimServer): void {
     if (!isDamaged) this.#damagedServers.delete(id);
   }
@@ -128,7 +128,10 @@ export class RandomFaults {
     if (!this.#isStopped && this.#inject(kind, server)) this.#cluster.faults.count(kind);
   }
 
-  /** Returns whether the fault happened. Crash points and full disks are counted later, when they have an effect. */
+  /**
+   * Injects a fault, and returns whether to count it now. Crash points and full disks are counted later, when they have
+   * an effect.
+   */
   #inject(kind: RandomFault, server: SimServer): boolean {
     const { random, servers, checks } = this.#cluster;
     switch (kind) {

@@ -16,7 +16,7 @@ const DELETED_RANGES = [
 const MAX_SPACE_AMPLIFICATION = 1.5;
 const POLL_INTERVAL_US = 200_000;
 
-/** After keys are deleted and compacted, their disk space comes back without further writes (rule G5). */
+/** Checks that deleting and compacting keys frees their disk space without any further write (rule G5). */
 export function checkSpaceReclaimed(healed: HealedCluster): void {
   const { leader, members, cluster } = healed;
   if (leader === null) return;

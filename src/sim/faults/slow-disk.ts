@@ -18,7 +18,7 @@ const RANGE_READS_PER_TXN = 12;
 /** A chunk size so small that every value is evicted from memory at once, and needs a disk read of its own. */
 const CHUNK_BYTES = 8;
 
-/** Makes each disk read block the leader's process. The leader must answer a long read and keep its term (rule E14). */
+/** Makes each disk read block the leader's process. The leader must answer a large read without losing leadership (rule E14). */
 export function slowDownReads(healed: HealedCluster): void {
   const { cluster } = healed;
   const picked = healed.pickFollower();

@@ -31,7 +31,7 @@ export function compactUnderReaders(healed: HealedCluster): void {
   const operations = new RandomOperations(cluster);
   const commit = (content: CommandContent): unknown =>
     healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
-  // Usually lift the history limits. They would force most readers to release their pinned revisions.
+  // Usually lift the limits on retained revisions, because these limits would force most readers to release their pins.
   if (random.chance(UNLIMITED_HISTORY_CHANCE))
     Object.assign(cluster.historyLimits, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < COMPACTION_ROUNDS; round += 1) {

@@ -1,10 +1,13 @@
 import { check } from "../checks/violation.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** How long the disk hangs: seven seconds by the slowest clock, plus time for the server to react. */
+/** How long the disk hangs: seven seconds even on the server whose clock runs slowest, plus time for the server to react. */
 const DISK_STALL_DURATION_US = 8_500_000;
 
-/** Hangs a server's disk. It must report that, answer waiting clients, and leave leadership to a healthy majority (rule P11). */
+/**
+ * Makes a voter's disk hang. The voter must report the stall, and a pending write must get an answer. If the other
+ * voters form a majority, one of them must lead (rule P11).
+ */
 export function stallDisk(healed: HealedCluster): void {
   const { leader, voters } = healed;
   if (leader === null || voters.length === 0) return;

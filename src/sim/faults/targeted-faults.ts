@@ -7,19 +7,20 @@
  *                                                               sends it as many messages at once as before (R7)
  *   a follower loses the end of its log                         the leader sends it again (R5)
  *   a snapshot skips a put that a follower has forwarded        the follower answers its client (F7)
- *   there is no disk space for a snapshot                       nothing of it is left (see idle-servers.ts)
+ *   there is no disk space for a snapshot                       no partial snapshot is left (see idle-servers.ts)
  *   the leader's disk fills up                                  a server with free space takes over; if none can, the
  *                                                               leader still serves reads (P6)
- *   it fills during a checkpoint that followers need            they get that checkpoint, and one takes over (P6)
+ *   the leader's disk fills during a checkpoint                 lagging followers still get the checkpoint, and a
+ *                                                               follower takes over (P6)
  *   the store fills all disks                                   deleting and compacting free space again (I8)
  *   a follower loses its disk, or its latest state file,        it is rebuilt or rejoins, and votes again (P9)
  *     or the end of its log is damaged, also after a power loss
  *   two leaders are cut off, one after the other, each with     the first one's entry replaces the later one (Raft figure 8)
  *     an entry that no other server has
  *   the leader is killed                                        another server is elected soon (E10)
- *   or it is paused while clients write                         it reports no write as done that the next leader has replaced
+ *   the leader is paused while clients write                    it reports no write as done that the next leader has replaced
  *                                                               (C2)
- *   it is paused with a change and a put that only it has       it reports neither as done (C2)
+ *   the leader is paused with an unreplicated removal and put   it reports neither as done (C2)
  *
  *   the leader cannot be called, or its entries are lost        it steps down (E13)
  *   the links of the leader are narrow                          it commits a large put, and keeps its term (R12)
@@ -31,7 +32,7 @@
  *   clients wait for leases and locks                           see waiting-clients.ts
  *   keys are compacted while a server reads them slowly         see slow-readers.ts
  *   clients reach quotas and rates                              see targeted/limits.ts
- *   nothing                                                     see idle-servers.ts
+ *   the cluster is idle                                         see idle-servers.ts
  */
 import type { Random } from "../../base/random.ts";
 import type { TargetedFault } from "./fault-kinds.ts";
@@ -79,7 +80,7 @@ const SLOW_READS_CHANCE = 0.15;
 const BIT_ROT_CHANCE = 0.2;
 /** The fraction of runs in which clients fill the quota. */
 const FULL_QUOTA_CHANCE = 0.3;
-/** The fraction of runs in which clients reach the limits of a prefix. */
+/** The probability of the fault in which clients reach the quota and the rate limit of a key prefix. */
 const REACH_LIMITS_CHANCE = 0.4;
 const TWO_LOST_LEADERS_CHANCE = 0.5;
 /** The probability that the leader is paused instead of killed. It is low because a pause takes longer to simulate. */
@@ -117,7 +118,10 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   fillDiskAtCheckpoint,
 };
 
-/** Injects the faults that the settings name, or else those that the seed draws. Throws a Violation if one is mishandled. */
+/**
+ * Injects the faults in `settings.targeted`, or a random selection by default. Throws a Violation if the cluster
+ * mishandles a fault.
+ */
 export function injectTargetedFaults(healed: HealedCluster): void {
   const { settings, random } = healed.cluster;
   for (const fault of settings.targeted ?? pickRandomFaults(random)) FAULT_INJECTORS[fault](healed);

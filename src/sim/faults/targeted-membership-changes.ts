@@ -23,12 +23,12 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from 
 const SETTLE_TIME_US = 1_200_000;
 /** Enough time for a few heartbeats. */
 const HEARTBEAT_WAIT_US = 300_000;
-/** Each run makes about half of the changes, to keep runs short. */
+/** The probability that a run tests any given scenario. Skipping the rest keeps runs short. */
 const CHANGE_CHANCE = 0.5;
 /** With a slow network and slow disks, the first attempts may time out. */
 const MAX_ATTEMPTS = 5;
 
-/** Makes a random subset of the changes. Throws a Violation when one has the wrong result. */
+/** Runs a random subset of the transfer and membership scenarios. Throws a Violation if one has the wrong result. */
 export function makeTargetedMembershipChanges(healed: HealedCluster): void {
   const changes = [
     transferLeadership,
@@ -55,8 +55,8 @@ function transferLeadership(healed: HealedCluster): void {
   let candidacies = 0;
   let outcome: string | null = null;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome !== "done"; attempt += 1) {
-    // Count only the elections during the last attempt. An earlier attempt that timed out just after its TimeoutNow may
-    // have caused an extra one, because the leader then accepted writes again.
+    // Count only the elections during the last attempt. If an earlier attempt timed out just after sending TimeoutNow,
+    // the leader accepted writes again, which may have caused an extra election.
     candidacies = follower.server.electionsStarted;
     outcome = healed.runUntilSettled(leader.node.transferLeadership(to))?.kind ?? null;
   }
@@ -64,8 +64,8 @@ function transferLeadership(healed: HealedCluster): void {
   check("Leadership transfer", outcome === "done" && isLeader, () => {
     return `server ${from} led term ${currentTerm}; the transfer to server ${to}: ${outcome}: ${healed.describe()}`;
   });
-  // Check only the transfer's target. Other servers may time out and ask for pre-votes, because on a slow disk the
-  // target's vote can be queued behind a snapshot.
+  // Check for an election timeout only at the transfer's target. On a slow disk, the target may have to finish writing
+  // a snapshot before it saves its vote, so other servers may time out meanwhile.
   check("Leadership transfer", follower.server.electionsStarted === candidacies, () => {
     return `an election timeout passed during the transfer from server ${from}: ${healed.describe()}`;
   });
@@ -104,8 +104,8 @@ function stopLeader(healed: HealedCluster): void {
   let isTransferred = false;
   const hasNewLeader = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
     const isElected = others.some(({ node }) => node.status().role === "leader");
-    // Require only that the election begins without a timeout. It may time out later, because on a slow disk a vote can
-    // be queued behind a snapshot.
+    // Require only that no election timeout passes before the election begins. The election itself may time out,
+    // because a slow disk may have to finish writing a snapshot before it saves a vote.
     const hasBegun = isElected || leader.node.status().currentTerm > currentTerm;
     isTransferred ||= hasBegun && countElectionsStarted(healed) === candidacies;
     return isElected;

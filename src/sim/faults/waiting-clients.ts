@@ -19,7 +19,7 @@ const LONG_TTL_SECONDS = 120;
 const RENEWAL_INTERVAL_US = 400_000;
 /** How long the slow write takes to apply: longer than a short lease's TTL plus the expiry delay. */
 const LONG_WRITE_DURATION_US = 3_500_000;
-/** The number of range scans in the slow write, just below the limit of cluster version 1. */
+/** The number of range scans in the slow write. It is just below the most that cluster version 1 allows in a transaction. */
 const SCANS_PER_LONG_WRITE = 30;
 /** A frontend id that no simulated frontend uses. */
 const UNUSED_ROUTER_ID = 1_000_004;
@@ -89,7 +89,10 @@ function checkTimelyExpiry(healed: HealedCluster, client: DirectClient): void {
   }
 }
 
-/** Checks that a new leader continues a long lease's remaining TTL, or its full TTL after a renewal (rule W6). */
+/**
+ * Checks that a new leader resumes a long lease's countdown from the checkpointed TTL. A lease that was just renewed
+ * must get its full TTL instead (rule W6).
+ */
 function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void {
   const { settings, checks, fail } = healed.cluster;
   healed.beginPhase("the leader restarts twice: long leases must go on with the time that they had left");

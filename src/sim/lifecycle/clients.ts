@@ -1,4 +1,7 @@
-/** Clients that judge a cluster only by its answers. Each key is written once, so every later linearizable read must return it. */
+/**
+ * Clients that check the cluster as a black box. Each checked key is written only once, so every linearizable read
+ * after the write must return the same value.
+ */
 import { nullIfExpected } from "../../base/errors.ts";
 import { methodPathsWhere } from "../../net/methods.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
@@ -36,7 +39,7 @@ export class Clients {
     this.#outcomes = outcomes;
   }
 
-  /** Calls random members until the site is closed. */
+  /** Sends reads and writes to random members until the simulation ends. */
   async run(): Promise<never> {
     const site = this.#site;
     const { random, fail } = site.environment;

@@ -13,7 +13,10 @@ const BACKUP_PATH = "/backup";
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
 const CALL_DRAIN_WAIT_MS = 3000;
 
-/** Forces a new cluster at one member. The others return with their old files, and must stop. Then they are added again. */
+/**
+ * Restarts one member with --force-new-cluster. The other members then start with their old files, and must exit.
+ * Finally they are added to the new cluster with empty volumes.
+ */
 export async function forceCluster(
   site: Site,
   hasRead: (survivor: SimMachine) => Promise<boolean>,
@@ -35,8 +38,8 @@ export async function forceCluster(
   survivor.flags.forceNewCluster = true;
   survivor.start();
   await site.learnClusterIdFrom(survivor);
-  // Destroy no value in simulations of backups. Their checks read every value after each applied entry, so a lost value
-  // would crash the member.
+  // Do not destroy a value when the backup simulator calls this function. That simulator reads every value after each
+  // applied entry, so a lost value would crash the member.
   const mayLoseValue = environment.settings.lifecycle?.includes("forcedCluster") === true;
   if (mayLoseValue && environment.random.chance(0.5)) await forceClusterWithLostValue(site, survivor);
   await site.requireEventually(`${survivor.host} has kept all writes`, () => hasRead(survivor));

@@ -100,7 +100,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     machine.start();
     return () => {};
   },
-  /** Zeroes the oldest values at every member except `spared`, which then holds their only copy. */
+  /** Zeroes the oldest values at every member except `spared`, which then holds the only copy of those values. */
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
       const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE.test(name));
@@ -121,7 +121,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     for (const { name, file } of volume.files()) if (name === "reserve" && !hasReserve) file.truncate(0);
     site.record(`the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`);
     disk.capacityBytes = disk.usedBytes;
-    // Leave the disk full. `Round` frees it later, after checking that the member can start by releasing its reserve
+    // Leave the disk full. `FaultRound` frees it later, after checking that the member can start by releasing its reserve
     // file.
     if (hasReserve) return () => {};
     return () => void (disk.capacityBytes = Infinity);
@@ -130,8 +130,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
 
 /**
  * Acts as the operator when a member cannot catch up because a value file was deleted. A leader cannot send its
- * snapshot while a missing file may hold the last copy of a value. As the server's log advises, this recreates the file
- * empty and restarts its member.
+ * snapshot while a missing file may hold the last copy of a value. The operator follows the advice in the server's log:
+ * create an empty file in place of the missing one, and restart the member that lost the file.
  */
 export async function recreateLostValueFiles(site: Site): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>

@@ -13,7 +13,10 @@ import { Volume } from "./volume.ts";
 const MOUNT_POINT = "data";
 export const DATA_DIRECTORY = "/data";
 
-/** The operations that fail with each error. EACCES simulates a wrong file owner, which still allows removal and renaming. */
+/**
+ * For each error code, the file operations that fail with it. EACCES simulates a chown to another user, after which a
+ * file can still be removed or renamed.
+ */
 const FAILING_OPERATIONS_BY_ERRNO = {
   EIO: /^(?:readFile|read\.read)/,
   EACCES: /^(?:readFile|writeFile|open|lock)/,
@@ -28,7 +31,7 @@ const DESTRUCTIVE_OPERATIONS = /^(?:writeFile|rename|removeFile|append\.truncate
 export interface DriveError {
   readonly code: keyof typeof FAILING_OPERATIONS_BY_ERRNO;
   readonly paths: RegExp;
-  /** The files that existed when the error began. A chown does not affect those that the member creates later. */
+  /** The files that existed when the error was injected. EACCES applies only to these, because it simulates a chown. */
   readonly existing: ReadonlySet<MemoryFile>;
 }
 
@@ -62,9 +65,9 @@ export class Drive {
   }
 
   /**
-   * Returns the file system for one process. Operations take effect when they are called, except fsync, which takes
-   * effect when it completes. So a volume is never swapped between a member's check of its directory and its next
-   * operation, a race that no path-based program could avoid.
+   * Returns the file system for one process. An operation takes effect at once, and only its result is delayed. (An
+   * fsync takes effect after the delay.) This prevents a volume swap between a member's check of its directory and its
+   * next operation. No program that uses paths could avoid that race.
    */
   createFileSystem(subject: string, clock: SimProcess): FileSystem {
     const { random, settings, fail } = this.#environment;

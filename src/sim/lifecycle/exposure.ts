@@ -49,8 +49,8 @@ export class FaultImpact {
   }
 
   /**
-   * Whether acknowledged writes may be lost: a member may have lost them undetectably, and can form a majority with
-   * members that never had them.
+   * Whether the cluster is allowed to lose acknowledged writes. This is so if a member may have lost writes without
+   * noticing, and could form a majority with members that never received those writes.
    */
   get mayLoseWrites(): boolean {
     const forgetful =
@@ -62,8 +62,8 @@ export class FaultImpact {
   }
 
   /**
-   * Whether too few members have intact files to form the quorum that the others need to rejoin. The cluster may then
-   * stay down until --force-new-cluster.
+   * Whether the cluster is allowed to stay down until --force-new-cluster. Damaged members need a quorum of intact
+   * members to rejoin, and too few may be left.
    */
   get mayStayDown(): boolean {
     // A member rebuilds a lost state file by asking all voters for their terms. That needs every voter's other files to

@@ -10,7 +10,10 @@ import { repeatForceNewCluster, FSYNC_WAIT_MS } from "./disasters.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
-/** How long to watch for a wrong bootstrap: longer than a member listens for its cluster before it bootstraps alone. */
+/**
+ * How long to watch for a member that wrongly bootstraps a second cluster. This is longer than a starting member waits
+ * to hear from an existing cluster.
+ */
 const BOOTSTRAP_WAIT_MS = 4000;
 /** Time for the service manager to start a member twice. */
 const TWO_RESTARTS_WAIT_MS = 5000;
@@ -60,7 +63,10 @@ export async function forceClusterDespiteLeader(site: Site): Promise<void> {
   for (const each of site.machines) await site.learnClusterIdFrom(each);
 }
 
-/** After an outage of all machines, a majority starts without its volumes. The members with data return later (rules P9, P19). */
+/**
+ * Kills all members, and restarts a majority on empty volumes. The members that still have data start later. Checks
+ * that no second cluster results (rules P9, P19).
+ */
 export async function startWithoutVolumes(site: Site): Promise<void> {
   const { machines, ledger, environment } = site;
   if (machines.length === 1) return;

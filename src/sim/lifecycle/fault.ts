@@ -22,7 +22,7 @@ export type UndoFault = () => Promise<void> | void;
 /** Injects a fault at a machine. Resolves to its undo function, or to null if the fault is not possible now. */
 export type FaultInjector = (context: FaultContext, machine: SimMachine) => Promise<UndoFault | null>;
 
-/** Ends the member's process in any way but a power cut. */
+/** Stops the member gracefully or kills it, at random. */
 export async function stopOrKill({ random }: FaultContext, machine: SimMachine): Promise<void> {
   if (random.chance(0.5)) await machine.stop();
   else machine.kill();

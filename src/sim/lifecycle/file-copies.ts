@@ -16,8 +16,8 @@ const MAX_COPY_DURATION_MS = 6000;
 const MAX_PUTS_DURING_COPY = 300;
 const CHUNK_BYTES = 1024;
 /**
- * The delay between two members' starts. A member that starts from a copy asks the voters for their terms, and waits
- * longer than this for them.
+ * The delay between two members' starts. It is shorter than the timeout of the term poll that a member runs when it
+ * starts from copied files.
  */
 const DELAY_BETWEEN_STARTS_MS = 500;
 
@@ -68,7 +68,10 @@ export async function requireAllWritesServed(site: Site, clients: Clients): Prom
   }
 }
 
-/** Lists the directory, and reads its files in any order. A file that is gone by then is left out. */
+/**
+ * Copies a directory's files in random order, and runs `meanwhile` between reads. Skips files that are deleted during
+ * the copy.
+ */
 async function copyDirectory(
   site: Site,
   source: MemoryDirectory,
@@ -85,7 +88,7 @@ async function copyDirectory(
 }
 
 async function copyFile(site: Site, source: MemoryFile, meanwhile: () => Promise<void>): Promise<MemoryFile> {
-  // tar and rsync stop at the size that the file had at first.
+  // Sometimes copy only as many bytes as the file had when the copy began, as tar and rsync do.
   const size = site.environment.random.pick([source.size, Infinity]);
   const copy = new MemoryFile();
   while (copy.size < Math.min(size, source.size)) {

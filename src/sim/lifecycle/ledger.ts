@@ -29,7 +29,7 @@ export class WriteLedger {
   readonly #damagedWrites = new Map<Volume, ReadonlySet<number>>();
   /** The value files that faults have deleted, with the writes that each contained. */
   readonly #removedValueFiles = new Map<VolumeFile, readonly number[]>();
-  /** For each `.values` file, the content of its `.keys` file before that was damaged. */
+  /** Maps a `.values` file to the original content of its `.keys` file, if a fault has damaged the `.keys` file. */
   readonly #originalKeysFiles = new Map<MemoryFile, string>();
   readonly #environment: SimEnvironment;
 
@@ -37,7 +37,7 @@ export class WriteLedger {
     this.#environment = environment;
   }
 
-  /** Runs `change`, which damages a file of the volume. */
+  /** Runs `change`, which damages a file of the volume, and records which writes the damage has hit. */
   damageFile(volume: Volume, damaged: VolumeFile, change: () => void): void {
     const { parent, name, file } = damaged;
     const before = findWritesByOffset(file);
@@ -78,7 +78,7 @@ export class WriteLedger {
     return left.union(this.destroyedWrites);
   }
 
-  /** Notes that the volume is gone for good. */
+  /** Records that the volume is permanently lost, together with any writes that have no other copy. */
   discardVolume(volume: Volume): void {
     this.volumes.delete(volume);
     this.#markDestroyedIfNoCopy([...writesStoredOn(volume)]);
@@ -115,9 +115,12 @@ export class WriteLedger {
   }
 
   /**
-   * Returns the writes whose values cannot be found because their keys file is damaged. This concerns only segments in
-   * a `set-aside-` directory, where keys files are never repaired. A value can still be found if the keys file is
-   * intact up to its record, or if its record, the next record and the next value are intact.
+   * Returns the writes whose values cannot be located because their keys file is damaged. Only segments in a
+   * `set-aside-` directory count, because their keys files are never repaired.
+   *
+   * A value can still be located in two cases:
+   * - The keys file is intact from its start through the value's key record.
+   * - The value's key record, the following key record and the following value are all intact.
    */
   #unlocatableWritesOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();
@@ -160,7 +163,7 @@ export function writesStoredOn(volume: Volume): ReadonlySet<number> {
   return new Set(files.values().flatMap(({ file }) => findWritesByOffset(file).values()));
 }
 
-/** Returns the writes whose values the file has, by offset. */
+/** Returns a map from the offset of each intact value in the file to the number of its write. */
 function findWritesByOffset(file: MemoryFile): ReadonlyMap<number, number> {
   const copies = new Map<number, number>();
   for (const { 0: text, 1: write, index } of readAsLatin1(file).matchAll(VALUE_PATTERN))

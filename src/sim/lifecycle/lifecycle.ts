@@ -28,8 +28,8 @@ import { restoreFileCopies } from "./file-copies.ts";
 import { injectMixedDamage } from "./mixed-damage.ts";
 
 /**
- * The nominal duration of one round of faults and recovery. Dividing `faultPhaseUs` by it gives the number of rounds,
- * which run first on a single member and then on a full cluster.
+ * The nominal duration of one round of faults and recovery. The number of rounds is `faultPhaseUs` divided by this
+ * duration. That many rounds run on a single member, and again on a full cluster.
  */
 const ROUND_DURATION_US = 4_000_000;
 /** The number of quick rounds, with one damaged file each, that precede each round of mixed faults. */
@@ -181,7 +181,7 @@ export class LifecycleRun {
     }
   }
 
-  /** Resolves to whether the cluster is healthy again. */
+  /** Runs a few single-fault rounds and one round of mixed faults. Resolves to whether the cluster has recovered. */
   async #runRound(site: Site, clients: Clients): Promise<boolean> {
     for (let left = site.machines.length > 1 ? SINGLE_FAULT_ROUND_COUNT : 0; left > 0; left--) {
       this.#round = new FaultRound(site, clients);

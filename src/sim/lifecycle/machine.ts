@@ -33,7 +33,7 @@ export interface MachineFlags {
   forceNewCluster: boolean;
   /** The value of --secret. With a secret, AuthEnable does not need every voter to be running. */
   secret?: string;
-  /** The path of a backup. */
+  /** The value of --restore: the path of a backup. */
   restore?: string;
   /** Returns the --auto-join settings for a newly started process, given that process's clock. */
   autoJoin?: (clock: SimProcess) => AutoJoin;
@@ -65,7 +65,7 @@ export class SimMachine {
   checksDurability = false;
   /** Overrides for the server's simulated dependencies, such as its wall clock or engine factory. */
   systemOverrides: Partial<ServerOptions["system"]> = {};
-  /** Replaces the configuration that follows from the settings. */
+  /** If set, the member uses this configuration instead of one derived from the simulation's settings. */
   config: Config | null = null;
   onLog: ((line: string) => void) | null = null;
   /** Called when a process ends by itself. */
@@ -252,7 +252,7 @@ function configFromSettings({ snapshot, history }: SimulationSettings): Config {
   const entries = Math.max(10, snapshot.everyEntries || config.snapshot.entries);
   return {
     ...config,
-    // Half as many heartbeats as by default: they are most of the events of a run.
+    // Halve the default heartbeat rate, because heartbeats account for most of a simulation's events.
     raft: { tickMs: 100, heartbeatMs: 200, electionTimeoutMinMs: 400, electionTimeoutMaxMs: 700 },
     hasAccounting: false,
     // Disable the warnings about slow operations. They depend on real time and are written to the simulated disk, so

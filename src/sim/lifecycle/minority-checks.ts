@@ -1,4 +1,4 @@
-/** What must hold while faults last, as long as they have hit only a minority of the members. */
+/** Checks that run while faults are active, provided that the faults affect only a minority of the members. */
 import { check } from "../checks/violation.ts";
 import type { FaultContext } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
@@ -8,8 +8,8 @@ import { incidentWarnings } from "../../health/incidents.ts";
 import type { Site } from "./site.ts";
 
 /**
- * The size of a disk reserve file whose release must let a member start on a full disk. It is far larger than all other
- * files of a simulated member.
+ * A member on a full disk must be able to start if it can release a reserve file larger than this. This size far
+ * exceeds all other files of a simulated member.
  */
 const SUFFICIENT_DISK_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTUP_WAIT_MS = 1000;
@@ -50,8 +50,8 @@ export async function checkStableLeader(
 }
 
 /**
- * Checks that a member on a wrong volume does not run a second cluster. Without --auto-rejoin it is allowed to, but its
- * status must then warn of that.
+ * Checks that a member on a wrong volume does not serve a second cluster. A member without --auto-rejoin may serve one,
+ * but must then show a warning in its status.
  */
 async function checkNoSecondCluster(
   { site, machinesWithVolumeFault }: FaultContext,
@@ -67,7 +67,7 @@ async function checkNoSecondCluster(
   });
 }
 
-/** `raftkv check` must not pass at the address of a second cluster. */
+/** Checks that `raftkv check` would warn about this member if the member serves a second cluster. */
 async function checkSecondClusterReported(site: Site, machine: SimMachine): Promise<void> {
   const isTruthful = async (): Promise<boolean> => {
     const status = await site.statusOf(machine);

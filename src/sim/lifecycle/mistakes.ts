@@ -5,7 +5,10 @@ import { stopOrKill, type FaultInjector, type FaultContext, type UndoFault } fro
 import type { SimMachine } from "./machine.ts";
 import { Volume } from "./volume.ts";
 
-/** How long a member is down while an older copy is put back. The others elect a leader and replicate meanwhile. */
+/**
+ * How long a member is down while its volume is replaced by an older copy. The other members elect a leader and
+ * replicate meanwhile.
+ */
 const COPY_DOWNTIME_MS = 2000;
 const STARTUP_WAIT_MS = 1000;
 /** Roughly the most file operations matching `INTERRUPTIBLE_OPERATION` in one rebuild or rejoin. */
@@ -73,7 +76,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
   }),
 
   /**
-   * Starts a clone of the member at another address, while the original is running or stopped. `Round` kills the clone
+   * Starts a clone of the member at another address, while the original is running or stopped. `FaultRound` kills the clone
    * after the cluster has recovered.
    */
   clonedVolume: exclusiveVolumeFault(async (context, machine) => {
@@ -124,7 +127,10 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
   }),
 };
 
-/** Kills the member, or cuts its power, after a random step of a start. It starts again at once. */
+/**
+ * Arranges to kill the member, or cut its power, after a random number of file operations during startup. The member
+ * then restarts at once.
+ */
 export function interruptStart({ site, random }: FaultContext, machine: SimMachine): UndoFault {
   const { timeline, faults } = site.environment;
   const interrupt = (): void => {

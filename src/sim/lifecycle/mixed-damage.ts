@@ -1,6 +1,6 @@
 /**
- * Leaves every member damaged or lagging, so that there is no healthy quorum to rejoin. One log still has every write,
- * so the cluster must recover without an operator (rule P21).
+ * Leaves every member damaged or lagging, so that no healthy quorum exists through which a member could rejoin. One
+ * member's log still has every write, so the cluster must recover without an operator (rule P21).
  */
 import { majority } from "../../engine/raft/quorum.ts";
 import { stripLogPadding } from "../../engine/storage/log/log-file.ts";

@@ -1,13 +1,13 @@
 /**
  * Tracks what a member must recover from one volume: the term, vote and entries that its storage has reported as
- * durable. Each start is compared with them (rules P9, P14, P17), so a member that forgets fails the run even if the
- * others hide the loss.
+ * durable. Each start is checked against this state (rules P9, P14, P17), so a loss is detected even if replication
+ * would hide it.
  *
  * Example: entries up to 40 were durable, and a fault cuts the log after 37. The member must restore 38 to 40 before it
  * starts, or else refuse to vote for any candidate that may lack them.
  *
- * A copy of a volume must hold what the original held at that time. A new incarnation must only abstain until it has
- * caught up.
+ * A copy of a volume must hold what the original held when it was copied. A member that has rejoined need not recover
+ * anything, but must abstain until it has caught up.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import type { LogWrite, PendingDiskWrites } from "../../engine/raft/batch.ts";
@@ -41,12 +41,12 @@ export class ExpectedDurableState {
     return copy;
   }
 
-  /** Stops requiring the entries, because faults may have removed them undetectably. */
+  /** Allows the next start to lack any log entries, because faults may have removed entries undetectably. */
   tolerateLogLoss(): void {
     this.#durablePositions = [];
   }
 
-  /** Checks what a start has found, and records what the member persists from now on. Throws Violation. */
+  /** Checks the state that a starting member has recovered, and tracks what the member persists from now on. Throws Violation. */
   checkStart(host: string, recovered: RecoveredStorage, storage: Storage): void {
     const { identity, hardState, log } = recovered;
     const { incarnation = 0 } = identity;
@@ -114,8 +114,8 @@ export class ExpectedDurableState {
 
   #checkLog(host: string, { hardState, snapshot, log }: RecoveredStorage): void {
     const covered = snapshot?.info.position ?? LOG_ORIGIN;
-    // Skip the check if the recovered snapshot conflicts with the expected log. A snapshot has only committed entries,
-    // so it rightly replaces such a log.
+    // Skip the check if the recovered snapshot conflicts with the expected log. A snapshot covers only committed
+    // entries, so the conflicting entries were uncommitted and may be dropped.
     if (this.#durablePositions.some(({ index, term }) => index === covered.index && term !== covered.term))
       return;
     const terms = termsOf(log);

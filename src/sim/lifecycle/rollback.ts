@@ -17,8 +17,8 @@ const COMMIT_INDEX_SAVE_WAIT_MS = 2500;
 const ELECTION_WAIT_MS = 2000;
 
 /**
- * Rolls back a majority, and resolves when the cluster is healthy again. `whileForked` runs once the members of both
- * diverged histories are started. Rejects with Violation.
+ * Rolls back a majority, and resolves when the cluster is healthy again. `whileForked` runs after both the rolled-back
+ * members and the other members have been started. Rejects with Violation.
  */
 export async function rollBackMajority(
   site: Site,
@@ -79,8 +79,8 @@ export async function rollBackMajority(
 }
 
 /**
- * Copies the volumes at one instant. Half of the time all members then restart, so that the original and the
- * rolled-back history continue with the same index and term.
+ * Copies the volumes at one instant. Half of the time, it then restarts all members, as a later rollback to the copies
+ * will do. The logs before and after that rollback then hold different entries at the same index and term.
  */
 export async function copyVolumes(
   site: Site,
@@ -106,7 +106,10 @@ export async function restoreVolumes(site: Site, copies: ReadonlyMap<SimMachine,
   for (const machine of site.machines) await site.learnClusterIdFrom(machine);
 }
 
-/** Adds a random number of terms and writes, so that either history may have the higher term or the longer log. */
+/**
+ * Adds a random number of terms and writes. It runs before and after a rollback, so that either of the diverged logs
+ * may be longer or have the higher term.
+ */
 async function addRandomTermsAndWrites(
   site: Site,
   clients: Clients,
@@ -123,7 +126,10 @@ async function addRandomTermsAndWrites(
   }
 }
 
-/** Starts only `mixed`, a bare majority whose members come from two diverged histories, and checks that it elects no leader. */
+/**
+ * Starts only `mixed`, a bare majority in which some members were rolled back and some were not. Checks that they elect
+ * no leader.
+ */
 async function checkNoElection(site: Site, mixed: readonly SimMachine[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   for (const machine of mixed) machine.start();

@@ -30,7 +30,10 @@ const REPAIRABLE_FAULTS = [
   "missingFile",
   "lostCache",
 ] as const;
-/** The possible pauses after a fault. The longest lets the scrubbers find damage, and members repair it. */
+/**
+ * The possible pauses after a fault. The longest gives members time to find damage with their background checksum scan,
+ * and to repair it.
+ */
 const PAUSE_CHOICES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long to wait for recovery after faults so severe that the cluster need not recover. */
 const OPTIONAL_RECOVERY_TIMEOUT_MS = 10_000;
@@ -61,7 +64,7 @@ export class FaultRound {
     };
   }
 
-  /** Resolves to whether the cluster is healthy again. Rejects with Violation. */
+  /** Injects several random faults and undoes them. Resolves to whether the cluster is healthy again. Rejects with Violation. */
   async run(): Promise<boolean> {
     const site = this.#site;
     const { random } = this.#context;
@@ -132,9 +135,10 @@ export class FaultRound {
   }
 
   /**
-   * Stops the members one by one while clients write, and resolves to that order. Stopped members cannot repair the
-   * next faults at once. The main fault target stops in the middle, so that it can later form a majority with members
-   * that lag behind it.
+   * Stops the members one by one while clients write, so that they cannot repair the next faults at once. Resolves to
+   * the order in which they stopped.
+   * `#victim` stops in the middle. The members that stopped earlier then lag behind it, and can later form a majority
+   * with it.
    */
   async #stopOneByOne(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));
@@ -206,8 +210,8 @@ export class FaultRound {
   }
 
   /**
-   * Waits until every member votes and serves all writes. Resolves to false if the cluster stays down after faults that
-   * are severe enough to excuse it.
+   * Waits until every member votes and serves all writes. On timeout, resolves to false if the faults were too severe
+   * to require a recovery, and otherwise rejects with Violation.
    */
   async #awaitAllServing(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];

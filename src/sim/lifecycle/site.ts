@@ -45,7 +45,7 @@ export class Site {
   isAuthEnabled = false;
   #etcdClusterId = 0n;
 
-  /** `neighbour`: another cluster, whose network this one shares. */
+  /** If `neighbour` is given, the new cluster shares that cluster's network. */
   constructor(environment: SimEnvironment, members: number, neighbour: Site | null = null) {
     this.environment = environment;
     this.isolatedHosts = neighbour?.isolatedHosts ?? new Set();
@@ -62,7 +62,10 @@ export class Site {
     this.authenticator = new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET);
   }
 
-  /** Bootstraps all members together, or only the first, to which it adds the others as kubeadm does. */
+  /**
+   * Creates the cluster in one of two ways: it bootstraps all members together, or it bootstraps one and adds the rest,
+   * as kubeadm does.
+   */
   async bootstrap(): Promise<void> {
     const { random } = this.environment;
     const [first] = this.machines;

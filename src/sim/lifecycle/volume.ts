@@ -51,7 +51,7 @@ export class Volume {
     this.#tolerateUndetectableLoss();
   }
 
-  /** Must be called after a fault has changed the file. */
+  /** Records that a fault has damaged a file. Call it after the file has been changed. */
   noteDamage({ path }: VolumeFile): void {
     this.expectedDurableState.isLogDamaged ||= LOG_PATH.test(path);
     this.expectedDurableState.isSyncedEndDamaged ||= SYNCED_END_PATH.test(path);
@@ -65,8 +65,8 @@ export class Volume {
   }
 
   /**
-   * Stops requiring log entries if the member cannot detect their loss. After a power cut, damage beyond the index in
-   * the `synced-end` file looks like an ordinary torn write.
+   * Allows the member to start without some log entries if it cannot detect their loss. The `synced-end` file records
+   * the last synced entry. After a power cut, damage beyond that entry looks like an ordinary torn write.
    */
   #tolerateUndetectableLoss(): void {
     if (!this.expectedDurableState.isLogDamaged || !this.expectedDurableState.hasLostPower) return;

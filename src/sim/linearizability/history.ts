@@ -101,7 +101,7 @@ export class OperationHistory {
   }
 }
 
-/** Returns when the client got its answer; null: never. */
+/** Returns when the client got its answer, or null if it got none. */
 export function completedAt({ outcome }: HistoryOperation): number | null {
   return "completedAt" in outcome ? outcome.completedAt : null;
 }

@@ -23,20 +23,23 @@ export type Verdict =
   | { readonly kind: "linearizable" }
   /** `explanation` has one line per element. */
   | { readonly kind: "violation"; readonly key: string; readonly explanation: readonly string[] }
-  /** The search reached its limit. This must count as a failure, because nothing is known. */
+  /** The search exceeded its step limit. Callers must treat this as a failure, because a violation has not been ruled out. */
   | { readonly kind: "undecided"; readonly key: string };
 
 export interface CheckOptions {
   /**
-   * Limits the search for one key. A step takes about 10 ns and at most a few bytes. If all values are distinct, 20 clients
-   * need fewer than 100 steps per operation.
+   * The maximum number of search steps per key. A step takes about 10 ns and at most a few bytes. A history of 20
+   * clients that write distinct values needs fewer than 100 steps per operation.
    */
   readonly maxSteps?: number;
 }
 
 const DEFAULT_MAX_STEPS = 50_000_000;
 
-/** Returns a violation if there is one, even if another key is undecided. `operations` can be in any order. */
+/**
+ * Checks the operations, which may be in any order, key by key. A violation on one key takes precedence over an
+ * undecided search on another.
+ */
 export function checkLinearizability(
   operations: readonly HistoryOperation[],
   options: CheckOptions = {},

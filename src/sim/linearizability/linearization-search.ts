@@ -28,7 +28,7 @@ export type SearchResult =
 
 /** The longest partial linearization that a failed search found, and the operations that it could not add. */
 export interface DeadEnd {
-  /** The accesses that were ordered, in that order. */
+  /** The register accesses that the search linearized, in linearization order. */
   readonly linearized: readonly RegisterAccess[];
   /** The register's value after `linearized`; null if no remaining access needs it. */
   readonly currentValue: RegisterValue | null;
@@ -173,8 +173,8 @@ class LinearizationSearch {
   }
 
   /**
-   * Allows the current value to be overwritten, and linearizes the writes whose values are never read. The next write
-   * hides them.
+   * Allows the current value to be overwritten. Also linearizes the writes whose values are never read, which is safe
+   * here because another write follows before any read.
    */
   #allowOverwrite(): void {
     this.#currentValue = null;
@@ -190,8 +190,10 @@ class LinearizationSearch {
   }
 
   /**
-   * Returns the possible moves while the register has the value `currentValue`: each compare-and-swap that expects it, and
-   * "leave" (overwrite it) if no read needs it or a later write can restore it in time.
+   * Returns the possible moves while the register holds `currentValue`. Each compare-and-swap that expects this value
+   * is a move.
+   * The move "leave" lets the value be overwritten. It is possible only if no remaining read needs the value, or if a
+   * later write can restore the value in time.
    */
   #movesFrom(currentValue: RegisterValue): readonly SearchMove[] {
     const swaps = this.#candidateSwaps(currentValue);
@@ -212,8 +214,8 @@ class LinearizationSearch {
   }
 
   /**
-   * Returns the candidates for the next write: one for each value that a remaining operation reads, the earliest
-   * deadline first.
+   * Returns the candidates for the next write, one for each value that is still to be read. They are sorted by the
+   * earliest completion time of an operation on their value.
    */
   #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
@@ -227,7 +229,7 @@ class LinearizationSearch {
       return false;
     });
     const urgencyOf = (value: RegisterValue): number => urgency.get(value) ?? Infinity;
-    // `|| 0` handles two values without a deadline: Infinity - Infinity is NaN.
+    // `|| 0` is needed when both times are Infinity, because Infinity - Infinity is NaN.
     const byUrgency = [...writes.keys()].toSorted((a, b) => urgencyOf(a) - urgencyOf(b) || 0);
     return byUrgency.map((value) => writes.get(value)).filter((write) => write !== undefined);
   }
@@ -280,8 +282,8 @@ function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access:
  */
 export class VisitedStates {
   /**
-   * The visited states. The key encodes the register's value and the linearized required accesses; each bit set lists
-   * linearized optional accesses.
+   * The visited states. A key encodes the register's value and which completed operations are linearized. Its list has
+   * one bit set per visit, which shows the linearized operations that have an unknown outcome.
    */
   readonly #visited = new Map<string, Uint32Array[]>();
   readonly #budget: StepBudget;
@@ -305,10 +307,7 @@ export class VisitedStates {
   }
 }
 
-/**
- * The number of steps that remembering one state counts against the search's step limit, so that the limit also bounds
- * memory.
- */
+/** Each memoised state is charged this many steps, so that the search's step limit also bounds its memory. */
 const STEP_COST_PER_STATE = 50;
 
 /**

@@ -35,7 +35,10 @@ class EventNode {
   next: EventNode = this;
   /** The access whose invocation this list node represents, or null. */
   readonly invokedAccess: PendingAccess | null;
-  /** The access whose completion this list node represents, or null. The list's sentinel has neither `starting` nor `ending`. */
+  /**
+   * The access whose completion this list node represents, or null. In the list's sentinel, both this field and
+   * `invokedAccess` are null.
+   */
   readonly completedAccess: PendingAccess | null;
 
   constructor(starting: PendingAccess | null, ending: PendingAccess | null) {
@@ -150,7 +153,7 @@ export class PendingAccesses {
     assert(this.#linearized.length === before + 1, "the access may be next");
   }
 
-  /** Shortens the order to its first `placedCount` accesses. */
+  /** Backtracks, so that only the first `placedCount` accesses remain linearized. */
   rewindTo(placedCount: number): void {
     while (this.#linearized.length > placedCount) {
       const last = this.#linearized.pop();

@@ -47,7 +47,7 @@ export interface Register {
   readonly initialValue: RegisterValue;
 }
 
-/** Returns the accesses of operations on one key. */
+/** Converts the operations on one key to the reads and writes of a register, which the linearizability search takes as input. */
 export function buildRegister(operations: readonly HistoryOperation[]): Register {
   const values = new ValueTable();
   const initial = values.intern(null);
@@ -68,14 +68,14 @@ class ValueTable {
     return known;
   }
 
-  /** Returns a value that no other access uses. */
+  /** Creates a register value that equals no other, even one with the same content. */
   createDistinct(value: Value): RegisterValue {
     this.#lastValueId += 1;
     return { id: this.#lastValueId, value, readerCount: 0, requiredReaderCount: 0, writerCount: 0 };
   }
 }
 
-/** Returns null if the operation says nothing about the register. */
+/** Converts an operation to a register access. Returns null for a failed write or an unanswered read, which constrain nothing. */
 function toRegisterAccess(operation: HistoryOperation, values: ValueTable): RegisterAccess | null {
   const { invokedAt: start, outcome } = operation;
   const end = completedAt(operation) ?? Infinity;
@@ -85,7 +85,8 @@ function toRegisterAccess(operation: HistoryOperation, values: ValueTable): Regi
   if (operation.kind === "put")
     return { ...access, valueRead: null, valueWritten: values.intern(operation.value) };
   if ("value" in outcome) {
-    // A swap that fails although the key had the expected value contradicts itself. No order may contain it.
+    // A compare-and-swap must not fail while reporting the expected value. Model such an answer as a read of a value
+    // that is never written, so that the check fails.
     const isContradiction = operation.kind === "compareAndSwap" && outcome.value === operation.expected;
     return {
       ...access,

@@ -22,7 +22,7 @@ export const LEASE_NOT_FOUND = "requested lease not found";
 /** A response of any kind. Fields that do not apply to the kind are 0, false or empty. */
 export interface ModelResponse {
   readonly revision: Revision;
-  /** What a range has found, or what a put or a delete has replaced. */
+  /** The key-value pairs that a range read returns, or the previous pairs (`prev_kv`) of a put or a delete. */
   readonly pairs: readonly KeyValue[];
   readonly count: number;
   readonly more: boolean;
@@ -75,7 +75,7 @@ export function flattenTxnOperations(operation: KvOperation): readonly KvOperati
   return [...operation.success, ...operation.failure].flatMap(flattenTxnOperations);
 }
 
-/** Returns whether a member may answer from a state that is out of date. */
+/** Returns whether the operation consists only of serializable reads, which a member may answer from stale state. */
 export function isSerializable(operation: KvOperation): boolean {
   const direct =
     operation.kind === "transaction" ? [...operation.success, ...operation.failure] : [operation];
@@ -192,8 +192,8 @@ class OperationEvaluator {
     const all = revision > 0 ? this.#state.history.rangeAt(range, revision) : this.#currentPairs(range);
     const chosen = countOnly ? [] : filteredAndSorted(all, operation);
     const page = chosen.slice(0, limit > 0 ? limit : Infinity);
-    // With keys_only, etcd answers from its index, which stores no lease ids. It returns them only if sorting by value
-    // makes it read the full pairs.
+    // With keys_only, etcd answers from its index, which stores no lease ids. Sorting by value forces etcd to read the
+    // full pairs, so only then does the response include lease ids.
     const withoutValue = (pair: KeyValue): KeyValue => {
       return { ...pair, value: "", lease: sortBy === "value" ? pair.lease : 0n };
     };

@@ -1,4 +1,4 @@
-/** Every version that any key has had, in plain lists. Unlike the servers, this forgets nothing. */
+/** Stores every version of every key in plain lists. Unlike a server's store, this history is never compacted. */
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
@@ -16,7 +16,7 @@ export interface KeyValue {
 
 export interface ModelChange extends KeyValue {
   readonly valueChecksum: number;
-  /** What the change has replaced; null: the key was missing. */
+  /** The key's previous version, or null if the key did not exist. */
   readonly former: KeyValue | null;
 }
 
@@ -67,7 +67,7 @@ export class KeyHistory {
     }
   }
 
-  /** Returns null if the key was missing at the revision. */
+  /** Returns the version that a key had at a revision, or null if the key did not exist then. */
   versionAt(key: ByteString, revision: Revision): ModelChange | null {
     const last = this.#changesByKey.get(key)?.findLast(({ modRevision }) => modRevision <= revision);
     return last === undefined || last.version === 0 ? null : last;
@@ -83,7 +83,7 @@ export class KeyHistory {
     return found.toSorted(byKey);
   }
 
-  /** Returns the keys that had a lease at a revision, in order. */
+  /** Returns the sorted keys that were attached to `lease` at a revision. */
   keysWithLease(lease: LeaseId, revision: Revision): readonly ByteString[] {
     return [...this.#changesByKey.keys()]
       .filter((key) => this.versionAt(key, revision)?.lease === lease)

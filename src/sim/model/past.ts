@@ -56,7 +56,10 @@ export function authorOfRevision({ entries }: StoreModel, revision: Revision): O
   return { address, user, lease, isExpiry: lease !== 0n && command?.routed === null };
 }
 
-/** Returns the keys and sub-prefixes that a Sizes query must list, in order, including those that have only history. */
+/**
+ * Returns the keys and sub-prefixes that a Sizes query must list, in order. Deleted keys count until their old versions
+ * are compacted.
+ */
 export function expectedPrefixChildren(
   history: KeyHistory,
   query: SizesQuery,

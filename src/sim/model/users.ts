@@ -5,13 +5,13 @@ import type { Permission } from "../../engine/kv/auth/permission.ts";
 
 export interface ModelAuthState {
   isEnabled: boolean;
-  /** How often authentication was enabled. Each time invalidates all tokens. */
+  /** The number of times that authentication has been enabled. Enabling it invalidates all earlier tokens. */
   epoch: number;
   /** The roles of each user. */
   readonly users: Map<string, Set<string>>;
   /** Each user's password. Clients never set the same password twice. */
   readonly passwords: Map<string, string | null>;
-  /** The permissions of each role, by their ranges. */
+  /** Maps each role to its permissions, which are indexed by key range. */
   readonly roles: Map<string, Map<string, Permission>>;
 }
 

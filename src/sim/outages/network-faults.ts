@@ -1,4 +1,4 @@
-/** Faults of DNS, IP addresses and connections. The majority must serve again while they last. */
+/** Faults of DNS, IP addresses and connections. A majority of the members must resume serving even while these faults persist. */
 import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";

@@ -1,7 +1,7 @@
 /**
- * Checks liveness under DNS and address faults: a connected majority with intact files serves within a deadline, and
- * none of its members exits. As in TigerBeetle's simulator, the faults stay during the check, because healing them
- * would hide code that waits for them to end.
+ * Checks liveness under DNS and address faults. A connected majority with intact files must serve within a deadline,
+ * and none of its members may exit. As in TigerBeetle's simulator, the faults persist during the check. Healing first
+ * would hide bugs in which a member is stuck until the fault ends.
  */
 import { check } from "../checks/violation.ts";
 import type { NetworkFault } from "../faults/fault-kinds.ts";

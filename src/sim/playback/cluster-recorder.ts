@@ -12,7 +12,10 @@ export const LATENCY_MS = 20;
 /** Virtual milliseconds per second of playback, chosen so that a message takes half a second on screen. */
 const VIRTUAL_MS_PER_SECOND = 2 * LATENCY_MS;
 
-/** Records the cluster of a scenario, or the live one. */
+/**
+ * Records a cluster's states and messages for playback. Scripted scenarios and the playground's interactive cluster
+ * both use it.
+ */
 export class ClusterRecorder extends PlaybackRecorder {
   protected readonly cluster: ScenarioCluster;
   readonly #recordedMessages = new WeakMap<Message, RecordedMessage>();

@@ -37,7 +37,10 @@ export class LiveCluster {
     while (this.recording.end < at) this.#runMillisecond();
   }
 
-  /** Runs until a message arrives or an event happens. If all servers are down, it gives up after an election timeout. */
+  /**
+   * Runs until a message arrives or an event happens. Gives up after an election timeout, because nothing happens if
+   * all servers are down.
+   */
   runStep(): void {
     const { recording } = this;
     const latest = recording.end + ELECTION_TIMEOUT_MAX_TICKS * TICK_MS;
@@ -45,7 +48,10 @@ export class LiveCluster {
     while (recording.stops.at(-1) !== recording.end && recording.end < latest);
   }
 
-  /** Sends a write to a server, or to the leader if `to` is null. Returns null, or why the write was refused. */
+  /**
+   * Sends a write to a server, or to the leader if `to` is null. Returns null if the write is accepted, and otherwise
+   * the reason for the refusal.
+   */
   write(to: MemberId | null, key: string, value: string): string | null {
     const id = to ?? this.#cluster.leader?.id;
     if (id === undefined) return "There is no leader. Try again after the election.";
@@ -149,7 +155,7 @@ export class LiveCluster {
     return hasEnded;
   }
 
-  /** Records what the user did, if anything, and what has changed. */
+  /** Records the changes to the servers and links. `action` describes the user's action that caused them, if there was one. */
   #recordChanges(action?: string): void {
     const recorder = this.#recorder;
     const before = this.#cluster.servers.map(({ id }) => recorder.lastState(id));

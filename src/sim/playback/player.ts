@@ -40,7 +40,7 @@ export class Player {
     this.#activePlayback = { until: Infinity, pace: this.recording.pace };
   }
 
-  /** Pauses at this time. */
+  /** Moves the playhead to the time `at`, and pauses. */
   seek(at: number): void {
     this.#playheadMs = Math.max(this.recording.start, Math.min(at, this.recording.end));
     this.#activePlayback = null;

@@ -13,9 +13,9 @@ const DELAY_AFTER_LINE_MS = 8;
 /** The number of comment lines to skip at the top of a scenario: its title, and the rules that it covers. */
 const HEADER_LINE_COUNT = 2;
 
-/** A line with commands. */
+/** A line of a scenario's script that contains commands, together with their output. */
 export interface ScriptLine {
-  /** The comments since the last line with commands. */
+  /** The text of the script's comment lines that precede this line. */
   readonly comment: string;
   readonly commands: string;
   readonly output: readonly string[];

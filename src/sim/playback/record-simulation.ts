@@ -68,8 +68,8 @@ function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
   }
   const [from = 0, to = 0] = subject.split(" -> ").map(Number);
   const flightUs = latencyUs || FALLBACK_LATENCY_US;
-  // The trace records a message when it arrives, so subtract its latency. Only a random loss is recorded at the time of
-  // sending.
+  // The trace logs most messages when they arrive, so subtract the latency to get the send time. A randomly dropped
+  // message is logged when it is sent.
   const sentUs = what === "is lost" ? atUs : atUs - flightUs;
   recorder.recording.messages.push({
     from,

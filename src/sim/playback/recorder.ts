@@ -16,7 +16,10 @@ import {
 type StateWithoutLog = Omit<RecordedServerState, "lastEntry">;
 type CommandFormatter = (payload: Payload & { readonly kind: "command" }) => string;
 
-/** Writes a recording. Everything is recorded at the time `recording.end`, and only if it has changed. */
+/**
+ * Builds a `Recording`. Each addition is timestamped with `recording.end`. Server and link states are added only when
+ * they change.
+ */
 export class PlaybackRecorder {
   readonly recording: Recording;
   readonly #formatCommand: CommandFormatter;
@@ -40,7 +43,7 @@ export class PlaybackRecorder {
     this.#addState({ ...state, lastEntry: this.#addLog(state, entryAt) });
   }
 
-  /** Records that a server is down. It keeps the log that it had last. */
+  /** Records that a server is down. The playback keeps showing the server's last recorded log. */
   addServerDown(id: MemberId): void {
     const last = this.lastState(id);
     if (last !== null) this.#addState({ ...last, ...DOWN_STATE });

@@ -11,9 +11,9 @@ export interface Recording {
   readonly pace: number;
   start: number;
   end: number;
-  /** The changes of each server, by id. */
+  /** The successive states of each server, indexed by server id. */
   readonly servers: Timed<RecordedServerState>[][];
-  /** The links that are cut, after each change. */
+  /** The set of cut network links over time. An element is added whenever the set changes. */
   readonly cuts: Timed<readonly RecordedLink[]>[];
   readonly entries: RecordedEntry[];
   messages: RecordedMessage[];
@@ -37,7 +37,7 @@ export interface RecordedServerState {
   readonly votedFor: MemberId | null;
   readonly leaderId: MemberId | null;
   readonly voters: readonly MemberId[];
-  /** A snapshot has replaced the entries up to here. */
+  /** The index of the last log entry that has been replaced by a snapshot. */
   readonly baseIndex: LogIndex;
   readonly lastIndex: LogIndex;
   readonly durableIndex: LogIndex;
@@ -60,7 +60,7 @@ export interface RecordedEntry {
 }
 
 export interface RecordedMessage {
-  /** The sender's id; -1 for a hand-written request of a scenario. */
+  /** The sender's id, or -1 for a request that a scenario's script injects. */
   readonly from: MemberId;
   readonly to: MemberId;
   readonly topic: "vote" | "heartbeat" | "entries" | "other";

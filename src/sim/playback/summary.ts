@@ -1,7 +1,7 @@
 import { majority } from "../../engine/raft/quorum.ts";
 import { isLinkCut, leaderInFrame, type PlaybackFrame, type RecordedServerState } from "./recording.ts";
 
-/** Returns the state of the cluster in a sentence or two. It changes seldom, so a screen reader can read it out. */
+/** Describes the cluster's state in a sentence or two. The text rarely changes, so a screen reader can announce each change. */
 export function describeClusterState(moment: PlaybackFrame): string {
   const running = moment.servers.filter(({ role }) => role !== "down");
   if (running.length === 0) return "No server is running.";

@@ -18,7 +18,7 @@ export class Installation {
   readonly site: Site;
   readonly statefulSet: StatefulSet;
   readonly clients: ServiceClients;
-  /** The volume that each pod has lost last. */
+  /** The volume that a fault most recently took from each pod. A later fault may mount it again. */
   readonly lostVolumes: Map<SimMachine, Volume> = new Map();
   /** The leader's status when the cluster last reached its desired size. */
   #lastStableLeaderStatus: ServerStatus | null = null;
@@ -30,7 +30,10 @@ export class Installation {
     this.clients.run().catch(site.environment.fail);
   }
 
-  /** Decides at random whether to inject a fault now, if the settings enable it. If so, also traces and counts it. */
+  /**
+   * Returns true with the given probability, provided that the settings enable this kind of fault. A chosen fault is
+   * also traced and counted.
+   */
   shouldInjectFault(kind: ResizingFault, probability: number): boolean {
     const { settings, random, faults } = this.site.environment;
     if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
@@ -55,7 +58,7 @@ export class Installation {
     };
   }
 
-  /** May inject a temporary fault into the API server, DNS or a pod. Resolves when it has ended. */
+  /** May inject temporary faults into the Kubernetes API server, DNS or a pod. Resolves when the faults have ended. */
   async injectTransientFault(): Promise<void> {
     const { site, statefulSet } = this;
     const { random } = site.environment;

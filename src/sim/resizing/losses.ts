@@ -39,8 +39,8 @@ export async function scaleBelowQuorum(installation: Installation): Promise<void
 }
 
 /**
- * Grows one member to three, then rolls pod 0 back to its single-member files while the others are cut off. The cluster
- * must recover without an operator.
+ * Grows a cluster from one member to three. Then isolates the two new members, and rolls pod 0 back to the files that
+ * it had as the only member. The cluster must recover without an operator.
  */
 export async function restoreSingleMemberCopy(installation: Installation): Promise<void> {
   const { site, statefulSet } = installation;

@@ -63,8 +63,8 @@ const RESIZING_ACTIONS: Readonly<Record<ResizingEvent, (installation: Installati
   },
 
   async recordDeleted({ site, statefulSet: { platform } }) {
-    // Delete the cluster's record in Kubernetes only if no recovery was ever requested. Nothing else lists the replaced
-    // clusters and the stale recovery requests.
+    // Delete the cluster's record in Kubernetes only if no recovery was ever requested. After such a request the record
+    // cannot be recreated, because it has the only list of replaced clusters and stale recovery requests.
     if (platform.recoveryOrder === "") platform.clusterRecord = null;
     await site.requireEventually("the record exists again", () => platform.clusterRecord !== null);
   },
@@ -134,8 +134,8 @@ export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rou
     }
     record({ subject: PHASE_EVENT_SUBJECT, what: kind });
     faults.count(kind);
-    // Inject no concurrent fault into a majority loss without Kubernetes. If wiped bootstrap members could not reach
-    // the survivors, they would start an empty cluster.
+    // Without Kubernetes, do not combine the loss of a majority with another fault. That fault could hide the survivors
+    // from the members with wiped volumes, which would then bootstrap an empty cluster.
     const isUndisturbed = !hasPlatform && kind === "majorityLost";
     await Promise.all([
       isUndisturbed ? null : installation.injectTransientFault(),

@@ -25,7 +25,7 @@ export class ServiceClients {
     this.#outcomes = outcomes;
   }
 
-  /** Writes until the site is closed. */
+  /** Writes to random pods until the simulation ends. */
   async run(): Promise<never> {
     const { random, fail } = this.#site.environment;
     for (;;) {

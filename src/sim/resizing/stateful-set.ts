@@ -12,8 +12,8 @@ import { SimPlatform } from "./sim-platform.ts";
 const TERMINATION_GRACE_MS = 30_000;
 const BOOTSTRAP_MEMBER_COUNT = 3;
 /**
- * A pod that exits more often than this before the cluster settles is in a crash loop. It may legitimately exit for
- * outdated files, for its removal, and for a replaced cluster.
+ * A pod that exits more often than this before the cluster settles is in a crash loop. Three exits are legitimate:
+ * because the pod's files are outdated, because its member was removed, and because its cluster was replaced.
  */
 const MAX_EXITS_PER_POD = 3;
 
@@ -34,7 +34,7 @@ function peerAt(ordinal: number): PeerName {
 export class StatefulSet {
   readonly platform: SimPlatform;
   readonly hasPlatform: boolean;
-  /** Each pod's --replace-cluster value in a run without Kubernetes. The default is `platform.order`. */
+  /** Each pod's --replace-cluster value in a run without Kubernetes. The default is `platform.recoveryOrder`. */
   readonly replaceClusterFlags: Map<SimMachine, string> = new Map();
   /** What the pods have logged since `resetObservations`. */
   logLines: string[] = [];
@@ -70,7 +70,7 @@ export class StatefulSet {
     return defined(this.#site.environment.random.shuffle(this.pods)[0], "a pod is wanted");
   }
 
-  /** Resolves when the pods beyond `size` have ended. */
+  /** Sets the replica count. Resolves when any surplus pods have exited. */
   async scale(size: number): Promise<void> {
     this.#site.record(`scales to ${size}`);
     const unwanted = this.pods.slice(size);

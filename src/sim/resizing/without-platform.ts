@@ -1,4 +1,7 @@
-/** Majority loss with --auto-join outside Kubernetes. The operator adds the logged --replace-cluster flag member by member. */
+/**
+ * Simulates the loss of a majority with --auto-join outside Kubernetes. The members' logs suggest a --replace-cluster
+ * flag, and the operator restarts members with that flag.
+ */
 import { FSYNC_WAIT_MS } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
@@ -9,11 +12,14 @@ const REPLACE_FLAG_PATTERN = /--replace-cluster ([^\s"'\\]+)/;
 const RECOVERY_WAIT_MS = 40_000;
 const PARTITION_DURATION_MS = 12_000;
 
-/** Wipes or stops a majority, and recovers. Stopped members return with --replace-cluster while the survivors are cut off. */
+/**
+ * Wipes or stops a majority of the members, and forms a new cluster from the survivors. Then cuts off the survivors,
+ * and restarts the stopped members with --replace-cluster.
+ */
 export async function loseMajorityWithoutPlatform(installation: Installation): Promise<void> {
   const { site, statefulSet, clients } = installation;
   const { random } = site.environment;
-  // Half of the time, lose the lowest ordinals, which are the bootstrap members.
+  // Half of the time, lose the pods with the lowest ordinals, because those are the pods that can bootstrap a cluster.
   const pods = random.chance(0.5) ? statefulSet.pods.toReversed() : random.shuffle(statefulSet.pods);
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);

@@ -1,7 +1,7 @@
 /**
- * Several Raft cores with their disks and the messages between them. The caller decides when a message is delivered, a write
- * becomes durable or time passes. Each call has one outcome at its sender, a reply or a loss, but the request may still
- * arrive later, or twice. After every step all safety checks run.
+ * Several Raft cores with their disks and the messages between them. The caller decides when a message is delivered,
+ * when a write becomes durable, and when time passes. All safety checks run after every step.
+ * The sender of an RPC sees exactly one outcome: a reply or a loss. The request may nevertheless arrive late, or twice.
  */
 import { assert, defined } from "../../base/assert.ts";
 import type { ReadId, RpcId } from "../../engine/raft/batch.ts";
@@ -27,7 +27,7 @@ interface Call {
   readonly from: MemberId;
   readonly to: MemberId;
   readonly request: Request;
-  /** The sender has got the outcome, or has crashed. */
+  /** Whether the sender has stopped waiting, because it got the reply, was told of a loss, or crashed. */
   settled: boolean;
 }
 
@@ -43,7 +43,7 @@ interface ClusterSpec {
   readonly size: number;
   readonly seed?: number;
   readonly options?: Partial<RaftOptions>;
-  /** Server i's log, term and vote. */
+  /** The initial log, term and vote of each server, indexed by server id. */
   readonly servers?: readonly Pick<ServerSpec, "base" | "log" | "term" | "votedFor">[];
 }
 
@@ -88,7 +88,7 @@ export class ManualCluster {
     return defined(this.servers[id], `server ${id}`);
   }
 
-  /** Runs `action` on a server, collects the messages that it sends, and checks everything. */
+  /** Runs `action` on a server, collects the messages that the server sends, and runs the safety checks. */
   runOnServer<T>(id: MemberId, action: (server: ManualServer) => T): T {
     assert(!this.#crashedIds.has(id), `server ${id} is down`);
     const server = this.server(id);
@@ -216,7 +216,7 @@ export class ManualCluster {
   }
 
   /**
-   * Returns a configuration that includes server `id`, and on which all of its other members agree. Returns null if
+   * Returns a configuration that includes server `id` and that every other member in it currently uses. Returns null if
    * there is none.
    */
   configurationAgreedByOthers(id: MemberId): Configuration | null {
@@ -233,7 +233,8 @@ export class ManualCluster {
   }
 
   /**
-   * Starts a server that waits to be added to the cluster of `leader`: a new one, or a removed one with an empty disk.
+   * Starts server `id` with an empty disk, ready to be added to the cluster of `leader`. The id is either new or that
+   * of a removed server.
    */
   join(id: MemberId, leader: ManualServer): void {
     const { currentTerm: term, commitIndex, noopIndex } = leader.status;

@@ -12,13 +12,13 @@ type WriteBatch = PendingDiskWrites & { readonly sequence: number };
 /** A server's disk in a scenario. Batches of writes become durable in order, and only when `flush` is called. */
 export class ManualDisk {
   hardState: HardState;
-  /** The position before the first one of `entries`. */
+  /** The index and term of the log entry just before `entries[0]`. */
   base: SnapshotPosition;
   entries: Entry[];
   snapshot: SnapshotPosition;
   /** The configuration at the snapshot. */
   configuration: Configuration;
-  /** The configurations of the snapshots that were received, by index. */
+  /** The cluster configuration in each snapshot received from a leader, keyed by the snapshot's log index. */
   readonly receivedConfigurations = new Map<LogIndex, Configuration>();
   /** Whether the disk is full. No write becomes durable meanwhile. */
   isFull = false;

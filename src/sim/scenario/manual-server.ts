@@ -24,11 +24,14 @@ import { textCommand } from "./text-command.ts";
 import type { Random } from "../../base/random.ts";
 import { ManualDisk } from "./manual-disk.ts";
 
-/** A server's initial state. The default is server 0 of {0, 1, 2}, with an empty log, the log's last term and no vote. */
+/**
+ * A server's initial state. By default it is server 0 of the voters {0, 1, 2}, with an empty log and no vote. Its term
+ * defaults to the term of its last log entry.
+ */
 export interface ServerSpec {
   readonly id?: MemberId;
   readonly voters?: readonly MemberId[];
-  /** The configuration at `base`. Replaces `voters`. */
+  /** The cluster configuration in the server's snapshot. If set, it overrides `voters`. */
   readonly configuration?: Configuration;
   /** The position of the server's snapshot. `log` continues after it. */
   readonly base?: SnapshotPosition;
@@ -40,7 +43,7 @@ export interface ServerSpec {
   readonly options?: Partial<RaftOptions>;
 }
 
-/** Election timeouts of 10 to 20 ticks, heartbeats every 3 ticks, and limits that are reached only on purpose. */
+/** Returns the default Raft options. The batch and in-flight limits are high enough that no scenario reaches them by accident. */
 function defaultOptions(id: MemberId): RaftOptions {
   return {
     id,
@@ -64,7 +67,7 @@ export class ManualServer {
   readonly events: RaftEvent[] = [];
   /** The index of the last entry that was applied, or that the installed snapshot contains. */
   appliedIndex: LogIndex;
-  /** All entries that batches returned as committed since the server started. */
+  /** All entries that the Raft core has reported as committed since the server started. */
   committed: Entry[] = [];
   /** The read index of each finished read; null if leadership could not be confirmed. */
   readonly readIndices = new Map<ReadId, LogIndex | null>();
@@ -93,7 +96,7 @@ export class ManualServer {
     return this.#raft.status();
   }
 
-  /** The entries that were not discarded. */
+  /** The log entries that have not been compacted. */
   get log(): readonly Entry[] {
     const { firstLogIndex, lastLogIndex } = this.status;
     const length = lastLogIndex - firstLogIndex + 1;
@@ -130,7 +133,10 @@ export class ManualServer {
     for (let i = 0; i < ticks; i += 1) this.runTurn((raft) => raft.tick());
   }
 
-  /** Hands a request to the core within a turn, and returns its key in `replies`. */
+  /**
+   * Passes a request to the Raft core, and must be called inside `runTurn`. Returns the id under which the reply will
+   * appear in `replies`.
+   */
   submitRequest(raft: Raft, request: Request): RpcId {
     const rpc = this.#nextRpcId;
     this.#nextRpcId += 1;
@@ -162,8 +168,8 @@ export class ManualServer {
   }
 
   /**
-   * Starts a read that must see the log at least up to `floor`, by default this server's commitIndex. Returns its key
-   * in readIndices, or null if the server is not the leader.
+   * Starts a linearizable read, whose read index must be at least `floor`. Returns the read's key in `readIndices`, or
+   * null if the server is not the leader.
    */
   read(floor: LogIndex = this.status.commitIndex): ReadId | null {
     const read = this.#nextReadId;
@@ -177,12 +183,13 @@ export class ManualServer {
 
   /** Takes a snapshot at `index`, by default the applied index, and discards the log entries up to `through`. */
   compact(through: LogIndex, index: LogIndex = this.appliedIndex): boolean {
-    // Any term will do for a compacted entry, because the core rejects such a snapshot without looking at its term.
+    // If the entry at `index` is already compacted, its term is unknown. Any term will do then, because the core
+    // rejects the snapshot by its index alone.
     const term = this.termAt(index) ?? 1;
     return this.runTurn((raft) => raft.compact({ index, term }, through));
   }
 
-  /** Lets all writes wait from now on, and reports a full disk to the core. */
+  /** Reports a full disk to the Raft core. No write becomes durable until `freeDiskSpace` is called. */
   fillDisk(): void {
     this.disk.isFull = true;
     this.runTurn((raft) => raft.setDiskFull(true));
@@ -195,7 +202,10 @@ export class ManualServer {
     this.runTurn((raft) => raft.setDiskFull(false));
   }
 
-  /** Makes the `count` oldest write batches durable. By default all of them, including any that they trigger. */
+  /**
+   * Makes the `count` oldest write batches durable. Without `count`, it keeps flushing until the Raft core issues no
+   * more writes.
+   */
   persist(count?: number): void {
     while (this.disk.canFlush) {
       const sequence = this.disk.flush(count ?? this.disk.pendingCount);

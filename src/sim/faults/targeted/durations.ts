@@ -1,6 +1,6 @@
 /** Times that several targeted faults share. */
 
-/** Several election timeouts: how long a fault lasts, and how long it may show an effect afterwards. */
+/** How long a targeted fault lasts, and how long to watch for its effects afterwards. This spans several election timeouts. */
 export const FAULT_DURATION_US = 1_200_000;
-/** The time between two operations of a client while a log must grow. */
+/** A client's pause between operations in scenarios that need the Raft log to grow quickly. */
 export const BUSY_THINK_TIME_US = 2000;

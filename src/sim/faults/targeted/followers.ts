@@ -1,4 +1,4 @@
-/** Faults of one follower. The leader stays, and the follower catches up. */
+/** Faults that hit a single follower. The leader must not change, and the follower must catch up afterwards. */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { check } from "../../checks/violation.ts";
 import { MIN_SERVERS_TO_REPLACE_ONE } from "../../settings.ts";
@@ -12,9 +12,9 @@ import { BUSY_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 /** The size of the data in a snapshot, in chunks. */
 const SNAPSHOT_CHUNK_COUNT = 10;
 /**
- * The most snapshots that a follower may need to catch up. Needing more suggests that it never will while clients
- * write. A snapshot is wasted if its transfer began while the follower was unreachable, because the leader then
- * discards the entries that follow it.
+ * The most snapshots that a follower may need to catch up while clients write. More would suggest an endless cycle.
+ * One is not always enough: if a transfer begins while the follower is unreachable, the leader discards the log entries
+ * after that snapshot.
  */
 const MAX_SNAPSHOTS_TO_CATCH_UP = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
@@ -33,7 +33,7 @@ interface FollowerFault {
   readonly description: string;
   readonly inject: (follower: SimServer, leader: SimServer) => void;
   readonly undo: (follower: SimServer) => void;
-  /** Afterwards the follower may ask for pre-votes, which the others deny. */
+  /** Whether the follower is allowed to start a pre-vote after the fault ends. The other servers reject that pre-vote. */
   readonly mayAskForVotes: boolean;
 }
 
@@ -126,8 +126,8 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   for (const client of clients) client.resume(BUSY_THINK_TIME_US);
   const discards = (): boolean =>
     healed.runUntil(COMPACTION_TIMEOUT_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
-  // Allow a second wait: a single client may spend seconds on the isolated follower, and write too little for a
-  // snapshot.
+  // Wait a second time if too few entries were written to trigger a snapshot. This happens when the only client spends
+  // seconds waiting for the isolated follower.
   const isShort = (): boolean =>
     (leader.node?.status().lastLogIndex ?? 0) < lastIndex + settings.snapshot.everyEntries;
   const isBehind = discards() || (isShort() && discards());

@@ -1,4 +1,4 @@
-/** A frontend repeats calls that the servers have forgotten (rule C1). */
+/** Tests a frontend's retries of calls whose results the servers have already evicted from their sessions (rule C1). */
 import { UNLIMITED_RETRY_WINDOW } from "../../settings.ts";
 import { range } from "../../world/cluster.ts";
 import type { HealedCluster } from "../healed-cluster.ts";

@@ -62,8 +62,8 @@ export function fillLeadersDisk(healed: HealedCluster): void {
 }
 
 /**
- * Fills the leader's disk after it has written a snapshot, but before its state file refers to it. Lagging followers
- * must still receive that snapshot, because no other leader can have a quorum without them.
+ * Fills the leader's disk after a snapshot is written, but before the state file refers to the snapshot. The leader
+ * must still send that snapshot to lagging followers, because its successor needs them for a quorum.
  */
 export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { leader, cluster } = healed;
@@ -106,7 +106,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   healed.converge("after a disk was full during a checkpoint");
 }
 
-/** Returns whether the server leads and has applied everything that was committed before. */
+/** Returns whether the server is the leader and has applied the no-op entry of its term. */
 function isConfirmedLeader({ node }: ServerWithNode): boolean {
   const { noopIndex } = node.status();
   return noopIndex !== null && node.appliedIndex >= noopIndex;

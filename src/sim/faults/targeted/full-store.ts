@@ -58,8 +58,8 @@ export function fillWithStore(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.run(FAULT_DURATION_US);
   }
-  // Only a majority must still have its emergency reserve of disk space. Free the other disks here, because simulated
-  // servers do not discard their own files to get space.
+  // Require only a majority of the voters to have kept their emergency reserve of disk space. Lift the disk limit of
+  // all other servers, because a simulated server cannot recover by discarding its files.
   const voters = votersOf(healed.configuration);
   const withFreeSpace = servers.filter(
     ({ id, node }) => voters.includes(id) && node?.status().diskFull === false,

@@ -11,8 +11,8 @@ import { FAULT_DURATION_US } from "./durations.ts";
  */
 const LEADER_PAUSE_US = 1_800_000;
 /**
- * The clients' think time while the leader is paused. Most clients write before the election, but too little to make
- * the next leader send a snapshot instead of entries.
+ * The clients' pause between operations while the leader is paused. It is short enough that most clients write before
+ * the election. It is long enough that the old leader can later catch up without a snapshot.
  */
 const THINK_TIME_DURING_PAUSE_US = 40_000;
 /** The latency of one operation on the slow disk. Persisting a vote takes four operations. */
@@ -55,7 +55,10 @@ function awaitNextLeader(healed: HealedCluster, former: SimServer): SimServer {
   return leader;
 }
 
-/** Pauses the leader. Writes wait in its sockets, and it accepts them before it reads that another server leads. */
+/**
+ * Pauses the leader while clients write. When the old leader resumes, it accepts the writes queued in its sockets
+ * before it learns that it has been deposed.
+ */
 export function pauseLeader(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   const { clients } = healed;
@@ -72,11 +75,11 @@ export function pauseLeader(healed: HealedCluster): void {
 
 /**
  * Checks that overwritten proposals are not acknowledged (rule C2). The leader is paused with an unreplicated
- * membership change and an unreplicated put. When it resumes, one message deposes it and commits other entries at their
- * indexes.
+ * membership change and an unreplicated put. When it resumes, one message deposes it and overwrites both entries with
+ * committed ones.
  *
- * A proposal could only be confused with an entry of the same kind. So the membership change comes first, where the
- * next leader's no-op lands: neither has a command.
+ * The proposals are ordered so that each is overwritten by a similar entry, which a bug could mistake for it. The next
+ * leader's no-op overwrites the membership change (neither has a command), and another put overwrites the put.
  */
 export function replaceProposals(healed: HealedCluster): void {
   const picked = healed.pickFollower();
@@ -105,8 +108,8 @@ export function replaceProposals(healed: HealedCluster): void {
 }
 
 /**
- * Kills the leader. All messages and disks get the same latency first, so that only randomised timeouts can separate two
- * candidates (rule E10).
+ * Kills the leader, and checks that another is elected. Network and disk latencies are made constant first, so that
+ * only the randomised election timeouts can resolve a split vote (rule E10).
  */
 export function killLeader(healed: HealedCluster): void {
   const picked = healed.pickFollower();
@@ -128,7 +131,10 @@ export function killLeader(healed: HealedCluster): void {
   healed.converge(`after server ${leader.id} was killed`);
 }
 
-/** Restarts the only voter on a slow disk, where it must still win its election. Skipped if faster voters could win instead. */
+/**
+ * Restarts the only voter on a slow disk, and checks that it still wins its election. Does nothing if there are several
+ * voters, because a faster one could win instead.
+ */
 export function restartOnSlowDisk(healed: HealedCluster): void {
   const [voter] = healed.voters;
   if (voter === undefined || votersOf(healed.configuration).length > 1) return;

@@ -21,7 +21,7 @@ const LIMIT_TARGET = { scope: "prefix", name: LIMITED_PREFIX } as const;
 /** The ids of a call that is sent twice. No simulated frontend uses this `routerId`. */
 const RETRIED_CALL: RoutedCall = { routerId: 1_000_003, routerCall: 1, pending: 1 };
 
-/** The puts that race for the quota begin within this time, and the leader fails within it. */
+/** The time window in which the racing puts start. If the leader is made to fail, that also happens in this window. */
 const RACE_WINDOW_US = 100_000;
 const CONCURRENT_PUT_COUNT = 12;
 
@@ -34,7 +34,7 @@ const MAX_ADMITTED_PUTS = (WRITES_PER_SECOND * FLOOD_TIMEOUT_US) / 1e6 + 1;
 type Outcome = "done" | "unknown" | "failed" | "refusedByQuota" | "refusedByRate";
 
 interface PutAttempt {
-  /** The value, which is also the key and so begins with PREFIX. */
+  /** The written value. It is also used as the key, so it begins with `LIMITED_PREFIX`. */
   readonly value: string;
   readonly outcome: Outcome;
 }
@@ -54,8 +54,8 @@ export function reachLimits(healed: HealedCluster): void {
 
   const raced = raceForQuota(healed);
   if (first?.outcome === "done") {
-    // A retry must be recognised before the quota check. As a new write it would be refused: the key is gone and the
-    // quota full.
+    // Retry the first put, whose key has since been deleted. The quota is now full, so a server that checked the quota
+    // before recognising the retry would refuse the put.
     const repeated = healed.runUntilSettled(put(healed, first.value, { routed: RETRIED_CALL }));
     check(
       "Limits",
@@ -81,7 +81,10 @@ export function reachLimits(healed: HealedCluster): void {
   }
 }
 
-/** Checks that concurrent puts fill the quota exactly, even if a follower misses the limit or the leader fails (rule Q2). */
+/**
+ * Checks that concurrent puts fill the quota exactly, even if the leader fails, or if a follower is isolated when the
+ * quota is set (rule Q2).
+ */
 function raceForQuota(healed: HealedCluster): readonly PutAttempt[] {
   const { random, network, timeline, settings } = healed.cluster;
   const keys = random.int(0, CONCURRENT_PUT_COUNT / 2);

@@ -10,8 +10,8 @@ import { FAULT_DURATION_US } from "./durations.ts";
 const FOLLOWER_UNREACHABLE_AFTER_US = 2 * ELECTION_TIMEOUT_US;
 
 /**
- * Makes a follower forward a put, and then catch up from a snapshot that covers the put's entry. It must still answer
- * its client (rule F7).
+ * Makes a follower forward a put, and then catch up from a snapshot that covers the put's entry. The follower never
+ * applies that entry, but must still answer its client (rule F7).
  */
 export function skipForwardedWrite(healed: HealedCluster): void {
   const picked = healed.pickFollower();

@@ -7,7 +7,10 @@ import { listLimits } from "../../world/clients/tenants/limit-calls.ts";
 const WORKLOAD_DURATION_US = 2_500_000;
 const MAX_PAUSE_US = 40_000;
 
-/** Lets tenants work in a healthy cluster. Under heavy faults, few of their calls get as far as a check of rights or limits. */
+/**
+ * Runs the tenants (clients with restricted permissions and quotas) against a healthy cluster. Under heavy faults, most
+ * of their calls fail before they reach a permission or quota check.
+ */
 export function runTenantWorkload(healed: HealedCluster): void {
   if (healed.cluster.settings.tenants === 0) return;
   healed.beginPhase("tenants work while root changes their rights and limits");
@@ -31,7 +34,7 @@ export function runTenantWorkload(healed: HealedCluster): void {
   healed.awaitLeaseExpiry();
 }
 
-/** Removes the limits that tenants have had, because they would refuse the writes of the targeted faults. */
+/** Removes all quotas and rate limits, which would otherwise refuse writes in later phases of the simulation. */
 function removeLimits(healed: HealedCluster): void {
   for (const { scope, name } of healed.cluster.checks.stateMachine.model.currentState.limits) {
     commitAtLeader(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: { scope, name } } });
