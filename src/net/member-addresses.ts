@@ -5,14 +5,14 @@ import type { Member, MemberId } from "../engine/raft/entry.ts";
 type MemberAddress = Pick<Member, "id" | "address">;
 
 /**
- * The addresses of servers, "host:port". In a configuration, the address "" means that config.ini has it (base_address
- * and base_port).
+ * Maps members to their "host:port" addresses. An empty address in the Raft configuration stands for the default, which
+ * is derived from base_address and base_port in config.ini.
  */
 export class Addresses {
   readonly #config: Config;
   readonly #dialOverrides: ReadonlyMap<MemberId, string>;
 
-  /** `via`: servers that only this server reaches at another address, for example through a tunnel. */
+  /** `via` overrides the addresses that this server dials for some members, for example to use a tunnel. */
   constructor(config: Config, via: readonly PeerAddress[]) {
     this.#config = config;
     this.#dialOverrides = new Map(via.map(({ id, address }) => [id, address]));

@@ -1,6 +1,7 @@
 /**
- * The declaration of every method that RaftKV serves: who may call it, its keys, its route at a frontend, and its JSON paths. The
- * pipeline, the ports, the JSON gateway, the metrics and the table in docs/security.md are made from these rows.
+ * Declares every gRPC method that RaftKV serves: who may call it, which keys it touches, how a frontend routes it, and
+ * its JSON paths. The call pipeline, the listeners, the JSON gateway, the metrics and the table in docs/security.md are
+ * derived from these declarations.
  */
 import {
   CAMPAIGN,
@@ -172,7 +173,7 @@ export const RPC = {
     MemberRemove: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/remove"]),
   }),
   Maintenance: service("etcdserverpb.Maintenance", {
-    // With authentication, only root activates and ends alarms.
+    // Listing alarms needs only "keys" access. If authentication is enabled, only root may activate or disarm an alarm.
     Alarm: etcdRpc("keys", NO_KEYS, "byRequest", ["maintenance/alarm"]),
     Status: etcdRpc("keys", NO_KEYS, "localRead", ["maintenance/status"]),
     Hash: etcdRpc("history", NO_KEYS, "localRead", ["maintenance/hash"]),
@@ -184,7 +185,7 @@ export const RPC = {
   Auth: service("etcdserverpb.Auth", {
     Authenticate: etcdRpc("open", NO_KEYS, "read", ["auth/authenticate"]),
     AuthStatus: etcdRpc("open", NO_KEYS, "read", ["auth/status"]),
-    // Users may look at themselves and at their own roles.
+    // These two methods need only "keys" access, because users may read their own account and roles.
     UserGet: etcdRpc("keys", NO_KEYS, "read", ["auth/user/get"]),
     RoleGet: etcdRpc("keys", NO_KEYS, "read", ["auth/role/get"]),
     AuthEnable: etcdRpc("cluster", NO_KEYS, "write", ["auth/enable"]),
@@ -233,7 +234,6 @@ export function methodPathsWhere(has: (row: Declaration, path: string) => boolea
   return new Set([...METHODS].filter(([path, row]) => has(row, path)).map(([path]) => path));
 }
 
-/** Returns whether only members make the call. */
 export function isPeerOnlyMethod(path: string): boolean {
   return METHODS.get(path)?.peer !== undefined;
 }

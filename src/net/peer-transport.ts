@@ -34,7 +34,10 @@ const FETCH_VALUES_BYTES_PER_MS = 64;
 const READ_INDEX_TIMEOUT_MS = 500;
 /** How long the receiver may show no progress before a snapshot chunk counts as lost. */
 const CHUNK_TIMEOUT_MS = 5000;
-/** The receiver checks and installs the whole snapshot before it answers the last chunk. */
+/**
+ * The last snapshot chunk has a longer timeout, because the receiver verifies and installs the whole snapshot before it
+ * replies.
+ */
 const LAST_CHUNK_TIMEOUT_MS = 60_000;
 const RECONNECT_INTERVAL_MS = 500;
 
@@ -272,9 +275,9 @@ export class PeerTransport implements Transport {
   }
 
   /**
-   * Reconnects to a peer that denied a call, in order to authenticate again. A connection keeps the credential that it
-   * derived from the cluster secret when it opened, and the peer rejects that credential forever if it was made just
-   * before the peer began to listen.
+   * Reconnects to a peer that denied a call, in order to authenticate again. A connection derives its credential from
+   * the cluster secret only once, when it opens. A peer rejects credentials that were created before it began to
+   * listen, so only a new connection can succeed.
    */
   #reconnect(id: MemberId, peer: PeerClients): void {
     if (this.#peers.get(id) !== peer) return;

@@ -2,9 +2,11 @@
  * Chooses which of a member's peer URLs to dial, in clusters started with etcd's flags. Callers identify a member by
  * the address of its first URL.
  *
- * MemberUpdate changes a member's URLs before it restarts with them. So it is dialed where it last answered, until that
- * fails. Then its URLs are tried in turn, and the old one is forgotten once one of them answers. A member that restarts
- * before the update reports its new URL itself, and that URL is then tried too.
+ * After MemberUpdate, a member still listens on its old URL until it restarts. The last working URL is therefore dialed
+ * until it fails. Then the listed URLs are tried in turn, and the first that answers replaces the old URL.
+ *
+ * A member may also restart with a new URL before MemberUpdate is called. It then reports the new URL to its peers,
+ * which try that URL too.
  */
 import { formatAddress, formatUrl, type ServerUrl } from "../base/config/peers.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
@@ -26,8 +28,8 @@ export interface UrlChoice {
 }
 
 /**
- * The number of reverse connections that a member opens to a peer that cannot dial it. It covers all connections that
- * the peer needs at once.
+ * If a peer cannot dial a member, the member opens this many connections to the peer, which sends its calls back over
+ * them. A peer never needs more connections at once.
  */
 export const MAX_REVERSE_CONNECTIONS = 8;
 
@@ -49,8 +51,8 @@ export class PeerUrls {
   /** The state of URL selection, by member id. */
   readonly #routes = new Map<number, UrlSelection>();
   /**
-   * Reverse connections opened by https members that this one cannot dial (server/mixed-schemes.ts), by member id,
-   * oldest first.
+   * Unused connections that https members have opened to this member, because it cannot dial them
+   * (server/mixed-schemes.ts). They are grouped by member id, oldest first.
    */
   readonly #reverseConnections = new Map<number, Set<ByteStream>>();
 
@@ -68,8 +70,8 @@ export class PeerUrls {
   }
 
   /**
-   * Returns whether to use TLS for an address without a recorded peer URL. The command line decides, or else this
-   * member's scheme.
+   * Returns whether to use TLS for an address that is not in the member list. A matching URL on the command line
+   * determines the scheme. Otherwise the scheme of this member's own URL is used.
    */
   usesTls(address: string): boolean {
     return (
@@ -113,7 +115,10 @@ export class PeerUrls {
     this.#advanceToNextUrl(address, ({ isTls }) => !isTls);
   }
 
-  /** Records an unlisted URL at which a member says it runs. Ignores a plaintext URL if all listed ones are https. */
+  /**
+   * Records a URL that a member has reported for itself and that is not in the member list. A plaintext URL is ignored
+   * if all of the member's listed URLs use https.
+   */
   recordReportedUrl(id: number, url: ServerUrl): void {
     const member = this.members().find((each) => each.id === id);
     if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
@@ -156,8 +161,8 @@ export class PeerUrls {
     if (member === undefined || first === undefined) return null;
     const route = this.#routes.get(member.id) ?? { nextUrl: first, lastWorkingUrl: null };
     this.#routes.set(member.id, route);
-    // Also try each URL with TLS: earlier releases let a cluster switch to https without updating its URLs. Never try
-    // the reverse.
+    // Also try each http URL with TLS, because earlier releases let a cluster switch to https without updating its
+    // URLs. An https URL is never tried without TLS.
     const encrypted = this.#hasCertificate ? member.urls.map((url) => ({ ...url, isTls: true })) : [];
     const current = [...member.urls, ...encrypted];
     const isTaken = (url: ServerUrl): boolean =>

@@ -7,7 +7,7 @@ import type { ServerStatus, ServiceRpcs } from "./wire/wire.ts";
 
 export type Probe =
   | { readonly kind: "answered"; readonly status: ServerStatus }
-  /** Another server answered, or one of another cluster. `server` names it for an error message. */
+  /** The server that answered has the wrong member id or cluster id. `server` describes it for an error message. */
   | { readonly kind: "other"; readonly server: string }
   | { readonly kind: "silent"; readonly error: RaftKvError };
 
@@ -32,7 +32,10 @@ interface Caller {
   readonly addresses: { dialAddress(member: Member): string };
 }
 
-/** Resolves to the status of each member; null if it does not answer, or another server has its address. */
+/**
+ * Resolves to the status of each member. An element is null if the member does not answer, or if a different server
+ * answers at its address.
+ */
 export async function probeAll(
   { authenticator, addresses }: Caller,
   members: readonly Member[],

@@ -71,9 +71,12 @@ export class RpcClient<S extends ServiceName> {
   }
 
   /**
-   * Makes one call. Rejects with RaftKvError: "unavailable" when the other process has certainly not processed it,
-   * "unknownOutcome" when it may have, "invalidArgument" when the arguments were refused, "failedPrecondition" when the
-   * call is unknown there or contradicts the state, "internal" otherwise.
+   * Makes one call. Rejects with a RaftKvError that has one of these codes:
+   * - "unavailable": the server has certainly not processed the call.
+   * - "unknownOutcome": the server may have processed the call.
+   * - "invalidArgument": the server refused the arguments.
+   * - "failedPrecondition": the server lacks the method, or its state does not allow the call.
+   * - "internal": an unexpected failure.
    */
   call<M extends keyof ServiceRpcs[S] & string>(
     method: M,

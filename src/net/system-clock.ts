@@ -12,7 +12,8 @@ export const systemClock: Clock = {
   },
   defer(action) {
     setImmediate(action);
-    // Flush right after the action, or what it sends would wait until all sockets have been read again.
+    // Flush the connections right after the action. Otherwise its messages would stay buffered until the event loop has
+    // read all sockets again.
     flushAfterImmediates();
   },
 };

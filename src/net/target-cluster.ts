@@ -5,16 +5,16 @@ import type { ServerStatus } from "./wire/wire.ts";
 type ClusterMembership = Pick<ServerStatus, "clusterId" | "members">;
 
 /**
- * Returns true if a server reports a member list that contains none of `addresses`. Its cluster may still know those
- * machines under other names.
+ * Returns true if a server reports a member list that contains none of `addresses`. This does not prove that it is the
+ * wrong cluster, because the list may use other host names for the same machines.
  */
 export function hasNoMemberAt({ members }: ClusterMembership, addresses: readonly string[]): boolean {
   return members.length > 0 && !members.some(({ address }) => addresses.includes(address));
 }
 
 /**
- * Filters the answers down to one cluster. If several clusters answered, it picks the one that answered at a majority
- * of the `asked` addresses, or returns null if none did.
+ * Keeps the answers of one cluster. If several clusters answered, it chooses the cluster that answered at a majority of
+ * the addresses, or returns null if none did. `asked` is the number of addresses that were called.
  */
 export function majorityClusterAnswers<T extends { readonly clusterId: string }>(
   answers: readonly T[],

@@ -7,7 +7,7 @@ import type { ServerTls } from "./grpc/tls/tls-port.ts";
 export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" | "sourceRefusal"> {
   readonly files: TlsFiles;
   readonly protocol?: TlsProtocol;
-  /** Also open, or accept, connections without TLS if the other process does not use it. */
+  /** Allow plaintext connections, both incoming and outgoing, with processes that do not use TLS. */
   readonly allowsPlain: boolean;
   /** Also accept the weak certificates that releases up to 0.3 accepted. */
   readonly allowsWeak?: boolean;

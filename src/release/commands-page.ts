@@ -14,7 +14,7 @@ const INTRODUCTION = `<!-- Made from src/cli/commands/: bun src/release/commands
 This page has the text of \`raftkv COMMAND --help\` for every command. [API](api.md#the-command-line) explains addresses, durations and the
 names of members. Every command except \`etcd\` also takes \`--json\`, and then prints one JSON document, also for errors.`;
 
-// --timeout stays with each command, because its default differs.
+// --timeout is not listed among the shared options, because each command has its own default.
 const { timeout: _timeout, ...CONNECTION } = connectionOptions(0);
 
 /** The page lists these options once, and links to them from each command that has the whole group. */

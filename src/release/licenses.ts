@@ -22,7 +22,7 @@ export function licensesOf(bundledFiles: readonly string[]): string {
 function readLicenseNotice(directory: string): { readonly title: string; readonly text: string } {
   const { name, version, license = "see below" } = JSON.parse(read(join(directory, "package.json")));
   const files = licenceFilesIn(directory);
-  // Some packages of the AWS SDK name its licence, but lack the file.
+  // Some AWS SDK packages declare Apache-2.0 but ship no licence file, so use the file of the S3 client.
   if (files.length === 0 && name.startsWith("@aws-sdk/") && license === "Apache-2.0") {
     files.push(...licenceFilesIn("node_modules/@aws-sdk/client-s3"));
   }

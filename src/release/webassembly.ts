@@ -1,7 +1,8 @@
 /**
- * Assembles vector-escape.wat for `make generate`. With --check, it only verifies that the output is up to date. The
- * output is a base64 constant, because Bun compiles such a module ahead of time, but would interpret one that is
- * assembled at run time.
+ * Assembles vector-escape.wat for `make generate`. With --check, it only verifies that the output is up to date.
+ *
+ * The output is a base64 constant, because Bun compiles WebAssembly from a constant ahead of time. Bun would interpret
+ * WebAssembly that is assembled at run time.
  */
 import loadWabt from "wabt";
 

@@ -1,9 +1,9 @@
 /**
- * The retry ids with which members and frontends resend a write, so that it takes effect once (rule C1,
- * kv/retries/sessions.ts).
+ * The ids that a router (a member or a frontend) attaches to a write, so that the write takes effect only once even if
+ * it is resent. See rule C1 in RULES.md, and engine/kv/retries/sessions.ts.
  *
- * Example: router 7 has sent calls 1 to 4, and only 3 is unanswered. Its next write carries "7/5/3": call 5, and the
- * promise that no call below 3 will be resent. The state machine can then forget the results of calls 1 and 2.
+ * Example: router 7 has sent calls 1 to 4, and only call 3 is unanswered. Its next write carries "7/5/3": this is call
+ * 5, and no call below 3 will be resent. The state machine can then forget the results of calls 1 and 2.
  */
 import { SequenceMap } from "../base/sequence-map.ts";
 import type { RoutedCall } from "../engine/kv/commands/command.ts";

@@ -28,14 +28,17 @@ export interface UrgentRequestHooks {
   mustWaitForApply(body: Buffer): boolean;
 }
 
-/** To be called when an admitted command is no longer in flight. */
+/** Releases the quota that `ProposalGate.admit` reserved for a command. Call it when the command is no longer in flight. */
 export type ReleaseQuota = () => void;
 
 /** Checks commands against quotas before they are proposed (api/limits/quota-gate.ts). */
 export interface ProposalGate {
   /** Whether quotas are being enforced. If not, every command passes, and `admit` must not be called. */
   readonly isActive: boolean;
-  /** Returns a release callback if the command is admitted, and otherwise the error for its client, or `RETRY_LATER`. */
+  /**
+   * Returns a callback that releases the reserved quota if the command may be proposed. Otherwise returns the error
+   * message for the client, or `RETRY_LATER` if the gate cannot decide yet.
+   */
   admit(command: Buffer): ReleaseQuota | string;
 }
 
@@ -70,8 +73,8 @@ export class ForwardHandler {
   }
 
   /**
-   * Proposes a follower's forwarded commands. Throws RaftKvError "invalidArgument" for a malformed one, which would
-   * crash every server.
+   * Proposes the commands that a follower has forwarded. Throws RaftKvError "invalidArgument" if a command is
+   * malformed, because applying it would crash every member.
    */
   proposeForwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
     const proposals = commands.map(forwardedProposal);

@@ -131,8 +131,8 @@ export class GrpcLink implements LeaderLink {
 
   #classifySendError(client: Client, { code, cause }: RaftKvError): NoReplyCause {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
-    // Reconnect after a denial: the connection's proof of the cluster secret may predate the leader's start, and so be
-    // invalid.
+    // Reconnect after a denial, in order to authenticate again. The leader rejects a connection's credential if it was
+    // created before the leader started.
     const isCurrent = client === this.#clients?.writes || client === this.#clients?.leaderRequests;
     if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";

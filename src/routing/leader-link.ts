@@ -8,7 +8,7 @@ import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 
 interface AuthorizedMessage {
-  /** The sender's applied index when it authorized the callers. */
+  /** The sender's applied index at the time when it checked its clients' permissions. */
   readonly checkedIndex: LogIndex;
 }
 
@@ -51,22 +51,31 @@ export interface QuotaBlockedCommand {
   readonly error: string;
 }
 
-/** Sent when the leader has applied the accepted commands, or has given up on them, in which case `committed` is null. */
+/**
+ * The reply to a Forward. The leader sends it once it has applied the accepted commands. If the leader cannot determine
+ * their outcome, it replies with `committed` set to null.
+ */
 export interface ForwardReply extends LeaderReplyBase {
-  /** How many leading commands were accepted. All but those in `withheld` were appended. `refusal` applies to the remainder. */
+  /**
+   * How many commands the leader processed, counted from the start of the batch. It appended them to its log, except
+   * for those in `withheld`. `refusal` says why it did not process the rest.
+   */
   readonly accepted: number;
   readonly withheld?: readonly QuotaBlockedCommand[] | undefined;
 }
 
 /** A request that only the leader can serve and that is not a log command, such as a lease renewal. */
 export interface LeaderRequest extends AuthorizedMessage {
-  /** Selects the handler that was registered with `ForwardHandler.serve`. */
+  /** Selects the handler that was registered with `ForwardHandler.registerHandler`. */
   readonly topic: string;
   readonly body: Buffer;
   readonly timeoutMs: number;
   /** The user and client address to record for a change (engine/kv/history/author.ts). */
   readonly author?: string | undefined;
-  /** The requesting follower and its term. The request counts as that follower's acknowledgement of the leader. */
+  /**
+   * The requesting follower and its term. When the leader confirms its leadership, it counts this follower towards the
+   * majority without waiting for a heartbeat reply.
+   */
   readonly asker?: ReadRequester | undefined;
 }
 
@@ -85,8 +94,8 @@ export type NoReplyCause =
   | "unimplemented";
 
 /**
- * The transport to the leader. Each request calls `settle` once, asynchronously. It must never retry by itself, because
- * callers take a refusal or "unseen" as a guarantee that the request had no effect.
+ * The transport to the leader. Each request calls `settle` once, asynchronously. An implementation must never resend a
+ * request, because callers take a refusal or "unseen" as proof that no attempt had any effect.
  */
 export interface LeaderLink {
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void;

@@ -48,7 +48,7 @@ export interface PendingWrite extends Proposal {
   earlierDuplicate: PendingWrite | null;
 }
 
-/** The writes whose callers wait at this member, by their ids. */
+/** The writes that this member has received but not yet answered, keyed by their retry ids. */
 export class PendingWrites {
   readonly #latestByRetryId = new CallMap<PendingWrite>();
   #count = 0;

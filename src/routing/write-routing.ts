@@ -43,14 +43,17 @@ export const RETRY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
 const MAX_BATCH_BYTES = 256 * 1024;
-/** The limit on unanswered Forward messages. Pipeline allows more on high-latency links. */
+/** The usual limit on unanswered Forward messages. On high-latency links, `Pipeline.canPipelineNow` allows more. */
 const MAX_IN_FLIGHT_BATCHES = 4;
 /**
- * While a Forward message is in flight, another is sent only once this many writes, or a full batch of bytes, are
- * queued. Each message costs as much as several writes.
+ * While a Forward message is in flight, the next one waits until this many writes are queued, or until their bytes fill
+ * a batch. This saves work, because a message costs as much as several writes.
  */
 const MIN_PIPELINED_WRITES = 6;
-/** Pending writes at this member may total this multiple of `maxPendingBytes`, the size of the leader's proposal queue. */
+/**
+ * A member refuses new writes once its pending writes exceed this many times `maxPendingBytes`, the size of the
+ * leader's proposal queue.
+ */
 const PENDING_BYTES_LIMIT_FACTOR = 8;
 
 export interface RoutingParts {
@@ -234,7 +237,8 @@ export class WriteRouting {
       if (refusal === "behind") this.#awaitedAuthChangeIndex = reply.rightsIndex;
       else if (refusal !== null) this.#isPaused = true;
       if (refusal === "diskFull") {
-        // The leader stops at the first refusal. Later commands that need no disk space, such as deletions, are resent.
+        // The leader did not examine the commands after the first one that it refused. Fail that command and all that
+        // need disk space. The others, such as deletions, are resent.
         for (const write of refused.filter(({ bytes }, at) => at === 0 || needsSpace(decodeCommand(bytes))))
           this.#writes.failWrite(write, { kind: refusal, isOfLeader: true });
       }
@@ -266,8 +270,8 @@ export class WriteRouting {
     const { node } = this.#parts;
     const { appliedIndex } = node;
     if (this.#batchesAwaitingApply.some(([index]) => index <= appliedIndex)) {
-      // If a write is still pending after its index was applied, a snapshot has replaced its entry. Resend the write to
-      // get its stored result.
+      // A write that is still pending after its index was applied was covered by an installed snapshot, so this member
+      // never saw its result. Resend the write: the state machine recognises the retry and returns the stored result.
       for (const [index, batch] of this.#batchesAwaitingApply)
         if (index <= appliedIndex) this.#requeue(batch);
       this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([index]) => index > appliedIndex);

@@ -1,9 +1,9 @@
 import { linkedAbortController } from "../client-core/budget.ts";
 
 /**
- * Wraps the generator from `start`, so that `return()` and `throw()` first abort its signal. A plain generator queues
- * both behind a pending `next()`, which never settles if the watched key does not change. `closing` also aborts the
- * signal.
+ * Makes the generator from `start` interruptible: `return()` and `throw()` first abort the signal that was passed to
+ * `start`. Without this, they would wait for a pending `next()`, which can block forever in a watch. Aborting `signal`
+ * or `closing` also interrupts the generator.
  */
 export function abortableGenerator<Item>(
   signal: AbortSignal | undefined,

@@ -9,7 +9,7 @@ export interface Range {
   readonly range_end?: Buffer;
 }
 
-/** Returns a copy, because a write may be sent again after its caller has changed the bytes. */
+/** Converts a string or bytes to a new Buffer. Bytes are copied, because the caller may modify them before a write is retried. */
 export function bytesArgument(given: Bytes, what: string): Buffer {
   if (given instanceof Uint8Array) return Buffer.from(given);
   if (typeof given !== "string")

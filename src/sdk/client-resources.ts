@@ -1,4 +1,4 @@
-/** The leases and locks of a client, and the order in which it gives them up when it closes. */
+/** Tracks a client's leases, locks and in-flight writes, so that `close` can end them in a safe order. */
 import { AsyncLocalStorage } from "node:async_hooks";
 import {
   linkedAbortController,
@@ -14,8 +14,8 @@ import type { HeldLock } from "./locks.ts";
 import { warn } from "./warning.ts";
 
 /**
- * How long `close` waits for the release of a lock taken without `withLock`. The client cannot tell when such a holder
- * has stopped.
+ * How long `close` waits for the application to release a lock that it took without `withLock`. Such a lock has no
+ * callback, so the client cannot tell when the protected work has ended.
  */
 const LOCK_RELEASE_TIMEOUT_MS = 250;
 /** The default timeout of `close`. */
@@ -104,8 +104,8 @@ export class ClientResources {
   }
 
   /**
-   * Renews a lock until its signal aborts. The lease is then left to expire instead of being revoked, so that the
-   * holder has time to stop.
+   * Keeps renewing a lock's lease until the lock's signal aborts. The lease is then left to expire instead of being
+   * revoked, so that the application has time to stop the protected work.
    */
   holdLock(lock: HeldLock): HeldLock {
     this.closing.throwIfAborted();
@@ -146,9 +146,9 @@ export class ClientResources {
   /** Releases all locks and leases, and closes the connection. Repeated calls keep the first deadline. Never rejects. */
   close(deadline: number): Promise<void> {
     this.#closeDeadline ??= deadline;
-    // If `close` is called without a deadline from within a `withLock` callback, each could wait for the other forever.
-    // `close` therefore waits for that callback only for the default timeout. It still waits, because the caller may be
-    // a signal handler that the callback installed, and the callback may still be working.
+    // A `withLock` callback that awaits `close` without a deadline would deadlock, because `close` waits for the
+    // callback. So limit that wait to the default timeout. The wait cannot be skipped: `close` may have been called by
+    // a signal handler that the callback installed, while the callback is still working.
     if (this.#closeDeadline === Infinity)
       for (const { closeWaitController } of this.#enclosingCallbacks())
         void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: closeWaitController.signal }).then(() =>
@@ -171,8 +171,8 @@ export class ClientResources {
     await this.#connection.finishWrites({ deadline });
     const running = [...this.#lockCallbacks];
     for (const { closeWaitController } of running) closeWaitController.abort();
-    // The leases of a callback that still runs are left to expire. Revoking them would let a second holder start at
-    // once.
+    // Do not revoke the leases of a `withLock` callback that is still running, because another client could then take
+    // the lock at once. Let them expire instead.
     const unused = this.#unexpiredLeases().filter(
       (lease) => !running.some(({ leases }) => leases.has(lease)),
     );

@@ -32,8 +32,8 @@ export function newClient(connection: FailoverConnection): Client {
   };
 
   /**
-   * Aborts the lock's signal when the client closes or the caller aborts. A timeout signal is ignored: it limits only
-   * the acquisition.
+   * Aborts the lock's signal when the client closes or the caller's signal aborts. An abort from `AbortSignal.timeout`
+   * is ignored, because that timeout limits only the wait for the lock.
    */
   const forwardAborts = (lock: HeldLock, { signal }: CallOptions): HeldLock => {
     const forgetCaller = onAbort(signal, () => {

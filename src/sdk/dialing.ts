@@ -28,7 +28,10 @@ export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grp
   };
 }
 
-/** The in-flight DNS lookups, by host. They are shared, because each occupies a thread and cannot be cancelled. */
+/**
+ * The in-flight DNS lookups, by host. Connections to the same host share one lookup, because each lookup occupies a
+ * thread and cannot be cancelled.
+ */
 const pendingDnsLookups = new Map<string, Promise<readonly string[]>>();
 
 async function lookUp(host: string): Promise<readonly string[]> {

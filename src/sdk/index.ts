@@ -50,7 +50,10 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
   }
 }
 
-/** Adds the TLS failures to an error of `connect`. The code "closed" means that TLS has failed at every address. */
+/**
+ * Adds the TLS failures to an error of `connect`. An error with the code "closed" becomes "unauthenticated", because
+ * `connect` closes the connection when TLS has failed at every address.
+ */
 function withTlsFailures(error: unknown, failures: readonly KvError[]): unknown {
   if (failures.length === 0 || !hasCode(error, "closed", "unavailable")) return error;
   const problems = failures.map(({ message }) => message).join("; ");

@@ -43,7 +43,10 @@ export class HeldLease implements Lease {
   /** Why the last renewal has failed. */
   #lastRenewalError: KvError | undefined;
   readonly #ttlMs: number;
-  /** When the last successful renewal was sent. That is a safe bound, because the leader starts the TTL later, on receipt. */
+  /**
+   * When the last successful renewal was sent. Counting the TTL from this time is safe, because the leader restarts the
+   * TTL only later, when the renewal arrives.
+   */
   #lastRenewalSentAtMs: number;
   #expiryTimer: ReturnType<typeof setTimeout> | undefined;
   #pendingRevoke: Promise<void> | null = null;
@@ -65,8 +68,8 @@ export class HeldLease implements Lease {
     for (;;) {
       const sentMs = performance.now();
       const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
-      // A grant that was delayed, as by a failover, leaves too little time to renew. That lease is left to expire, and
-      // a new one is granted.
+      // If the grant was slow, for example during a failover, too little of the TTL is left for renewals. Let that
+      // lease expire, and request a new one.
       if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * SAFE_TTL_FRACTION) / 2)
         return new HeldLease(connection, granted, sentMs);
     }
@@ -77,12 +80,12 @@ export class HeldLease implements Lease {
     return timeLeftMs({ deadline: this.#lastRenewalSentAtMs + this.#ttlMs });
   }
 
-  /** Aborted when the lease has been revoked, or when disposing of it has failed to revoke it. */
+  /** Aborted after `revoke` has succeeded, and after disposal has finished, whether or not it could revoke the lease. */
   get disposed(): AbortSignal {
     return this.#disposeController.signal;
   }
 
-  /** Aborted when the lease ends although the program has not ended it. */
+  /** Aborted when the lease ends unexpectedly, for example because it could not be renewed in time. */
   get lost(): AbortSignal {
     return this.#lossController.signal;
   }
@@ -97,8 +100,8 @@ export class HeldLease implements Lease {
   }
 
   /**
-   * Aborts `signal` if the last renewal is too old. Callers also check directly, because after a process pause they may
-   * run before the timer.
+   * Aborts `signal` if the last renewal is too old. A timer calls this method. Code that relies on the lease calls it
+   * too, because the timer may be overdue after the process was paused.
    */
   checkExpiry(): void {
     clearTimeout(this.#expiryTimer);

@@ -219,7 +219,7 @@ function newHeldLock(
   };
 }
 
-/** Resolves to the oldest key of a queue, and to the revision at which it was read. */
+/** Resolves to the oldest contender key of a lock or election, which is the holder's, and to the revision of the read. */
 export async function readQueueHead(
   connection: FailoverConnection,
   name: string,

@@ -28,8 +28,8 @@ export class HeldRegistration implements Registration {
   #keyLeaseId: bigint | undefined;
   #connection: FailoverConnection;
   /**
-   * Whether to overwrite the key even if it has a foreign lease. A restored backup can hold the key of a process that
-   * is long gone.
+   * Whether to overwrite the key even if it is attached to another process's lease. This is set after a restore,
+   * because the backup may hold the key of a process that is long gone.
    */
   #overwritesForeignKey = false;
   /** The last warning since the key was last registered, so that retries do not repeat it. */
@@ -142,8 +142,9 @@ export class HeldRegistration implements Registration {
   }
 
   /**
-   * Puts the key if it is missing or has a stale lease, or else waits for its next change. The key of another process
-   * is left alone, or the two would overwrite each other forever.
+   * Puts the key if it is missing or still attached to an earlier lease of this registration. Otherwise waits for the
+   * key to change. If another process has registered the key, it is left alone, because the two processes would
+   * overwrite each other forever.
    */
   async #putOrWatch(lease: HeldLease): Promise<void> {
     const connection = this.#connection;

@@ -5,7 +5,10 @@ import type { KvError } from "../client-core/errors.ts";
 export interface ConnectOptions {
   /** "host:port" or URLs of members or frontends of one cluster. Default: 127.0.0.1:8001. */
   readonly endpoints?: string | readonly string[] | undefined;
-  /** The contents of PEM files. https:// implies TLS with the CAs of the system. */
+  /**
+   * The CA, client certificate and key, as the contents of PEM files. Without this option, an https:// endpoint is
+   * verified with the system's CAs.
+   */
   readonly tls?: { readonly ca?: Bytes; readonly cert?: Bytes; readonly key?: Bytes } | undefined;
   readonly user?: string | undefined;
   readonly password?: string | undefined;
@@ -47,7 +50,10 @@ export interface ChangesOptions extends CallOptions {
 }
 
 export interface InvalidOptions {
-  /** Skips each value that is not valid, and passes its error here. The error has `key` and `revision`. */
+  /**
+   * If set, a value that cannot be decoded or fails the schema is skipped, and this callback gets the error. The error
+   * has `key` and `revision`.
+   */
   readonly onInvalid?: ((error: KvError) => unknown) | undefined;
 }
 
@@ -62,7 +68,7 @@ export interface ListOptions extends ReadOptions {
 }
 
 export interface WatchOptions extends ChangesOptions, InvalidOptions {
-  /** Adds to each event the entry that it has replaced or deleted. */
+  /** If true, each event also carries the key's previous entry. */
   readonly previous?: boolean | undefined;
 }
 
@@ -76,7 +82,7 @@ export interface LeaseOptions extends CallOptions {
 }
 
 export interface LockOptions extends LeaseOptions {
-  /** What `leader` and `observe` report while the lock is held. Default: "". */
+  /** The value that `Client.leader` and `Client.observe` report while this client holds the lock. Default: "". */
   readonly value?: string | undefined;
 }
 
@@ -133,7 +139,10 @@ export interface KeyListing extends AsyncIterable<string> {
   revision(): Promise<number>;
 }
 
-/** The keys with a prefix, as the store had them at `revision`. Reads without an `await` between them see one revision. */
+/**
+ * A local, continuously updated copy of the keys under a prefix. Reads with no `await` between them all see the same
+ * revision.
+ */
 export interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
   /** The store's revision that the entries reflect. It decreases only after the cluster was restored or replaced. */
   readonly revision: number;
@@ -249,7 +258,10 @@ export interface Lease extends AsyncDisposable {
   revoke(options?: CallOptions): Promise<void>;
 }
 
-/** A key that is put again whenever it is missing, and after the cluster was restored or replaced. */
+/**
+ * A key that the client keeps in the store under a lease. The client puts the key again if it disappears, or if the
+ * cluster is restored or replaced.
+ */
 export interface Registration extends AsyncDisposable {
   /** False while its lease cannot be renewed, or another client has replaced the key. */
   readonly isRegistered: boolean;
@@ -302,7 +314,7 @@ type SchemaResult<Output> =
       }[];
     };
 
-/** Reads values as text, and writes text or bytes. */
+/** A client of one cluster. Its key-value methods return values as text, and accept text or bytes. */
 export interface Client extends Store<string, Bytes>, AsyncDisposable {
   readonly bytes: Store<Uint8Array, Bytes>;
   /** Returns a view whose values are JSON. The schema checks what is written and what is read. */
@@ -325,7 +337,10 @@ export interface Client extends Store<string, Bytes>, AsyncDisposable {
   leader(name: string, options?: CallOptions): Promise<Leader | undefined>;
   /** Yields the current leader, and then every change of the leader. */
   observe(name: string, options?: CallOptions): AsyncIterableIterator<Leader | undefined>;
-  /** Aborts the signals of locks, waits for the work of `withLock`, and then releases locks and leases. Ends watches and calls. */
+  /**
+   * Closes the client, and ends its watches and calls. It first aborts the signal of every lock, then waits for the
+   * running `withLock` callbacks, and finally releases all locks and leases.
+   */
   close(options: CloseOptions | undefined): Promise<void>;
   /** Closes the client with the default timeout. It can be used as a listener, as in `process.once("SIGTERM", kv.close)`. */
   close(): Promise<void>;

@@ -9,9 +9,9 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { withinBudget, type TimeBudget } from "../client-core/budget.ts";
 
 /**
- * How long an update's callback may block updates of the same keys through other views (`kv`, `kv.bytes`, `kv.json()`).
- * Without a limit, a callback that awaits such an update would deadlock. The limit is short enough to leave time for a
- * retry.
+ * How long the callback of an update may block other updates of the same keys that use a different view (`kv`,
+ * `kv.bytes` or `kv.json()`). Without this limit, a callback that awaits one of the blocked updates would deadlock. The
+ * limit is short enough to leave time for a retry.
  */
 const MAX_CALLBACK_BLOCKING_MS = 2500;
 
@@ -37,7 +37,10 @@ export class UpdateQueues {
     return ++this.#lastViewId;
   }
 
-  /** Runs `update` once it is first in the queues of all its keys, or when the budget has ended. */
+  /**
+   * Runs `update` once it is first in the queues of all its keys. The wait also ends if the deadline of `budget` passes
+   * or its signal aborts.
+   */
   async runQueued<Result>(
     view: number,
     keys: readonly string[],

@@ -1,4 +1,7 @@
-/** Reads keys, and writes new values on the condition that no other write came between. */
+/**
+ * Implements `update`, an optimistic read-modify-write: it reads the keys, and writes the new values only if the keys
+ * have not changed since.
+ */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { Compare, TxnRequest } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
@@ -21,8 +24,8 @@ import { decodeKeyValue, type Codec } from "./values.ts";
 
 const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
 /**
- * Besides mod revisions, an update compares the old values, unless old and new values together exceed this size. A
- * larger request might be refused.
+ * An update normally checks that both the mod revisions and the values are unchanged. It skips the value check if the
+ * old and new values together exceed this size, because the request might become too large.
  */
 const MAX_COMPARED_BYTES = 256 * 1024;
 /**
@@ -101,7 +104,8 @@ async function update<Value, Input>(
     const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
     if (response.succeeded) return { revision: responseRevision(response), values };
     await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
-    // The update gives up early, because an attempt that the deadline cuts short would have an unknown outcome.
+    // Give up if another attempt might not finish before the deadline, because a write that times out has an unknown
+    // outcome.
     if (timeLeftMs(budget) < 2 * (performance.now() - startMs)) {
       const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
       throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);

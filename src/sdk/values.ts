@@ -41,8 +41,8 @@ export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefin
     async encode(value) {
       try {
         const json = JSON.stringify(value, rejectLossyJson);
-        // Validate the parsed JSON instead of the original value, because readers will get that. A Date, for example,
-        // becomes a string.
+        // Validate the value as readers will see it, after a round trip through JSON. A Date, for example, becomes a
+        // string.
         await parse(json);
         return Buffer.from(json);
       } catch (cause) {

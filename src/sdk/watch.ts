@@ -29,7 +29,7 @@ const EVENT_OVERHEAD_BYTES = 400;
 /** The interval of progress requests. Without them, an idle watch would fall behind a compaction, and could not resume. */
 const PROGRESS_INTERVAL_MS = 5000;
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
-/** The cancel reasons of a watch that a new login can cure. */
+/** If the server cancels a watch with one of these errors, the client logs in again and resumes the watch. */
 const ERRORS_FIXED_BY_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
 
 export interface RawEvent {
@@ -37,7 +37,10 @@ export interface RawEvent {
   readonly prev_kv: KeyValue | null;
 }
 
-/** All events of a revision. Without events, it reports that the keys have not changed up to that revision. */
+/**
+ * All watch events of one revision. An empty list is a progress notification: there are no further changes up to that
+ * revision.
+ */
 export interface RevisionEvents {
   readonly revision: number;
   readonly events: readonly RawEvent[];
@@ -155,7 +158,8 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     const state: { end?: KvError | null; wake?: () => void; wasAccepted?: true } = {};
     const askForProgress = (): void => void stream.write({ progress_request: {} });
     this.#stream = { endpoint, askForProgress };
-    // Only RaftKV is asked periodically: before 3.5.13, etcd reports progress ahead of changes that it has yet to send.
+    // Send periodic progress requests only to RaftKV. etcd before 3.5.13 can report progress past events that it has
+    // not sent yet.
     const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_INTERVAL_MS) : undefined;
     const finish = (error: KvError | null = null): void => {
       if (state.end !== undefined) return;
@@ -183,8 +187,8 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
       finish(remedy === null ? error : null);
     });
     stream.on("end", finish);
-    // With etcd, the stream starts one revision early. Before 3.5.18, a watch from exactly the compacted revision
-    // silently misses that revision's deletions, while an earlier start reports the compaction.
+    // With etcd, start one revision early. Before 3.5.18, a watch that starts exactly at the compacted revision
+    // silently misses that revision's deletions. Starting earlier turns that case into a "compacted" error.
     const isExact = endpoint.isRaftKv || this.#nextRevision === this.#options.fromRevision;
     const start = isExact ? this.#nextRevision : this.#nextRevision - 1;
     stream.write({
@@ -246,7 +250,7 @@ function estimatedMemoryBytes(kv: KeyValue | null): number {
   return kv ? EVENT_OVERHEAD_BYTES + kv.key.length + kv.value.length : 0;
 }
 
-/** For `catch`: returns false for an error that waiting can cure, and throws any other. */
+/** A `catch` handler that returns false for a transient error, and rethrows any other error. */
 export function falseIfTransient(error: unknown): false {
   if (hasCode(error, "unavailable", "overloaded")) return false;
   throw error;
@@ -263,8 +267,8 @@ function cancellationError(
     });
   const name = errorNameOf(reason);
   const isDenied = name === "denied";
-  // RaftKV also denies a running watch whose token has expired. The next stream shows whether the permission was really
-  // revoked.
+  // RaftKV cancels a running watch with "permission denied" even if only its token has expired. So retry: if the
+  // permission was really revoked, the new stream is denied at its start.
   if (ERRORS_FIXED_BY_LOGIN.has(name) || (isDenied && wasAccepted)) return null;
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }

@@ -1,6 +1,6 @@
 /**
- * Buffers for requests, which are used again after their calls. A request lives until its write is committed, and so outlives a
- * minor garbage collection. New buffers would double the number of full collections of a leader that gets large values.
+ * A pool of request buffers. A request lives until its write is committed, so its buffer survives minor garbage
+ * collections. Without the pool, a leader that receives large values needs twice as many full collections.
  */
 
 /** Smaller buffers are not pooled, because JavaScriptCore allocates them quickly. */

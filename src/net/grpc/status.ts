@@ -28,7 +28,7 @@ export const REASON_TRAILER = "error-reason";
 /** The name of a trailer that marks an error as caused by data loss, even though its gRPC status is not DATA_LOSS. */
 export const DATA_LOSS_TRAILER = "error-data-loss";
 
-/** A call that did not succeed. Handlers throw it to choose what the client gets. */
+/** The error of a failed gRPC call. A handler throws it to send a specific status and message to the client. */
 export class GrpcError extends Error {
   override readonly name = "GrpcError";
   /** One of `STATUS`. */

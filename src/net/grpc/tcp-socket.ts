@@ -30,7 +30,7 @@ export interface ByteStream extends EventEmitter {
   /** Stops "data" events until `resume`, which applies backpressure to the peer. */
   pause?(): void;
   resume?(): void;
-  /** Closes our side when all bytes have left. The other side can still send. */
+  /** Half-closes the connection once all buffered bytes are sent. The peer can still send. */
   end(): void;
   /** Closes both sides at once. */
   destroy(): void;
@@ -40,7 +40,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   destroyed = false;
   refusal: string | null = null;
   certificate: X509Certificate | null = null;
-  /** Whether the first bytes have arrived. On a port with TLS, they tell whether the client uses it. */
+  /** Whether any data has arrived. A TLS port inspects the first bytes to detect whether the client uses TLS. */
   hasReceivedBytes = false;
   /** The path of the Unix socket that accepted the connection, or null otherwise. */
   localPath: string | null = null;
@@ -157,7 +157,10 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 }
 
-/** After this much silence, the system sends ten probes, one each second, and closes the connection if none is answered. */
+/**
+ * The idle time before TCP keepalive starts. The kernel then sends ten probes, one per second, and closes the
+ * connection if none is answered.
+ */
 const KEEPALIVE_MS = 30_000;
 
 const HANDLER: SocketHandler<TcpSocket> = {
@@ -169,7 +172,7 @@ const HANDLER: SocketHandler<TcpSocket> = {
   error: (_, error) => void setImmediate(() => raise(error)),
 };
 
-/** TLS for `connectTcp`. The handler calls `connected` when it has accepted the server. */
+/** The TLS settings for `connectTcp`. `handler` must call `TcpSocket.connected` once it has verified the server. */
 export interface TlsConnectOptions {
   readonly options: TLSOptions;
   readonly handler: SocketHandler<TcpSocket>;
@@ -179,7 +182,7 @@ export interface TlsConnectOptions {
 export function connectTcp(host: string, port: number, tls?: TlsConnectOptions): ByteStream {
   const connection = new TcpSocket(null);
   let isSent = false;
-  // Bun reports some errors at once, when the caller has no listeners yet.
+  // Defer the error, because Bun reports some errors synchronously, before the caller has added its listeners.
   const fail = (error: Error): void => {
     const explained = connectError(error, host, isSent);
     setImmediate(() => connection.failed(explained));

@@ -1,4 +1,4 @@
-/** Limits the work of decoding a request, which is done before the rights of its client are known. */
+/** Limits the work of decoding a request, because decoding happens before the client's permissions are checked. */
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { invalid } from "../../base/received.ts";
 import { DEFAULT_REQUEST_LIMITS, maxTotalOperations, type RequestLimits } from "./request-limits.ts";

@@ -13,13 +13,13 @@ import { type KeyRange, singleKey } from "../../engine/kv/key-range.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
 import type { RequestLimits } from "./request-limits.ts";
 
-/** What a request does to keys. */
+/** Describes which keys a request reads or writes. */
 export interface KeyAccess {
   /** The equivalent etcd KV operation, or null for a write that names no key. */
   readonly operation: KvOperation | null;
   /** What logs show in place of the key, such as the name of a lock. */
   readonly name?: ByteString;
-  /** The caller needs no right to the whole range, and gets the part that it may read. */
+  /** If set, the caller needs no permission for the whole range. The response contains only the keys that the caller may read. */
   readonly isFiltered?: true;
   /**
    * Set if the handler chooses the key itself, and then reads and writes it. The key will lie in this range, and the
@@ -34,8 +34,8 @@ export interface RequestFormat<Request> {
   /** Encodes the response. If absent, the handler returns bytes or a message of the protobuf schema. */
   encode?(response: object): Buffer;
   /**
-   * Returns the keys that the request accesses, and may throw like `decode`. If absent, there are none, and no rate
-   * limit applies.
+   * Returns the keys that the request accesses. May throw like `decode`. A method without this function accesses no
+   * keys and is not rate limited.
    */
   keys?(request: Request): KeyAccess;
 }

@@ -19,7 +19,7 @@ export const MAX_CONFIGURABLE_REQUEST_BYTES = 64 * 1024 * 1024;
 
 /** The maximum size of a PutMany, unless the largest possible Put is larger. */
 const MAX_BATCH_BYTES = 1024 * 1024;
-/** What the encoding of a write adds to its key and value, at most. */
+/** The maximum number of bytes that protobuf encoding adds to the key and value of one write. */
 const MAX_FRAMING_BYTES = 16;
 
 /** Size limits for keys and values, in UTF-8 bytes. */
@@ -41,9 +41,10 @@ export function parsePut(message: KeyValue, limits: KeyValueSizeLimits): PutComm
 }
 
 /**
- * Validates a Put before a frontend forwards it. Checking that the value is UTF-8 is left to the leader, which saves 1
- * µs. The frontend retry ids in the message are not checked, because this frontend overwrites them. Throws RaftKvError
- * "invalidArgument".
+ * Validates a Put before a frontend forwards it. Throws RaftKvError "invalidArgument".
+ *
+ * Only the leader checks that the value is UTF-8, which saves the frontend 1 µs. The fields that `parseFrontendCall`
+ * reads are not checked, because the frontend overwrites them.
  */
 export function checkPut(message: KeyValue, limits: KeyValueSizeLimits): void {
   parseKey(message.key, limits);
@@ -103,6 +104,6 @@ function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
   throw invalid(`the ${name} has ${bytes.length} bytes; the maximum is ${maxBytes}`);
 }
 
-/** Upper limits on the sampling time and the number of rows in a Top request, which lists the heaviest load. */
+/** Limits on the sampling time and the number of rows of a Top request, which lists the largest sources of load. */
 export const MAX_TOP_SECONDS = 30;
 export const MAX_TOP_ROWS = 200;

@@ -5,11 +5,11 @@ import { invalid } from "../../base/received.ts";
 export const RETRY_IDS_HEADER = "raftkv-client-call";
 
 export interface ClientRetryIds {
-  /** 32 random hex digits. Only a hash of them is in the log. */
+  /** 32 random hex digits that identify the client. The Raft log stores only their hash. */
   readonly secret: string;
   /**
-   * The user who owns these retry ids, as the hex-encoded UTF-8 bytes of the name. No other user can use the ids. If it
-   * is "", only `secret` protects them.
+   * The name of the only user who may use these retry ids, as hex-encoded UTF-8. If the name is empty, any caller that
+   * knows `secret` may use the ids.
    */
   readonly user: string;
   /** This write's sequence number, and the lowest number that the client may still resend. */

@@ -1,7 +1,9 @@
 /**
- * Converts the messages between servers, except snapshots, between the core's types and the wire types. Incoming
- * requests are checked here, so that the core can rely on them: an impossible number or entry is refused with RaftKvError
- * "invalidArgument". A message whose fields have the names of raft.proto is sent as it is.
+ * Converts Raft messages, except snapshot chunks, between the consensus core's types and the wire types. A message
+ * whose fields already match raft.proto is sent without conversion.
+ *
+ * Incoming requests are validated here, so that the core can trust them. An invalid number or entry throws RaftKvError
+ * "invalidArgument".
  */
 import { validateEncodedCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { ReadIndex, ReadIndexReply } from "../../engine/node/peer-message.ts";

@@ -13,7 +13,7 @@ import type { Messages } from "../../../proto/index.ts";
 
 /** A method of raft.proto, with messages as in wire.ts. */
 export interface FramedRpc extends ServedRpc<object, object> {
-  /** Encodes a message together with its prefix (grpc/message.ts). */
+  /** Encodes a request, preceded by gRPC's length prefix (grpc/message.ts). */
   readonly frameRequest: (message: object) => Buffer;
   readonly frameResponse: (message: object) => Buffer;
   /** Encodes like `frameRequest`, but references the immutable commands of log entries instead of copying them. */
@@ -79,8 +79,8 @@ function lazyCodec(type: string): () => MessageCodec {
 }
 
 /**
- * Decodes at most one write more than a PutMany may have, which is enough to refuse it. An empty write takes two bytes,
- * so a message of 1.6 MB can contain 800,000 of them, which took two seconds to decode.
+ * Makes the PutMany decoder stop after MAX_PUT_MANY_WRITES + 1 writes, which is enough to reject the request. Without
+ * this limit, a 1.6 MB request with 800,000 empty writes takes two seconds to decode.
  */
 function withPutManyDecodeLimit(service: FramedRpcs): FramedRpcs {
   const method = service["PutMany"];

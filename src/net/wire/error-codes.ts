@@ -8,7 +8,10 @@ import type { WireCode } from "./wire.ts";
 type Status = keyof typeof STATUS;
 
 interface ErrorRow {
-  /** The code in a raft.proto reply. If several rows share one, it decodes to the first of them. */
+  /**
+   * The `Code` that represents the error in a raft.proto reply. If several errors share a `Code`, the receiver assumes
+   * the first one in `ERRORS`.
+   */
   readonly wire: Exclude<WireCode, "OK">;
   readonly status: Status;
   /**

@@ -7,7 +7,10 @@ import { etcdSchema, resolveSchemaMethod } from "./etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "./message-codec.ts";
 import type { Outgoing } from "./wire.ts";
 
-/** Strings are read as bytes, because they may be invalid UTF-8. The caller's cursor limits the work (requests/request-cursor.ts). */
+/**
+ * Strings are decoded as bytes, because they may be invalid UTF-8. `maxFields` is unlimited, because the cursor from
+ * `requestCursor` already limits the decoding work.
+ */
 const OPTIONS: CodecOptions = {
   kinds: {
     int64: "bigint",

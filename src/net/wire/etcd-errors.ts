@@ -1,4 +1,4 @@
-/** The errors of etcd. Its clients compare the texts as well as the codes. */
+/** etcd's errors. The texts must match etcd's exactly, because its clients compare them as well as the status codes. */
 import { describeError, type RaftKvError } from "../../base/errors.ts";
 import { MalformedMessage } from "../../base/protobuf/message-cursor.ts";
 import type { CommandRefusal } from "../../engine/kv/commands/command.ts";
@@ -12,7 +12,7 @@ export type Reason =
   /** The state machine rejected the command. It deduplicates retries, so earlier attempts had no effect either. */
   | "verdict"
   | "answerLost"
-  /** No leader has got the write. */
+  /** The write never reached a leader, so it had no effect. */
   | "notProposed"
   /** A file of the member is damaged. */
   | "damaged"
@@ -35,8 +35,10 @@ export const EMPTY_STANDBY_ERROR_TEXT =
   "this standby has not loaded its source yet, so a snapshot would be empty";
 
 /**
- * The status and reason of each etcd error text. "request is too large", "corrupt cluster" and lack of space do not
- * have the reason "verdict" (rejected by the state machine), because a member can also return them before it proposes a
+ * Maps each etcd error text to its gRPC status and `Reason`.
+ *
+ * The reason "verdict" guarantees that the state machine rejected the write. "request is too large", "corrupt cluster"
+ * and "database space exceeded" cannot guarantee that, because a member may also return them before it proposes the
  * write.
  */
 export const ETCD_ERRORS = {
@@ -128,7 +130,7 @@ export function userFacingErrorText(message: string, reason: Reason | null): str
     : text;
 }
 
-/** The outcome of a write is unknown, and stays so: the server that would have answered is gone. */
+/** The error for a write whose outcome can no longer be determined, because the server that should have answered is gone. */
 export const ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");
 
 /** Wraps a decoding error in etcd's format. The codecs already use etcd's error texts. */

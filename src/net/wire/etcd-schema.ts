@@ -4,7 +4,10 @@ import { defined } from "../../base/assert.ts";
 
 let schema: protobuf.Namespace | null = null;
 
-/** Returns the definitions in proto/etcd. Fields and methods are not resolved yet, which would slow down every start. */
+/**
+ * Returns the protobuf schema of proto/etcd. The types of its fields and methods are left unresolved, because resolving
+ * all of them would slow down startup.
+ */
 export function etcdSchema(): protobuf.Namespace {
   return (schema ??= schemaFromJson(ETCD_SCHEMA));
 }

@@ -15,7 +15,7 @@ import type {
   WireReadIndexReply,
 } from "./wire.ts";
 
-/** An optional field that is absent is undefined. */
+/** A decoded message. Every property exists, and has the value undefined if an optional field was not sent. */
 type Incoming<M> = { readonly [Field in keyof Required<M>]: M[Field] };
 
 export interface FastCodec<M> {
@@ -30,7 +30,7 @@ export interface FastCodec<M> {
 
 /** The field number of the cluster id, which is the same in every request. */
 const CLUSTER_ID_FIELD = 16;
-/** Messages with more fields fall back to MessageCodec. A full batch has fewer. */
+/** Messages with more fields than this fall back to MessageCodec. Even a full batch of log entries stays below the limit. */
 const MAX_FIELDS = 2048;
 const NO_BYTES = Buffer.alloc(0);
 const NONE: readonly never[] = [];

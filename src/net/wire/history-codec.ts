@@ -1,4 +1,4 @@
-/** Converts the queries and answers of the service History to its messages in raft.proto, and back. */
+/** Codecs that convert the requests and responses of the History service to and from their raft.proto messages. */
 import { invalid } from "../../base/received.ts";
 import type {
   HistoryChange,
@@ -60,8 +60,8 @@ export const REVISION_TIME_RPC: ServedRpc<RevisionTimeQuery, RevisionTime> = {
 };
 
 function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {
-  // A range that ends at "" or "\0" is empty. In `rangeEnd`, however, those values mean a single key and no upper
-  // bound, so send a different empty range.
+  // A KeyRange that ends at "" or "\0" is empty. On the wire, however, a `rangeEnd` of "" means a single key, and "\0"
+  // means no upper bound. So send a different empty range.
   if (end === "" || end === "\0") return { key: "\x01", rangeEnd: "\x01" };
   return { key: start, rangeEnd: end ?? "\0" };
 }

@@ -1,4 +1,4 @@
-/** Converts the requests and answers of the service Limits to its messages in raft.proto, and back. */
+/** Codecs that convert the requests and responses of the Limits service to and from their raft.proto messages. */
 import { decodeUtf8OrNull } from "../../base/byte-string.ts";
 import { invalid } from "../../base/received.ts";
 import { LIMIT_MEASURES, type Limit, type LimitMeasure } from "../../engine/kv/limits.ts";

@@ -1,8 +1,8 @@
 /**
- * Encodes and decodes any message of a schema as a plain object with all its fields. The codecs of protobufjs would replace
- * invalid UTF-8, cannot limit the work for a request, and create an object for each 64-bit integer.
+ * Converts any protobuf message to and from a plain object. The codecs of protobufjs are not used, because they replace
+ * invalid UTF-8, cannot limit the decoding work, and allocate an object for each 64-bit integer.
  *
- * An encoded field is a tag, which is the field number times 8 plus the wire type, and its value.
+ * An encoded field consists of a tag and a value. The tag is the field number times 8, plus the wire type.
  */
 import protobuf from "protobufjs";
 import { assert, defined } from "../../base/assert.ts";
@@ -14,7 +14,7 @@ import { type FastCodec, FAST_CODECS } from "./fast-codecs.ts";
 import type { ListWriter, Outgoing } from "./wire.ts";
 import { invalid } from "../../base/received.ts";
 
-/** The wire types in use: integers, and everything that begins with its length. */
+/** The two protobuf wire types that the schemas use. */
 const INTEGER = 0;
 const LENGTH_DELIMITED = 2;
 
@@ -23,7 +23,10 @@ export const AS_CURSOR = "asCursor";
 
 type Message = Record<string, unknown>;
 
-/** The form of a field in TypeScript. "unsigned" is a bigint, and "decimal" is an exact integer as a string. */
+/**
+ * How a decoded field is represented in TypeScript. "unsigned" is a non-negative bigint, and "decimal" is an integer as
+ * a string of digits.
+ */
 type Kind = IntegerKind | "string" | "byteString" | "bytes" | "cursor" | "message";
 
 const INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"] as const;
@@ -123,7 +126,10 @@ export class MessageCodec<M extends object = object> {
     return writer.toBuffer(freeBytes);
   }
 
-  /** Returns the message with its prefix (grpc/message.ts). Long values of type bytes are not copied, and must stay as they are. */
+  /**
+   * Encodes a message, preceded by gRPC's length prefix. Large bytes fields are referenced instead of copied, so the
+   * caller must not modify them.
+   */
   frameZeroCopy(message: Outgoing<M>): Buffer | ByteChain {
     this.#writeWhole(message);
     writePrefix(writer);

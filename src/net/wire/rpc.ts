@@ -1,4 +1,4 @@
-/** The descriptor of a method, which every client takes. The fields have the names that grpc-js gives them. */
+/** The path and the codecs that a client needs to call a gRPC method. The field names match those of grpc-js. */
 export interface Rpc<Request, Response> {
   /** The gRPC path: "/package.Service/Method". */
   readonly path: string;
@@ -6,7 +6,7 @@ export interface Rpc<Request, Response> {
   readonly responseDeserialize: (bytes: Buffer) => Response;
 }
 
-/** A descriptor that also has the codecs of a server. The decoders throw RaftKvError "invalidArgument". */
+/** An `Rpc` with the additional codecs that a server needs. The decoders throw RaftKvError "invalidArgument". */
 export interface ServedRpc<Request, Response> extends Rpc<Request, Response> {
   readonly requestDeserialize: (bytes: Buffer) => Request;
   readonly responseSerialize: (response: Response) => Buffer;

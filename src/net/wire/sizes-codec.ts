@@ -1,4 +1,4 @@
-/** Converts the query and the answer of the service Sizes to its messages in raft.proto, and back. */
+/** Codecs that convert the request and response of the Sizes service to and from their raft.proto messages. */
 import { invalid } from "../../base/received.ts";
 import {
   DEFAULT_CHILDREN,
@@ -9,7 +9,10 @@ import {
 import { raftCodecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 
-/** Limits the length of `containing` and `separator`, because each key is searched for them without yielding. */
+/**
+ * The maximum length of a query's `containing` and `separator` strings. Searching a key for a long string would block
+ * the event loop.
+ */
 const MAX_SEARCH_PATTERN_BYTES = 1024;
 
 const ARGS = raftCodecOf("raft.ChildrenArgs");

@@ -35,10 +35,13 @@ export type ServiceRpcs = {
   readonly [Name in keyof Services as Name extends `raft.${infer Short}` ? Short : never]: Services[Name];
 };
 
-/** The names of the methods of each service of all .proto files, by its full name, such as "etcdserverpb.KV". */
+/** Maps the full name of each service, such as "etcdserverpb.KV", to the names of its methods. */
 export type MethodNames = { readonly [Name in keyof Services]: keyof Services[Name] };
 
-/** Writes a repeated field, the last value first. It spares a buffer for each value. */
+/**
+ * Writes the elements of a repeated field directly to `out`, which avoids a buffer for each element. It must write them
+ * in reverse order, because messages are encoded back to front.
+ */
 export type ListWriter = (out: MessageWriter, fieldNumber: number) => void;
 
 /** A message to be sent. Any field can be left out. */

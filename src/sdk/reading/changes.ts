@@ -43,8 +43,8 @@ async function* decodeWatchEvents<Value>(
   const decode = (event: RawEvent): Promise<Change<Value>> =>
     options.previous === true ? decodeWithPreviousValue(event, codec) : decodeKeyChange(event.kv, codec);
   for await (const { events } of source.revisions()) {
-    // The whole revision is decoded first. Invalid values may be skipped, so only then is it known which event is the
-    // last.
+    // Decode all events of the revision before yielding any. Events with invalid values may be skipped, so
+    // `isLastOfRevision` is known only at the end.
     const changes: Change<Value>[] = [];
     let failure: { readonly error: unknown } | undefined;
     try {
@@ -69,7 +69,8 @@ async function decodeWithPreviousValue<Value>(
   codec: Codec<Value, never>,
 ): Promise<Change<Value>> {
   const revision = Number(kv.mod_revision);
-  // The server omits a previous value that is compacted, which would look like a new key.
+  // The server omits the previous value if it has been compacted. Throw, because the update would otherwise look like
+  // the creation of a key.
   if (!old && kv.version !== 1n)
     throw new KvError("compacted", `the values before revision ${revision} are gone`, { revision });
   // An invalid previous value is ignored, so that the event which corrects it is still delivered.
@@ -90,8 +91,8 @@ export function history<Value>(
 }
 
 /**
- * Yields the past changes of the keys, page by page. Each page has the whole timeout, so a slow consumer does not run
- * out of time.
+ * Yields the past changes of the keys, page by page. The timeout restarts for each page, so that a slow consumer does
+ * not run out of time.
  */
 async function* pastChanges<Value>(
   connection: FailoverConnection,
@@ -109,8 +110,8 @@ async function* pastChanges<Value>(
   let cursor = "";
   do {
     const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.newBudget(options));
-    // A page of history carries no cluster id. This extra call does, and so fails if the cluster behind a frontend was
-    // replaced meanwhile.
+    // Detect whether the cluster behind a frontend has been replaced. A history page carries no cluster id, so make an
+    // extra call whose response does.
     await connection.read(RPCS.members, {}, connection.newBudget(options));
     if (page.partial) throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {

@@ -68,7 +68,7 @@ function firstPageRequest(options: ListOptions): PageRequest {
   };
 }
 
-/** Returns the part of a range from `start` on, in the order of the list; null if it is empty. */
+/** Returns the part of `range` that a listing covers if it begins at `start`, or null if that part is empty. */
 function rangeStartingAt(range: Range, start: Buffer, isReverse: boolean): Range | null {
   const { key, range_end: end = UNBOUNDED_RANGE_END } = range;
   if (start.compare(key) < 0) return isReverse ? null : range;

@@ -1,7 +1,7 @@
 /**
- * A local map that always equals the store's state at one revision. One loop lists the keys and follows a watch. A
- * second loop checks that the map is current, because an idle watch looks like a dead one. Both loops belong to a
- * session. A restore of the cluster ends the session, and the next session lists the keys again.
+ * A mirror is a local map that always equals the keys under a prefix at some revision. One loop lists the keys and then
+ * follows a watch. A second loop polls the store's revision, because an idle watch looks like a dead one. One run of
+ * both loops is called a session. If the cluster is restored, a new session lists the keys again.
  *
  * Example: the map is at revision 40, and a linearizable read begun at 12:00:00 returns revision 45. Once the watch
  * reaches 45, the map has every write acknowledged before 12:00:00, so `isInTouch` holds until 12:00:05.
@@ -51,7 +51,10 @@ const MAX_INITIAL_LIST_ATTEMPTS = 10;
  */
 const SCAN_PAUSE_FACTOR = 10;
 
-/** A time on both clocks. Neither suffices: the monotonic clock stops during a suspend, and the wall clock can be set back. */
+/**
+ * A timestamp from both the monotonic clock and the wall clock. Neither suffices alone: the monotonic clock stops
+ * during a suspend, and the wall clock can be set back.
+ */
 interface DualClockTime {
   readonly monotonicMs: number;
   readonly wallMs: number;
@@ -309,8 +312,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * keep seeing the last fully valid revision.
    */
   #publish({ replica, revision }: StagedReplica<Value>): void {
-    // Never go back to an older revision. `#advanceIfScanUnchanged` may have advanced the mirror past events that the watch has yet to
-    // deliver, for keys that were created and then deleted.
+    // Never go back to an older revision. The watch can lag behind the mirror, because `#advanceIfScanUnchanged` skips
+    // the events of keys that were created and then deleted.
     if (this.#sessionController.signal.aborted || revision < this.#sessionRevision) return;
     this.#setError(
       this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined,
@@ -387,9 +390,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   /**
-   * Requests a progress notification, because writes outside the prefix raise the store's revision without a watch
-   * event. If earlier requests went unanswered (`isOverdue`), as happens behind etcd's proxy, it also checks the keys
-   * with a range read.
+   * Asks the watch for a progress notification, because writes outside the prefix raise the store's revision without
+   * sending an event. etcd's proxy does not answer such requests, so a range read is the fallback when the answer is
+   * overdue.
    */
   async #askForProgress(isOverdue: boolean): Promise<void> {
     if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined) return;

@@ -1,4 +1,7 @@
-/** Reads a range at one revision in several calls. Each call has the whole timeout, so a slow consumer does not run out of time. */
+/**
+ * Reads a range page by page, at a single revision. The timeout restarts for each page, so that a slow consumer does
+ * not run out of time.
+ */
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import { defined } from "../../base/assert.ts";
 import { keyAfter, type Range } from "../arguments.ts";

@@ -33,8 +33,8 @@ export class MirrorEntries<Value> {
         this.decodeErrorsByKey.set(key, error);
         this.#onInvalid(error);
       }
-      // A deleted key that was never published needs no deletion marker. Otherwise short-lived keys would pile up while
-      // publishing is blocked.
+      // If readers never saw the deleted key, just drop its staged change. Otherwise the deletions of short-lived keys
+      // would pile up while an invalid value blocks publishing.
       if (value === STAGED_DELETION && !this.entries.has(key)) this.#stagedChanges.delete(key);
       else this.#stagedChanges.set(key, value);
     }

@@ -21,8 +21,8 @@ export interface ClusterOptions {
   /** Further flags of `raftkv etcd`, for every member. */
   readonly flags?: readonly string[] | undefined;
   /**
-   * The path of the raftkv executable. Default: $RAFTKV_EXECUTABLE, or else this package's command, which compiles on
-   * its first run.
+   * The path of the raftkv executable. Default: $RAFTKV_EXECUTABLE, or else this package's launcher script, which
+   * compiles the executable on its first run.
    */
   readonly executable?: string | undefined;
 }
@@ -31,16 +31,19 @@ export interface ClusterOptions {
 export interface TestCluster extends AsyncDisposable {
   /** "127.0.0.1:PORT" of each member. A restart does not change it. */
   readonly endpoints: readonly string[];
-  /** Waits until a member leads, and returns it. Rejects if no majority is running. */
+  /** Waits for a leader, and resolves to its index. Rejects unless a majority of the members is running. */
   leader(): Promise<number>;
-  /** Kills the leader and returns it. Does not wait for the next one. */
+  /** Kills the leader, and resolves to its index. Does not wait for a new leader. */
   killLeader(): Promise<number>;
   /** Sends SIGKILL, and resolves when the process has ended. The member keeps its data. */
   kill(member: number): Promise<void>;
-  /** Sends SIGSTOP: connections stay open, and nothing answers. */
+  /** Freezes the member with SIGSTOP. Its connections stay open, but it does not respond. */
   pause(member: number): Promise<void>;
   resume(member: number): Promise<void>;
-  /** Kills the member if it runs, and starts it. Resolves when it serves or, without a majority, when it responds. */
+  /**
+   * Starts the member, after killing it if it is running. Resolves when the member is ready for requests. If no
+   * majority is running, it waits only for the member's liveness probe.
+   */
   restart(member: number): Promise<void>;
   /** Ends all members and removes their data. */
   stop(): Promise<void>;
@@ -102,9 +105,9 @@ class Cluster implements TestCluster {
   }
 
   async start(count: number): Promise<void> {
-    // The package's launcher compiles the executable on its first run, so it is run once without a deadline. It is
-    // stopped with SIGTERM, so that it can clean up. A failure is ignored here, because starting the members reports it
-    // again.
+    // The package's launcher compiles the executable on its first run. Run the launcher now, so that compiling does not
+    // count towards the members' startup timeout. Its stop signal is SIGTERM, so that it can clean up. A failure is
+    // ignored here, because starting the members reports it again.
     if (this.#executable === packagedExecutablePath())
       await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").waitForExit();
     for (let index = 0; index < count; index += 1) this.#members.push(await newMember(this.#sandbox, index));
@@ -212,8 +215,8 @@ function isRunning({ child, isPaused }: TestMember): boolean {
 }
 
 /**
- * Resolves to whether the member is the leader. The member is asked again after a linearizable read, because a leader
- * that was paused and deposed notices only during that read.
+ * Resolves to whether the member is the leader. A member that was paused may wrongly believe that it still leads. The
+ * linearizable read in `isReady` makes it notice, so it is asked again afterwards.
  */
 async function isConfirmedLeader(member: TestMember): Promise<boolean> {
   return (

@@ -8,9 +8,9 @@ import { join, resolve } from "node:path";
 import { reservePort, type ReservedPort } from "./ports.ts";
 
 /**
- * A script that kills the children and removes the directory when its stdin closes, which happens however this process
- * ends. Each input line lists the running process groups, as SIGNAL:ID. The removal is retried, because a dying process
- * can still create a file.
+ * A script that kills the child processes and removes the directory when its stdin closes. That happens even if this
+ * process is killed. Each input line lists the running process groups, as SIGNAL:ID. The removal is retried, because a
+ * dying child can still create a file.
  */
 const WATCHDOG_SCRIPT = `
 trap '' INT TERM HUP
@@ -21,8 +21,8 @@ for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
 
 /**
- * A shell script that waits for a line on stdin before it runs a program, so that the cleanup script (WATCHDOG) learns
- * the pid first.
+ * A shell script that waits for a line on stdin before it runs a program, so that WATCHDOG_SCRIPT learns the pid before
+ * the program starts.
  */
 const START_GATE_SCRIPT = 'read -r line && exec "$@"';
 
@@ -52,7 +52,7 @@ export class SandboxProcess {
       this.process.on("error", (error) => finish(error.message));
       this.process.on("exit", (code, signal) => finish(signal ?? `exit code ${code}`));
     });
-    // A write fails only if the process has ended, which `end` reports.
+    // Ignore write errors. They occur only if the process has exited, which `exitReason` reports.
     this.process.stdin?.on("error", () => {});
     (this.process.stdin as Partial<Socket> | null)?.unref?.();
     this.process.unref();

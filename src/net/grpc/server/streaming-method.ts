@@ -9,8 +9,8 @@ import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 const DEFAULT_TURN_QUEUE = new TurnQueue();
 
 /**
- * Serves a call with any number of messages in both directions. The call succeeds when the promise resolves, and ends
- * with the status of a GrpcError that it rejects with. The promise must settle soon after `ServerStream.signal` aborts.
+ * Serves a bidirectional streaming call. The call succeeds when the promise resolves. If the promise rejects with a
+ * GrpcError, the client gets that error. The promise must settle soon after `ServerStream.signal` aborts.
  */
 export type ServeStream = (stream: ServerStream) => Promise<void>;
 

@@ -39,7 +39,10 @@ const EVENT_LOOP: TurnClock = {
 /** The queued tasks of one owner, such as a connection. */
 interface OwnerQueue {
   readonly tasks: Task[];
-  /** The owner's virtual runtime. After being idle it is raised to that of the active owners, so idling earns no credit. */
+  /**
+   * How long the owner's tasks have run. When an idle owner becomes active, this value is raised to the level of the
+   * active owners, so that it cannot monopolize the scheduler.
+   */
   usedMs: number;
 }
 
@@ -107,7 +110,8 @@ export class TurnQueue {
 
   /**
    * Pauses queued tasks for a few turns of the event loop, or until other work has taken MAX_PAUSE_MS. A small write
-   * needs two or three turns at each server. Without the pause, it would wait behind bulk work in each of them.
+   * needs two or three turns at each server. Without the pause, bulk work would delay the write in every one of those
+   * turns.
    */
   pauseAfterBulkWork(): void {
     const startMs = this.#turnEndsAtMs() - TIME_SLICE_MS;

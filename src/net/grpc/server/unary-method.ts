@@ -5,8 +5,8 @@ import type { Task, TurnQueue } from "./turn-queue.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
 /**
- * Serves one message. It must answer with `call.send` and `call.end`, or with `call.fail`, now or later, also if the
- * call is cancelled meanwhile. It may throw GrpcError before it returns.
+ * Serves a unary call. The handler must eventually answer with `call.send` and `call.end`, or with `call.fail`, even if
+ * the call is cancelled. It may also throw a GrpcError synchronously.
  */
 export type ServeUnary = (request: Buffer, call: ServerCall) => void;
 
@@ -82,7 +82,6 @@ class UnaryCall implements CallHandler, Task {
     this.#queue?.add(this, this.#call.connection);
   }
 
-  /** Serves the request. */
   run(): void {
     const call = this.#call;
     const request = defined(this.#request, "a request is served once");

@@ -61,7 +61,10 @@ export function algorithmProblem(chain: readonly X509Certificate[]): string | nu
   return null;
 }
 
-/** Returns a description of a key that is refused. It reads the DER, because `node:crypto` throws on the keys that it does not know. */
+/**
+ * Describes why a public key is not allowed, or returns null if it is allowed. The DER is parsed here, because
+ * `node:crypto` throws on unknown key types.
+ */
 function keyProblem(publicKey: DerElement | undefined, maxRsaBits: number): string | null {
   const [identifier, bitString] = parseDerChildren(publicKey);
   const algorithm = identifier?.content.toString("hex") ?? "";

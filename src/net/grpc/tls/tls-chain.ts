@@ -1,11 +1,14 @@
 /**
  * Makes certificate verification agree with Go, and so with etcd, where Bun's TLS library differs.
  *
- * The library accepts weak keys and signatures, which this module rejects. The library also rejects some valid chains:
- * it tries only one of several CAs with the same name, does not know `anyExtendedKeyUsage`, and applies name
- * constraints to the common name. So a rejected chain is verified again here (RFC 5280 §6) if it has two CAs with one
- * name, that key usage, or IP address constraints. It stays rejected if it has any restriction that this module does
- * not implement.
+ * The library accepts weak keys and signatures, which this module rejects.
+ *
+ * The library also rejects three kinds of valid chains, which this module verifies again (RFC 5280 §6):
+ * - Two CAs have the same name. The library tries only one of them.
+ * - A certificate has `anyExtendedKeyUsage`, which the library does not know.
+ * - A CA constrains IP addresses. The library applies name constraints to the common name too.
+ *
+ * A chain stays rejected if it has any restriction that this module does not implement.
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
@@ -34,7 +37,10 @@ export interface ChainPolicy {
    * only the first.
    */
   readonly intermediates?: Chain;
-  /** Accept weak keys and signatures, and verify every chain again that the library refuses. Releases up to 0.3 did that. */
+  /**
+   * Restores the lenient checks of releases up to 0.3: weak keys and signatures are accepted, and `verifiedChain` may
+   * overrule any rejection by the TLS library.
+   */
   readonly allowsWeak: boolean;
 }
 
@@ -45,7 +51,10 @@ const EXTENDED_KEY_USAGE_OIDS: Readonly<Record<Purpose, string>> = {
 };
 const ANY_KEY_USAGE_OID = "551d2500";
 const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION));
-/** policyMappings, policyConstraints and inhibitAnyPolicy restrict a chain also if they are not critical. */
+/**
+ * The extensions policyMappings, policyConstraints and inhibitAnyPolicy. They restrict a chain even if they are not
+ * marked critical.
+ */
 const POLICY_EXTENSION_OIDS: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
 /** What the TLS library reports when it has taken the wrong one of two CAs with the same name. */
 const WRONG_CA_ERROR_CODES: ReadonlySet<string> = new Set([
@@ -65,9 +74,9 @@ const MAX_PEER_CERTIFICATES = 8;
 const MAX_SIGNATURE_CHECKS = 32;
 
 /**
- * Caches, for each list of trusted CAs, the fingerprints of chains without weak algorithms. That check costs a tenth of
- * a connection's CPU time, and its result never changes. The TLS library still verifies each handshake. A full cache is
- * cleared.
+ * The fingerprints of chains that have passed the check for weak algorithms, for each list of trusted CAs. The check
+ * costs a tenth of a connection's CPU time, and its result never changes. The TLS library still verifies each
+ * handshake.
  */
 const strongChainCache = new WeakMap<Chain, Set<string>>();
 const MAX_CACHED_CHAINS = 1024;
@@ -124,7 +133,7 @@ export function verifiedChain(
   }
 }
 
-/** Returns the chains of correct signatures from the first of `presented` to one of `trusted`, and the reason if there is none. */
+/** Returns all correctly signed chains from `leaf` to a trusted CA. If there are none, `deadEnd` gives the reason. */
 function buildCandidateChains(
   [leaf, ...intermediates]: Chain,
   trusted: Chain,
@@ -213,7 +222,7 @@ function extensionProblem({ extensions }: CertificateFields, purpose: Purpose): 
   return `unsupported certificate purpose: the extended key usage lacks ${purpose}Auth`;
 }
 
-/** Returns the extended key usages; null: the certificate does not limit them. */
+/** Returns the OIDs of the extended key usages, or null if the certificate does not restrict its usage. */
 function extendedKeyUsages({
   extensions,
 }: Pick<CertificateFields, "extensions">): ReadonlySet<string> | null {
@@ -230,7 +239,7 @@ function issuerProblem(
   casBelow: number,
 ): string | null {
   const [, length] = parseDerChildren(extensions.get(EXTENSION.basicConstraints)?.value);
-  // `ca` is false also if the key usage lacks keyCertSign.
+  // `ca` is also false for a CA certificate whose key usage lacks keyCertSign.
   if (!ca) return "a certificate is signed by one that is no CA";
   const isTooLong = length !== undefined && length.content.readIntBE(0, length.content.length) < casBelow;
   return isTooLong ? "path length constraint exceeded" : null;

@@ -5,13 +5,13 @@ import type { TcpSocket } from "../tcp-socket.ts";
 export interface CertifiedClient {
   readonly certificate: X509Certificate;
   readonly address: string;
-  /** When the certificate expires, since the epoch. */
+  /** When the certificate expires, in milliseconds since the epoch. */
   readonly endMs: number;
 }
 
 const clients = new Set<CertifiedClient>();
 
-/** Lists the client until its connection closes. */
+/** Records a client's certificate for `clientsExpiringWithin`, until the connection closes. */
 export function trackClient(connection: TcpSocket, certificate: X509Certificate): void {
   if (connection.destroyed) return;
   const address = connection.remoteAddress?.replace(/^::ffff:/, "") ?? "";
@@ -20,7 +20,7 @@ export function trackClient(connection: TcpSocket, certificate: X509Certificate)
   connection.once("close", () => clients.delete(client));
 }
 
-/** Returns the clients whose certificates expire within that time, the earliest first. */
+/** Returns the connected clients whose certificates expire within `durationMs`, sorted by expiry. */
 export function clientsExpiringWithin(durationMs: number): readonly CertifiedClient[] {
   const timeMs = Date.now() + durationMs;
   return [...clients].filter(({ endMs }) => endMs < timeMs).toSorted((a, b) => a.endMs - b.endMs);

@@ -62,7 +62,10 @@ function isSupportedName({ tag, content }: DerElement): boolean {
   );
 }
 
-/** Returns whether a name matches a name constraint. With `mayBePart`, a wildcard name matches even if it only overlaps it. */
+/**
+ * Returns whether a name matches a name constraint. If `mayBePart` is set, a partial overlap counts too: the name
+ * `*.example.com` then matches the constraint `a.example.com`.
+ */
 function matchesConstraint(
   { content: base }: DerElement,
   { tag, content: name }: DerElement,

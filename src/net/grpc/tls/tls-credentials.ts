@@ -60,8 +60,8 @@ export class TlsCredentials implements ChainPolicy {
   #reloadFailures = 0;
 
   /**
-   * Throws RaftKvError "failedPrecondition" if the files cannot be used. If that happens to later versions of them, the last
-   * good ones stay in use, and `onProblem` is called.
+   * Loads the files, and throws RaftKvError "failedPrecondition" if they are unusable. If a later reload fails, the
+   * previous certificates stay in use, and `onProblem` is called.
    */
   constructor(
     files: TlsFiles,
@@ -104,8 +104,8 @@ export class TlsCredentials implements ChainPolicy {
   }
 
   /**
-   * The expiry of the certificate file and of the CA file. For a CA bundle, that is the latest expiry among the
-   * certificate's issuers, or among all CAs if none is an issuer.
+   * When the certificate file and the CA file expire. The CA file expires with the last of its CAs that issued this
+   * process's certificate chain. If it holds no such issuer, all of its CAs are considered.
    */
   get expiries(): readonly CertificateExpiry[] {
     if (performance.now() >= this.#nextReadAtMs) this.#reload();
@@ -157,7 +157,7 @@ function buildSecureContext(
   protocol: TlsProtocol,
 ): SecureContext {
   withFileError(files.ca, () => new X509Certificate(ca));
-  // Every certificate in the file is trusted, also an intermediate CA without its root.
+  // Trust every certificate in the CA file, even an intermediate CA whose root is missing.
   const options = { ca, allowPartialTrustChain: true, minVersion: "TLSv1.2", ...protocol } as const;
   if (files.cert === null || files.key === null) return createSecureContext(options);
   const certificate = withFileError(files.cert, () => new X509Certificate(cert));

@@ -42,8 +42,8 @@ export interface CertificateFields {
 /** One revocation list. */
 export interface RevokedSerials {
   /**
-   * The issuer's common name, or all values of its distinguished name if it has none. The other attributes are ignored,
-   * because tools differ in how they copy them from the CA into the CRL.
+   * The common name of the CRL's issuer. Other attributes are ignored, because tools differ in how they copy them from
+   * the CA into the CRL. An issuer without a common name is identified by all values of its distinguished name.
    */
   readonly issuer: string;
   /** The revoked serial numbers, normalized by `normalizeSerialNumber`. */
@@ -81,7 +81,7 @@ export function forbidsSignatures(certificate: X509Certificate): boolean {
   return bits !== undefined && ((bits.content[1] ?? 0) & DIGITAL_SIGNATURE) === 0;
 }
 
-/** Returns all lists in a DER or PEM file. Throws if it has anything else. */
+/** Parses all certificate revocation lists in a DER or PEM file. Throws if the file is not a valid CRL file. */
 export function revokedSerials(file: Buffer): readonly RevokedSerials[] {
   const blocks = [...pemText(file).matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
   const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
@@ -101,8 +101,8 @@ const NOT_A_CRL = "it is no certificate revocation list";
 
 function serialsOf(list: DerElement): readonly string[] {
   const fields = signedFields(list);
-  // The revoked entries follow the CRL's last timestamp. A file without one at this level, such as a certificate, is
-  // not a CRL.
+  // The revoked entries follow the CRL's last timestamp. If no top-level field is a timestamp, the file is not a CRL;
+  // it may be a certificate.
   const lastTime = fields.findLastIndex(({ tag }) => TIME_TAGS.has(tag));
   if (lastTime < 0) throw new Error(NOT_A_CRL);
   const entries = fields[lastTime + 1];

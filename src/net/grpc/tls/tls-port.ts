@@ -22,7 +22,7 @@ export interface ServerTls {
   readonly allowsPlain: boolean;
   /** The names that a client certificate must match, if one is required. By default any name is accepted. */
   readonly allowedNames?: AllowedNames | undefined;
-  /** The revocation list for client certificates, if one is required. By default there is none. */
+  /** The revocation list against which client certificates are checked. Used only with `needsClientCertificate`. */
   readonly revoked?: RevocationList | undefined;
   /**
    * Checks a required client certificate against the connection's source IP address. Resolves to the reason to refuse
@@ -46,10 +46,13 @@ const MAX_HELLO_BYTES = 16_384;
  */
 const handshakeQueue = new TurnQueue();
 
-/** The bytes of connections whose handshake is queued. */
+/** The ClientHello bytes received so far on each connection that waits in `handshakeQueue`. */
 const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
 
-/** The bytes read from a rejected client: enough for its first request's headers, so that the response can give the reason. */
+/**
+ * The most bytes that are processed from a rejected client. They cover the headers of its first request, so that the
+ * server can respond with the reason for the rejection.
+ */
 const MAX_REJECTED_CLIENT_BYTES = 4096;
 
 const rejectedClientQueue = new TurnQueue();
@@ -60,7 +63,7 @@ const bytesFromRejectedClients = new WeakMap<TcpSocket, number>();
 /** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
 const bytesAwaitingSourceCheck = new WeakMap<TcpSocket, Buffer[]>();
 
-/** Like `listenTcp`, but the connections use TLS, or are refused. */
+/** Like `listenTcp`, but with TLS. Plaintext clients are refused unless `tls.allowsPlain` is set. */
 export function listenTls(
   host: string,
   port: number,
@@ -90,8 +93,8 @@ export function listenTls(
 }
 
 /**
- * Delivers received bytes. Those of rejected clients are truncated and queued, so that malformed frames cannot stall
- * the server.
+ * Emits received bytes as a "data" event. The input of a rejected client is truncated and goes through a queue, so that
+ * malformed frames cannot stall the server.
  */
 function deliver(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
@@ -125,8 +128,9 @@ function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buf
 }
 
 /**
- * Upgrades a connection to TLS. Each one is upgraded separately, so it uses the newest certificates. With 64 callers, a call takes about 1 µs more
- * of CPU time than without TLS, and 2 to 4 µs more with `node:tls`.
+ * Upgrades a connection to TLS. Each connection is upgraded separately, so that it uses the newest certificates.
+ *
+ * Bun's native TLS adds about 1 µs of CPU time per call with 64 callers, whereas `node:tls` adds 2 to 4 µs.
  */
 function startTls(
   socket: Socket<TcpSocket>,
@@ -198,7 +202,7 @@ function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
   void tls.sourceRefusal(certificate, connection.remoteAddress ?? "").then(release);
 }
 
-/** Returns the certificate of a client that is admitted, or why it is refused. */
+/** Returns the client's certificate if it passes all checks, or else the reason to refuse the client. */
 function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Certificate | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return "there was none";

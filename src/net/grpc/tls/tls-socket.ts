@@ -3,8 +3,8 @@ import type { DetailedPeerCertificate } from "node:tls";
 import type { Socket } from "bun";
 
 /**
- * Returns whether the peer simply disconnected during the handshake. Healthy clients such as kube-apiserver do; a real
- * failure sends an alert.
+ * Returns whether the peer simply disconnected during the handshake. This is normal for clients such as kube-apiserver.
+ * If a handshake really fails, the peer sends a TLS alert.
  */
 export function isConnectionReset(error: Error): boolean {
   return "code" in error && error.code === "ECONNRESET";
@@ -25,7 +25,7 @@ export function peerCertificate(socket: Socket<unknown>): DetailedPeerCertificat
   return (socket as unknown as SocketWithPeerChain).getPeerCertificate(false);
 }
 
-/** Returns the code with which the TLS library has refused the other side's certificate; null: it has accepted it. */
+/** Returns the TLS library's error code for the peer's certificate, or null if the library accepted the certificate. */
 export function tlsVerificationErrorCode(isAuthorized: boolean, error: Error | string | null): string | null {
   if (isAuthorized) return null;
   return String(error instanceof Error && "code" in error ? error.code : error);

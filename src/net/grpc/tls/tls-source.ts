@@ -9,8 +9,9 @@ export interface NameService {
 }
 
 /**
- * Returns whether a certificate's alternative names match the source address. A certificate without any matches every
- * address. Wildcards are also checked through `knownHosts`, because many networks have no reverse DNS.
+ * Returns whether a certificate's alternative names match the source address. A certificate without alternative names
+ * matches every address. Many networks have no reverse DNS, so a wildcard name is also checked by resolving the
+ * `knownHosts` that it covers.
  */
 export async function matchesSourceAddress(
   certificate: X509Certificate,
