@@ -1,4 +1,4 @@
-/** The entry point: runs one command, and owns the signals and the exit code of the process. */
+/** The entry point. Runs one command, handles signals, and sets the exit code. */
 // oxlint-disable-next-line import/no-unassigned-import -- it must run before the other modules are loaded
 import "./cli/early-restart.ts";
 import { readFileSync } from "node:fs";
@@ -14,7 +14,10 @@ import { selfCommand } from "./base/process/self-command.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
 import { hasOption } from "./cli/has-option.ts";
 
-/** The pause before a restart. It lets the log flush, and keeps recurring damage from causing a busy loop. */
+/**
+ * The pause before the process restarts itself to rebuild damaged files. It lets log output flush, and prevents a busy
+ * loop if the damage recurs.
+ */
 const RESTART_PAUSE_MS = 500;
 const UNSAFE_STOP_MESSAGE = "stopping because it is not safe to continue";
 const NO_JIT_WARNING =
@@ -40,7 +43,7 @@ async function main(): Promise<void> {
   }
 }
 
-/** Runs the job until it ends, or soon after a signal. Returns the exit code. */
+/** Runs the job, and returns its exit code. A termination signal asks the job to stop early. */
 async function runJob(job: Job, asJson: boolean): Promise<number> {
   const signal = abortOnTerminationSignal();
   const { output, exitCode } = await job.run(signal).catch(failureResult);
@@ -103,7 +106,10 @@ async function restartProcess(log: Logger, error: NeedsRebuildError, signal: Abo
   );
 }
 
-/** Logs a fatal error. File damage is not a bug, so it is logged without a stack, which would hide the file's name. */
+/**
+ * Logs a fatal error. File corruption is logged without a stack trace, because it is not a bug and the trace would bury
+ * the file's name.
+ */
 function logFatal(log: Logger, message: string, error: unknown): void {
   if (!isCorruptionError(error)) return log.error(message, { error });
   log.error(UNSAFE_STOP_MESSAGE, { error: { code: error.code, message: error.message } });

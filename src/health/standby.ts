@@ -5,11 +5,14 @@ import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags }
 import { standbyPhaseOf } from "./standby-phase.ts";
 
 /**
- * A higher lag is reported as a problem. The limit is longer than the standby's agent needs to recover from an
- * election, or to take over from a failed agent.
+ * A standby that lags by more than this is reported as a problem. The limit leaves its agent enough time to recover
+ * from an election, or to take over from a failed agent.
  */
 const MAX_LAG_MS = 5000;
-/** How long a measurement of the lag stays valid. An agent measures every second; if it stops, the lag grows with the clock. */
+/**
+ * How long a measurement of the lag stays valid. The agent measures every second. Without a valid measurement, the lag
+ * is the time since the standby was last up to date.
+ */
 const LAG_MEASUREMENT_TTL_MS = 2000;
 
 /** The message for a standby in the phase "held" that has no stored reason. Agents of release 0.4 store none. */
@@ -21,7 +24,7 @@ export interface StandbyProblem {
   readonly text: string;
 }
 
-/** Returns the maximum age of the source's writes that the standby lacks, or null before its first snapshot. */
+/** Returns an upper bound on how far the standby is behind its source, or null if it has not loaded a snapshot yet. */
 export function standbyLagMs({ notes, loads, timeMs }: StandbyState): number | null {
   if (notes === null || loads === 0) return null;
   const ageMs = Math.abs(timeMs - notes.currentMs);

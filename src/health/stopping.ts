@@ -31,8 +31,9 @@ export function highestCommitIndex(members: readonly MemberStatus[]): number {
 }
 
 /**
- * Decides whether member `id` can stop safely. A voter has caught up if its log reaches `committedIndex`, which must
- * come from an earlier poll than `members`: under load, every follower lacks the very latest entries.
+ * Decides whether member `id` can stop safely. Another voter counts as caught up if its log reaches `committedIndex`.
+ * Read that index before polling the statuses in `members`, because under load every follower lacks the very latest
+ * entries.
  */
 export function assessSafeToStop(
   members: readonly MemberStatus[],

@@ -44,8 +44,9 @@ export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome
 }
 
 /**
- * Classifies the reply to a forwarded etcd call. An error is wrapped in a reply with the code OK if it settles the
- * whole call, including earlier attempts whose outcome was unknown.
+ * Classifies the reply to a forwarded etcd call. A reply that carries an error still gets the code OK if the call is a
+ * read or the error comes from the state machine. OK tells the caller that the error is final, even if the outcome of
+ * an earlier attempt is unknown.
  */
 export function forwardedCallOutcome(
   answer: Buffer | null,
@@ -60,8 +61,8 @@ export function forwardedCallOutcome(
 }
 
 /**
- * Returns whether the error comes from the state machine, which deduplicates retries. Any other error says nothing
- * about earlier attempts, and may even be caused by them.
+ * Returns whether the error comes from the state machine. The state machine deduplicates retries, so its error holds
+ * for all attempts of a write. After any other error, an earlier attempt may still have succeeded.
  */
 export function isStateMachineError(error: GrpcError): boolean {
   return reasonOf(error) === "verdict";

@@ -44,9 +44,8 @@ interface LeaderWaiter {
  * Holds the connections to a cluster's servers, and tracks its members and its leader.
  *
  * While a call waits for a leader, all servers are polled for their status, every 10 ms at first and later every 100
- * ms. An unresponsive server is not polled again until its request times out, and delays nothing. A server counts as
- * the leader only by its own report, because the other servers' view may be stale. Of two such servers, the one with
- * the higher term wins.
+ * ms. An unresponsive server is skipped until its request times out. A server counts as the leader only by its own
+ * report, because the other servers' view may be stale. If two servers claim to lead, the higher term wins.
  */
 export class ClusterConnection {
   /** The members that did not respond to the last `pollMemberStatuses`, each with the wall-clock time of its first missed poll. */
@@ -70,7 +69,7 @@ export class ClusterConnection {
     this.#clients = new ServerClients(this.#members.cluster, dialer);
   }
 
-  /** The cluster with the members that its leader last described. */
+  /** The cluster's id and members, as last reported by the leader. */
   get cluster(): Cluster {
     return this.#members.cluster;
   }
@@ -100,8 +99,8 @@ export class ClusterConnection {
   }
 
   /**
-   * Searches for a leader. Calls `wake` once, asynchronously, when there is one other than `unwanted` or the connection
-   * is closed. Returns a function that ends the search.
+   * Searches for a leader other than `unwanted`. Calls `wake` once, asynchronously, when such a leader is found or this
+   * connection is closed. Returns a function that cancels the search.
    */
   watchForNewLeader(unwanted: TermLeader | null, wake: () => void): () => void {
     if (this.#closed) {
@@ -203,7 +202,7 @@ export class ClusterConnection {
     const changed = this.#members.update(status);
     if (changed === "nothing") return;
     this.#clients.setServers(this.#members.serversToPoll);
-    // A removed leader still leads for a moment, until its removal is committed.
+    // Forget a leader that is no longer in the member list, although it keeps leading until its removal is committed.
     if (this.#leader !== null && this.client(this.#leader.id) === null) this.#leader = null;
     if (changed === "cluster") this.#onMembersChanged(this.cluster);
   }

@@ -11,7 +11,7 @@ const STATUS_TIMEOUT_MS = 500;
 /** How long an urgent health check waits for the leader: well below the 1 s timeout of a Kubernetes liveness probe. */
 const URGENT_CHECK_TIMEOUT_MS = 300;
 
-/** The cluster that calls are routed to. StartRaft replaces it; calls wait meanwhile. */
+/** Holds the connection to the cluster that calls are routed to. Calls wait while the StartRaft RPC replaces the cluster. */
 export class CurrentCluster {
   /** The credentials of the process that routes the calls. */
   readonly authenticator: Authenticator;
@@ -48,7 +48,10 @@ export class CurrentCluster {
     for (const wake of this.#waiters) wake();
   }
 
-  /** Waits while the cluster is changing. Resolves to null if there is no cluster then, or at the deadline. */
+  /**
+   * Resolves to the cluster's connection, waiting while a cluster is being started or searched for. Resolves to null if
+   * there is no cluster, or if the deadline passes.
+   */
   async connect(deadline: Deadline): Promise<ClusterConnection | null> {
     while (this.#isAwaitingCluster && remainingMs(deadline) > 0) {
       await new Promise<void>((resolve) => {
@@ -64,7 +67,7 @@ export class CurrentCluster {
     return this.#connection;
   }
 
-  /** Why there is no connection now. */
+  /** The error to report to clients while `connection` is null. */
   get noClusterError(): { readonly code: WireCode; readonly error: string; readonly changing?: true } {
     return this.#isAwaitingCluster
       ? { code: "UNAVAILABLE", error: CLUSTER_NOT_READY_MESSAGE, changing: true }
@@ -82,8 +85,8 @@ export class CurrentCluster {
   }
 
   /**
-   * Returns the leader's problems, which also affect the frontend's clients. With `isUrgent`, returns none if the
-   * leader is slow to reply.
+   * Returns the leader's health problems, which also affect the frontend's clients. With `isUrgent`, returns an empty
+   * list instead of waiting for a slow leader.
    */
   problems(isUrgent: boolean): Promise<readonly Problem[]> {
     const asked = this.#leaderStatus().then((leader) =>

@@ -4,7 +4,7 @@ import { ERRORS } from "../net/wire/error-codes.ts";
 import type { WireCode, WireReply } from "../net/wire/wire.ts";
 
 export type FrontendReply = Partial<WireReply> & {
-  /** The error with which a server has answered a call of an etcd client. */
+  /** The gRPC error that a server returned for a forwarded etcd call. */
   readonly status?: GrpcError;
 };
 
@@ -18,7 +18,7 @@ const WRONG_LEADER_CODES: ReadonlySet<WireCode> = new Set([
   "NO_CLUSTER",
 ]);
 
-/** Returns the reply to a read, a write or a membership change that failed. `error` is one line for people. */
+/** Returns the reply to a read, a write or a membership change that failed. `error` is a one-line message for the user. */
 export function failedReply(code: WireCode, error: string): FrontendReply {
   return { wrongLeader: WRONG_LEADER_CODES.has(code), error, code };
 }

@@ -18,7 +18,7 @@ export class KnownMembers {
   /** The term and configuration index of the member list last reported by a leader, or -1 before any such report. */
   #term: Term = -1;
   #configurationIndex: LogIndex = -1;
-  /** Members, or other addresses of members, that only followers have named. */
+  /** Members and addresses that a follower has reported, but that the leader has not confirmed. */
   #unconfirmedMembers: readonly Member[] = [];
 
   constructor(cluster: Cluster, addresses: AddressOverrides) {
@@ -38,14 +38,17 @@ export class KnownMembers {
     return [...this.#cluster.members, ...this.#unconfirmedMembers];
   }
 
-  /** Evaluates a server's status. Returns what may have changed: nothing, only `servers`, or `cluster` as well. */
+  /**
+   * Updates the member list from a server's status. Returns "cluster" if the member list changed, and "servers" if only
+   * `serversToPoll` changed.
+   */
   update({ role, term, members, configurationIndex }: ReportedMembers): "nothing" | "servers" | "cluster" {
     if (members.length === 0) return "nothing";
     const isLatest =
       term > this.#term || (term === this.#term && configurationIndex >= this.#configurationIndex);
     if (role === "leader" && isLatest) return this.#adoptLeaderView(members, term, configurationIndex);
-    // Ignore a report only if both term and index are old: a later leader may have truncated a change, which lowers the
-    // index.
+    // A lower configuration index alone does not make a report stale, because the leader of a later term may have
+    // truncated a membership change. So compare the term too.
     if (term <= this.#term && configurationIndex <= this.#configurationIndex) return "nothing";
     const known = new Set(this.serversToPoll.map(memberKey));
     const candidates = members

@@ -40,7 +40,7 @@ export interface UnservedCall {
   readonly isUnsent?: boolean;
 }
 
-/** When to look for another leader if the known one has not answered. */
+/** How long to wait for the known leader's reply before searching for a new leader. */
 const LEADER_RECHECK_MS = 250;
 /** The pause between failed attempts. */
 const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };

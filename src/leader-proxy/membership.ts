@@ -24,12 +24,15 @@ const STATUS_TIMEOUT_MS = 500;
 const REFRESH_TIMEOUT_MS = 1000;
 /** The pause between two attempts of `ensureVoter`. */
 const RETRY_DELAY_MS = 100;
-/** How often `ensureVoter` tries to add a server that the leader refuses. The reason may be another change in progress. */
+/**
+ * The most attempts that `ensureVoter` makes to add a server while the leader refuses. A refusal can be temporary,
+ * because another membership change may be in progress.
+ */
 const MAX_REFUSED_ADD_ATTEMPTS = 3;
 
 /**
- * Sends membership changes, and reports failures in the replies. `callerMs` is the caller's remaining time, or null
- * without a deadline.
+ * Sends membership changes to the leader. Failures are returned as replies. In each method, `callerMs` is the time left
+ * until the caller's deadline, or null if there is no deadline.
  */
 export class Membership {
   readonly #currentCluster: CurrentCluster;
@@ -57,7 +60,10 @@ export class Membership {
     );
   }
 
-  /** Transfers leadership to server `to`; null: to the most up-to-date one. The reply's value is the new leader's id. */
+  /**
+   * Transfers leadership to server `to`, or to the most up-to-date server if `to` is null. The reply's value is the new
+   * leader's id.
+   */
   async transfer(
     to: MemberId | null,
     callerMs: number | null,
@@ -70,16 +76,17 @@ export class Membership {
     };
     const reply = await this.#sendMembershipChange(transfer, callerMs);
     if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
-    // A leader change makes the outcome look unknown, but it is the goal of a transfer. So check which server leads
-    // now.
+    // A call ends with UNKNOWN_OUTCOME if the leader changes before it replies. A successful transfer can cause exactly
+    // that, so check whether the target leads now.
     const leader = await this.#currentCluster.connection?.waitForLeader(deadlineIn(REFRESH_TIMEOUT_MS));
     return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
   }
 
   /**
-   * Adds or promotes a running server until it is a voter, one server at a time. Rejects with RaftKvError:
-   * "failedPrecondition" if the leader refuses, "unknownOutcome" if an earlier attempt may still take effect, or
-   * "unavailable".
+   * Makes a running server a voter, by adding or promoting it. Concurrent calls are queued. Rejects with a RaftKvError:
+   * - "unknownOutcome" if an attempt may still take effect;
+   * - "failedPrecondition" if the leader refuses;
+   * - "unavailable" otherwise.
    */
   ensureVoter(id: MemberId, deadline: Deadline, credentials: Credentials = NO_CREDENTIALS): Promise<void> {
     const connecting = this.#currentCluster.connect(deadline);

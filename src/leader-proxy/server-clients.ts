@@ -75,7 +75,7 @@ export class ServerClients {
     return (await this.fetchStatusOrFailure(id, timeoutMs)).status;
   }
 
-  /** Asks a server for its status. If there is none, `instead` explains what was found at its address. */
+  /** Asks a server for its status. If that fails, `failureDetails` describes what was found at the server's address. */
   async fetchStatusOrFailure(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
     const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(expectedError);
     if (answer === undefined) return { id, status: null };
@@ -119,7 +119,10 @@ export class ServerClients {
     return Promise.all(this.ids.map(async (id) => ({ id, status: await this.status(id, timeoutMs) })));
   }
 
-  /** Returns whether the status comes from server `id` of this cluster: another one may listen at its address. */
+  /**
+   * Returns whether the status comes from server `id` of this cluster. A different server may be listening at the same
+   * address.
+   */
   isExpectedServer(id: MemberId, status: ServerStatus): boolean {
     return status.id === id && status.clusterId === this.#clusterId;
   }

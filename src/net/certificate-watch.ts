@@ -36,7 +36,7 @@ export class CertificateWatch {
     return end ? { file: end.file, secondsLeft: Math.floor((end.expiresAtMs - this.#nowMs()) / 1000) } : null;
   }
 
-  /** Checks now, and then regularly until the returned function is called. */
+  /** Checks the certificates now and then periodically. Returns a function that stops the checks. */
   start(): () => void {
     // Without TLS, start no timer. In the simulator, a real timer would keep each stopped process from being
     // garbage-collected.
@@ -46,7 +46,10 @@ export class CertificateWatch {
     return () => clearInterval(timer);
   }
 
-  /** Warns about each certificate that expires within 30 days: daily, when its file changes, and when it expires. */
+  /**
+   * Warns about each certificate that expires within 30 days. The warning is repeated daily, and at once if the
+   * certificate expires or its expiry date changes.
+   */
   check(): void {
     const nowMs = this.#nowMs();
     for (const { file, expiresAtMs } of this.#expiries()) {

@@ -9,14 +9,14 @@ export type PrivilegeClass = "open" | "keys" | "history" | "cluster" | "raft";
 
 /** How a frontend serves a method (frontend/etcd-routes.ts). */
 export type FrontendRoute =
-  /** Sent to the leader with retry ids, so that a retried write takes effect only once. */
+  /** Sent to the leader with a request id, so that a retried write takes effect only once. */
   | "write"
   | "read"
   /** Any member may answer, if there is no leader. */
   | "localRead"
   /** Routed as "write", "read" or "localRead", depending on the request. */
   | "byRequest"
-  /** The call waits at the leader for a lock or an election, and keeps its position among the waiters after a leader change. */
+  /** The call waits at the leader, as etcd's Lock and Campaign do. It keeps its place in the queue if the leader changes. */
   | "queued"
   /** The frontend has a dedicated handler for the method. */
   | "own";
@@ -25,7 +25,10 @@ export type FrontendRoute =
 type PermissionCheckTiming =
   /** Checked before the request is read. This is the default for methods that access no keys. */
   | "atStart"
-  /** Checked with the key permissions, once every acknowledged write is applied. This is the default for methods with keys. */
+  /**
+   * Checked after the member has applied every acknowledged write, so the permissions are current. This is the default
+   * for methods that access keys.
+   */
   | "linearizable"
   /** The handler checks permissions itself, through StoreAccess. A write then needs no ReadIndex round trip for the check. */
   | "inHandler";
@@ -35,24 +38,28 @@ interface MethodTraits {
   readonly check?: Exclude<PermissionCheckTiming, "atStart">;
   /** Exempt from rate limits although it accesses keys, because it releases a lock or only waits. */
   readonly unrated?: true;
-  /** Exempt from load accounting: a member fans the call out to its peers, which would count that member as a client. */
+  /**
+   * Excluded from the per-client load statistics. A member passes this call on to its peers, which would otherwise
+   * count that member as a client.
+   */
   readonly uncounted?: true;
   /** The handler keeps no reference to the request after responding, so its buffer can be reused. */
   readonly borrowsRequest?: true;
   /**
-   * Marks a peer-only method, which client ports do not serve. "queued" is scheduled like a client call. "urgent" is
-   * served at once, so that client load delays no heartbeat. "commands" is urgent and accepts larger messages, because
-   * the sending member's request limit may be higher.
+   * Marks a peer-only method, which client ports do not serve.
+   * - "queued": scheduled like a client call.
+   * - "urgent": served at once, so that client load cannot delay heartbeats.
+   * - "commands": like "urgent", but accepts larger messages, because the sender may have a higher request size limit.
    */
   readonly peer?: "queued" | "urgent" | "commands";
   /**
-   * Whether callers omit the grpc-timeout header, because the method is too frequent for its cost, or because they may
-   * extend the deadline. The server does not need the header, since it never queues these calls.
+   * Callers omit the grpc-timeout header. This saves time on frequent calls, and lets a caller extend its deadline. The
+   * server does not need the header, because it never queues these calls.
    */
   readonly hidesTimeout?: true;
   /**
-   * Calls share one stream (grpc/multiplexing.ts) and carry no deadline. For peer methods used by every heartbeat, read
-   * or write.
+   * Calls share one stream (grpc/multiplexing.ts) and carry no deadline. Set this on peer methods that are called for
+   * every heartbeat, read or write.
    */
   readonly isMultiplexed?: true;
   readonly stream?: "server" | "bidi";
@@ -76,7 +83,10 @@ interface MethodRow<Request> extends Omit<MethodTraits, "check"> {
   readonly rights: PrivilegeClass;
   readonly format: RequestFormat<Request>;
   readonly check: PermissionCheckTiming;
-  /** How a frontend routes the method; absent if it does not. Authorization is left to the handler or the receiving member. */
+  /**
+   * How a frontend routes the method; absent if frontends do not route it. Routing checks no permissions: the method's
+   * handler or the receiving member does that.
+   */
   readonly frontend?: FrontendRoute;
   /** The method's paths in the JSON gateway, after "/v3/". */
   readonly json: readonly string[];
@@ -135,7 +145,7 @@ type GeneratedRequest<Name, M> = Name extends keyof Services
 /** Method names by service, plus gRPC's health service, which has no file in proto/. */
 type MethodNamesByService = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
 
-/** Declares a service. The types require a row for every method in its .proto file. */
+/** Declares a service. The compiler checks that `rows` has an entry for every method in the service's .proto file. */
 export function service<
   Name extends keyof MethodNamesByService,
   Rows extends Readonly<Record<MethodNamesByService[Name], MethodRow<unknown>>>,

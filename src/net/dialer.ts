@@ -44,8 +44,8 @@ export class Dialer {
   }
 
   /**
-   * Returns a dialer for long-lived connections that verify the identity of `member`, and are replaced if they stop
-   * responding.
+   * Returns a dialer for long-lived connections to `member`. It verifies the peer's identity on each new connection,
+   * and replaces connections that stop responding.
    */
   to(member: MemberIdentity): Dialer {
     return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
@@ -61,7 +61,10 @@ export class Dialer {
     return this.network.peers.at(address)?.lastIp(called) ?? null;
   }
 
-  /** Holds an idle connection to the member's last known IP address, to detect its exit. Returns a function that closes it. */
+  /**
+   * Opens an idle connection to the member's last known IP address, to detect when the member's process exits. Returns
+   * a function that closes the connection.
+   */
   openIdleConnection(address: string, onEnd: (end: IdleConnectionEnd) => void): () => void {
     const route = this.#routeForUrl(this.#chooseUrl(address));
     const peer = this.network.peers.at(address);
@@ -80,7 +83,10 @@ export class Dialer {
     return release;
   }
 
-  /** Calls `fail` asynchronously, for a call that has no address. Returns a function that cancels it. */
+  /**
+   * Calls `fail` asynchronously, for an operation that has no IP address to connect to. Returns a function that cancels
+   * the callback.
+   */
   failSoon(fail: () => void): () => void {
     const timer = this.network.clock.setTimer(0, fail);
     return () => timer.cancel();

@@ -33,7 +33,7 @@ export interface DialPlan {
   readonly onWrongMember: (member: MemberIdentity, ip: string) => void;
   /** Called when TLS fails at an address, which may mean that the address now belongs to another member. */
   readonly onTlsFailure: (ip: string) => void;
-  /** Called once, in a later turn, unless the attempt is cancelled. */
+  /** Called once, asynchronously, unless the dial is cancelled. */
   readonly done: (outcome: DialSuccess | PeerDialFailure) => void;
 }
 
@@ -99,8 +99,9 @@ export class Dial {
   }
 
   /**
-   * Returns whether to keep waiting for DNS. If no address is cached, the wait lasts until the resolver reports an
-   * error. It lasts at least NEXT_ADDRESS_DELAY_MS, because that error may be from an earlier lookup.
+   * Returns whether to keep waiting for DNS. `lookupWaitMs` is Infinity if no address is cached, and then only a lookup
+   * error ends the wait. Errors are ignored for the first NEXT_ADDRESS_DELAY_MS, because they may be left over from an
+   * earlier lookup.
    */
   #shouldWaitForDns(lookupWaitMs: number): boolean {
     if (lookupWaitMs < Infinity) return lookupWaitMs > 0;

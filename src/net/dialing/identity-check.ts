@@ -1,6 +1,6 @@
 /**
- * Verifies the identity of the member behind a new connection before any other call (rule N2). Uses Status, which all
- * releases serve.
+ * Verifies which member is behind a new connection, before any other call uses the connection (rule N2 in RULES.md).
+ * The check calls Status, which all releases serve.
  */
 import { defined } from "../../base/assert.ts";
 import type { CallEnd } from "../grpc/client/client-call.ts";

@@ -1,4 +1,4 @@
-/** Reads the files in /etc that say how names are looked up. */
+/** Reads the system's resolver configuration: hosts, resolv.conf and nsswitch.conf in /etc. */
 import { readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { hostname } from "node:os";
@@ -11,7 +11,7 @@ export interface ResolverConfig {
   readonly search: readonly string[];
   /** A name with fewer dots is tried in the search domains first. */
   readonly ndots: number;
-  /** Whether the system may know more than the hosts file and plain DNS do, for example through mDNS or LDAP. */
+  /** Whether the system also resolves names by other means than the hosts file and plain DNS, such as mDNS or LDAP. */
   readonly hasOtherNameServices: boolean;
 }
 

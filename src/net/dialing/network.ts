@@ -1,4 +1,4 @@
-/** What a process needs to call other processes. os-network.ts has the real network, and the simulator has its own. */
+/** The interface through which a process connects to other processes. os-network.ts and the simulator implement it. */
 import type { Clock } from "../../base/clock.ts";
 import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";
@@ -15,7 +15,7 @@ export interface DialRoute {
   readonly address: string;
   /** The client TLS settings, or null for plaintext. */
   readonly tls: ClientTls | null;
-  /** A reverse connection that the peer opened for us to call it on. If set, it is used instead of dialing. */
+  /** A connection that the peer opened so that this process can call the peer. If set, it is used instead of dialing. */
   readonly reverseConnection: ByteStream | null;
 }
 

@@ -39,7 +39,7 @@ export const OS_NAME_SERVICE: NameService = {
   },
 };
 
-/** Returns a lookup for `node:net` and the libraries that use it. */
+/** Returns a DNS lookup function for the `lookup` option of `node:net`, backed by RaftKV's resolver. */
 export function nodeLookup(): LookupFunction {
   return (host, { all }, done) => {
     const answer = (addresses: readonly string[]): void => {

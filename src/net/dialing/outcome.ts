@@ -1,4 +1,4 @@
-/** How an attempt to connect ends. */
+/** Types for the result of dialing a peer. */
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ClientConnection, ConnectFailure } from "../grpc/client/connector.ts";
 
@@ -16,8 +16,8 @@ export interface PeerDialFailure {
 
 export interface IdentityCheckResult {
   /**
-   * The peer's process id ("" before release 0.4). Null if it did not confirm its identity, for example because it has
-   * no data yet.
+   * The peer's process id, which is "" before release 0.4. Null if the peer did not confirm its identity, for example
+   * because it has no data yet.
    */
   readonly processId: string | null;
 }

@@ -1,4 +1,4 @@
-/** Lets a server listen on a host name without a lookup by Bun, which would block the whole process. */
+/** Resolves the host name on which a server listens. If Bun were given the name, its DNS lookup would block the whole process. */
 import { networkInterfaces } from "node:os";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
@@ -24,8 +24,8 @@ export async function listenByName(
     const addresses = await resolver.resolve(name);
     const own = [...new Set(addresses.filter(isLocalInterfaceIp))];
     if (own.length > 0) return listen([...own, ...further]);
-    // No network interface has a resolved address. Try to listen anyway, because the system may allow binding to a
-    // virtual IP.
+    // None of the resolved addresses belongs to a local interface. Try to listen anyway, because the system may allow
+    // binding to a virtual IP.
     const outcome =
       addresses.length > 0
         ? await listen([...addresses, ...further]).catch(describeError)

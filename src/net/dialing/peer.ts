@@ -23,7 +23,10 @@ const MAX_PING_TIMEOUT_MS = 1000;
 /** The minimum silence before a connection counts as dead. It allows for one TCP retransmission, which takes 200 ms. */
 const MIN_SILENCE_BEFORE_CLOSE_MS = 350;
 const IDLE_PING_INTERVAL_MS = 2000;
-/** How soon a connection without a verified identity is redialed: the process may become another member, or DNS may change. */
+/**
+ * If a peer has not confirmed its identity, it is dialed again after this delay. Meanwhile its process may have become
+ * a different member, or DNS may have changed.
+ */
 const UNVERIFIED_REDIAL_DELAY_MS = 400;
 
 interface MonitoredConnection extends DialSuccess {
@@ -35,7 +38,7 @@ interface MonitoredConnection extends DialSuccess {
 }
 
 export class Peer {
-  /** Why the last attempt to connect has failed; null: the member has answered since. */
+  /** Why the last dial failed, or null if the member has responded since then. */
   failure: PeerDialFailure | null = null;
   /** The newest connection on which the member confirmed its identity. */
   lastVerifiedDial: DialSuccess | null = null;
@@ -63,22 +66,22 @@ export class Peer {
   }
 
   /**
-   * Whether a verified connection to the member's last known IP address is open, and no dial has failed since its last
-   * answer.
+   * Whether the member has an open, verified connection at its last known IP address, and has responded since the last
+   * failed dial.
    */
   get isReachable(): boolean {
     const ip = this.lastVerifiedDial?.ip ?? null;
     return this.failure === null && this.#connections.values().some((each) => isVerifiedAt(each, ip));
   }
 
-  /** Returns the IP address at which the member has last answered when `address` was called. */
+  /** Returns the IP address of the last verified connection, or null unless that connection was dialed to `address`. */
   lastIp(address: string): string | null {
     return this.lastVerifiedDial?.connection.address === address ? this.lastVerifiedDial.ip : null;
   }
 
   /**
-   * Returns the IP addresses to dial, best first. Fallback addresses from outside DNS are included only with
-   * `verifiesIdentity`, because another member may be running there.
+   * Returns the IP addresses to dial, best first. Guesses that DNS does not confirm may lead to a different member, so
+   * they are included only if the caller verifies the peer's identity.
    */
   candidateIps(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);
@@ -196,7 +199,7 @@ export class Peers {
     if (peer !== undefined) peer.suggestedIp = ip;
   }
 
-  /** Records a fallback IP address for every unreachable member, when its owner is unknown. */
+  /** Records `ip` as a fallback address for every unreachable member. Use it when it is unknown which member runs at `ip`. */
   suggestIpToAll(ip: string): void {
     for (const peer of this.#byAddress.values())
       if (!peer.isReachable && peer.fallbackIps.size < this.#byAddress.size) peer.fallbackIps.add(ip);

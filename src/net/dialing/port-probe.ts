@@ -4,7 +4,7 @@ import { localhostToIpv4, splitAddress } from "../grpc/client/client-socket.ts";
 import { connectError } from "../grpc/socket-problem.ts";
 import { OS_NETWORK } from "./os-network.ts";
 
-/** "refused": the machine says that nothing listens. "unknown": it does not answer. */
+/** "refused" means that nothing listens on the port. "unknown" means that the machine did not respond. */
 export type PortState = "open" | "refused" | "unknown";
 
 /** The probe timeout. It is shorter than ARP's 3 s, because an ARP failure looks like a refused connection. */
@@ -20,7 +20,7 @@ export async function probePort(address: string): Promise<PortState> {
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
       const first = await tryConnect(ip, port);
-      // Confirm a refusal with a second attempt: an ARP lookup that has just timed out also looks like one.
+      // Confirm a refusal with a second attempt, because an ARP timeout is also reported as a refused connection.
       return first === "refused" ? tryConnect(ip, port) : first;
     }),
   );

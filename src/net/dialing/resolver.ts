@@ -1,10 +1,11 @@
 /**
- * The process-wide DNS cache (rule N1). Each name has at most one lookup in flight. The last answer is kept while
- * lookups fail, even with NXDOMAIN, which name servers return while they start and while a pod is not ready.
+ * The process-wide DNS cache (rule N1 in RULES.md). Each name has at most one lookup in flight. The last answer is kept
+ * while lookups fail. That includes NXDOMAIN, which a name server also returns while it is starting or while a pod is
+ * not ready.
  */
 import type { Clock } from "../../base/clock.ts";
 
-/** At least one IP address, or why there is none. */
+/** One or more IP addresses, or an error message. */
 export type LookupResult = readonly string[] | string;
 
 export interface NameSource {
@@ -15,8 +16,8 @@ export interface NameSource {
 }
 
 /**
- * How long a lookup result is cached. TTLs are ignored: only new connections cause lookups, and a TTL would delay
- * address changes.
+ * How long a lookup result is cached. The TTLs of DNS records are ignored, so that a changed address is noticed
+ * quickly. Lookups are still rare, because only new connections cause them.
  */
 const CACHE_TTL_MS = 500;
 /** How long to wait for a DNS lookup before falling back to the cached addresses. */
@@ -76,7 +77,10 @@ export class Resolver {
     return () => void waiters.delete(onEnd);
   }
 
-  /** Returns how much longer it is worth waiting for the lookup in flight. */
+  /**
+   * Returns how much longer to wait for the lookup in flight before using the cached addresses. Returns Infinity if no
+   * addresses are cached.
+   */
   remainingWaitMs(host: string): number {
     const name = this.#cacheByHost.get(host);
     if (!name?.lookup) return 0;
@@ -84,7 +88,10 @@ export class Resolver {
     return Math.max(0, name.lookup.beganAtMs + STALE_FALLBACK_DELAY_MS - this.#clock.nowMs());
   }
 
-  /** Resolves to the addresses of a host, or to its last ones if the lookup fails or is slow. `lookupErrorFor` explains an empty result. */
+  /**
+   * Looks up a host's IP addresses. Falls back to the cached addresses if the lookup fails or is slow. If the result is
+   * empty, `lookupErrorFor` gives the reason.
+   */
   resolve(host: string): Promise<readonly string[]> {
     return new Promise((resolve) => {
       const settle = (): void => {
@@ -98,7 +105,10 @@ export class Resolver {
     });
   }
 
-  /** Resolves a host without falling back to a stale answer, for decisions that are unsafe if they reach the wrong machine. */
+  /**
+   * Looks up a host's IP addresses, and returns an empty list if the lookup fails. Use it where a stale address, which
+   * may belong to another machine, would be unsafe.
+   */
   async resolveWithoutFallback(host: string): Promise<readonly string[]> {
     await new Promise<void>((resolve) => void (this.refresh(host, resolve) ?? resolve()));
     return this.lookupErrorFor(host) === null ? this.cachedAddresses(host) : [];

@@ -1,6 +1,7 @@
 /**
- * Looks names up as the system does, but without `getaddrinfo`. On Linux that blocks one of the few threads which also sync the log, and
- * waits 5 s for a dead name server. Bun's own lookup with c-ares falls back to it for names in ".local", such as those of Kubernetes.
+ * Resolves names as the system does, but without `getaddrinfo`. On Linux, `getaddrinfo` waits 5 s for a dead name
+ * server, and blocks one of the few threads that also sync the Raft log. Bun's c-ares lookup is no alternative: it
+ * calls `getaddrinfo` for ".local" names, which Kubernetes uses.
  */
 import { lookup, Resolver as DnsClient } from "node:dns/promises";
 import { isIP } from "node:net";
@@ -53,7 +54,10 @@ export class SystemNameResolver implements NameSource {
       : result;
   }
 
-  /** Resolves to the "host:port" of each SRV record, or to why that is unknown. A name that does not exist has none. Never rejects. */
+  /**
+   * Resolves to the "host:port" of each SRV record, or to an error message. The list is empty if the name does not
+   * exist. Never rejects.
+   */
   async lookUpSrvTargets(service: string): Promise<readonly string[] | string> {
     const files = this.#readFiles();
     const result = await queryNameServers(files, (client) =>
@@ -73,8 +77,9 @@ export class SystemNameResolver implements NameSource {
 }
 
 /**
- * Queries the name servers with staggered starts, and resolves to the first answer with records. A negative answer
- * counts only after all earlier servers have failed, or after half the deadline.
+ * Queries the name servers with staggered starts, and resolves to the first answer with records. "No such name" is
+ * accepted at once only if all servers listed earlier have failed. Otherwise those servers get another half of
+ * LOOKUP_TIMEOUT_MS to answer.
  */
 async function queryNameServers(
   { servers }: ResolverConfig,
@@ -112,7 +117,10 @@ async function queryNameServers(
   return await promise;
 }
 
-/** Resolves to the records of the first name that has some. As in the C library, a domain whose zone is broken is skipped. */
+/**
+ * Queries `names` in order, and resolves to the first records found. Like libc, it continues with the next name after
+ * SERVFAIL or REFUSED.
+ */
 async function search(
   names: readonly string[],
   ask: (name: string) => Promise<readonly string[]>,
@@ -171,7 +179,10 @@ async function askGetent(name: string): Promise<readonly string[] | null> {
   }
 }
 
-/** Uses the system resolver on macOS, where it blocks no thread and /etc does not list the name servers. */
+/**
+ * Resolves a name with the system resolver of macOS, which blocks no thread. The name servers cannot be queried
+ * directly, because macOS does not list them in /etc.
+ */
 function askMacOs(name: string): Promise<LookupResult> {
   return lookup(name, { all: true }).then(
     (found) => found.map(({ address }) => address),

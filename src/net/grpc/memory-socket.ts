@@ -1,4 +1,4 @@
-/** A connection within the process. */
+/** An in-memory socket pair, for a client and a server in the same process. */
 import type { X509Certificate } from "node:crypto";
 import { EventEmitter } from "node:events";
 import type { ByteStream } from "./tcp-socket.ts";
@@ -51,7 +51,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
   }
 }
 
-/** Returns both ends. The server's end looks as if the client came from `origin`. */
+/** Creates a connected pair of in-memory sockets. The server's socket reports the client address and certificate of `origin`. */
 export function memoryConnection(origin: Origin): {
   readonly client: ByteStream;
   readonly server: ByteStream;

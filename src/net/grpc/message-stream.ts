@@ -6,7 +6,7 @@ export const MESSAGE_OVERHEAD_BYTES = 128;
 
 /** What ServerCall and ClientCall have in common. */
 export interface StreamingCall {
-  /** Whether everything that was sent has left the call's queue. */
+  /** Whether the call's send queue is empty. */
   readonly isDrained: boolean;
   send(message: Content): void;
   /** Charges `bytes` to the call's memory account, or releases them if negative. */
@@ -16,8 +16,9 @@ export interface StreamingCall {
 }
 
 /**
- * The messages of one call, for code that awaits them. The peer may send more only when the messages that have arrived
- * were read, and `send` waits for a peer that does not read: neither side can make the other one hold much.
+ * An async interface to the messages of one streaming call. Backpressure limits buffering in both directions. The
+ * receive window reopens only after all received messages have been consumed. `send` waits while the peer is not
+ * reading.
  */
 export abstract class MessageStream implements AsyncIterable<Buffer> {
   abstract readonly call: StreamingCall;
@@ -29,8 +30,8 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
 
   /** Yields the peer's messages. Throws GrpcError if the call ends before the peer has sent its last one. */
   async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
-    // The memory of delivered messages is released from the account only when the next ones arrive, because the
-    // suspended reader may still reference them.
+    // Yielded messages stay charged to the call's memory account until the next batch arrives, because the suspended
+    // reader may still reference them.
     let readBytes = 0;
     for (;;) {
       const messages = this.#messages;
@@ -78,7 +79,7 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
     for (const wake of writers) wake();
   }
 
-  /** No more messages will come: the peer has sent its last one, or the call has failed. */
+  /** Ends the incoming messages, and wakes all waiters. Called when the peer has sent its last message or the call has failed. */
   protected finish(end: "complete" | GrpcError): void {
     this.#end = end;
     this.#wakeReader();

@@ -1,5 +1,5 @@
 /**
- * Messages within the data of a call:
+ * gRPC's length-prefixed message framing:
  *
  *   byte 0            1        5
  *        | compressed | length | message, `length` bytes |
@@ -51,7 +51,7 @@ export function fillPrefix(framed: Buffer): Buffer {
   return framed;
 }
 
-/** Writes the prefix before a complete message. */
+/** Prepends gRPC's length prefix to the finished message in `writer`. */
 export function writePrefix(writer: MessageWriter): void {
   writer.bytes(lengthPrefixOf(writer.byteLength));
 }
@@ -61,14 +61,17 @@ export interface MessageReceiver {
   message(message: Buffer): void;
   /** Receives a compressed message. If this method is absent, compressed messages fail the call. */
   compressed?(message: Buffer): void;
-  /** Returns whether the rest of a message of this size may arrive. If not, the receiver must call `openWindowForMessage` later. */
+  /**
+   * Returns whether the receiver is ready for a message of this size. If it returns false, flow control holds back the
+   * rest of the message until the receiver calls `openWindowForMessage`.
+   */
   admits?(byteLength: number): boolean;
 }
 
 /** A message is returned as a view only if it fills this share of its buffer, since a view keeps the whole buffer alive. */
 const MIN_ZERO_COPY_FRACTION = 7 / 8;
 
-/** Finds the messages that arrive on a stream. */
+/** Splits the data of an HTTP/2 stream into gRPC messages. */
 export class MessageReader extends RecordReader {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
@@ -86,7 +89,10 @@ export class MessageReader extends RecordReader {
     this.#receiver = receiver;
   }
 
-  /** Throws GrpcError for a message that is too large or unexpectedly compressed, and what the receiver throws. */
+  /**
+   * Parses `bytes[start..end)`, and delivers each complete message. Throws GrpcError if a message is too large or
+   * unexpectedly compressed. Errors from the receiver propagate.
+   */
   override read(bytes: Buffer, start: number, end: number): void {
     const { partialBytes } = this;
     super.read(bytes, start, end);
@@ -101,7 +107,7 @@ export class MessageReader extends RecordReader {
       this.#stream.openWindowForMessage(missingBytes);
   }
 
-  /** Lets another call use the buffer of the last message. */
+  /** Returns the last message's buffer to the pool. */
   releaseBuffer(): void {
     if (this.#pooledBuffer !== null && this.partialBytes === 0) returnBuffer(this.#pooledBuffer);
     this.#pooledBuffer = null;
@@ -139,9 +145,9 @@ export class MessageReader extends RecordReader {
   }
 
   /**
-   * Returns a message that the receiver can keep without retaining much other memory. A small message lies in the
-   * socket's read buffer, which may be a thousand times as large, so it is copied unless it nearly fills that buffer. A
-   * message larger than a frame already has its own buffer.
+   * Returns `bytes[start..end)` as a buffer that the receiver can keep. A small message is usually copied, because a
+   * view would keep the socket's much larger read buffer alive. A message larger than a frame already has its own
+   * buffer.
    */
   #detachMessage(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;

@@ -1,6 +1,6 @@
 /**
- * Metadata: what callers and handlers send beside messages, as headers. Values are ASCII text, or, when the name ends
- * with "-bin", any bytes, which travel as base64.
+ * Converts between gRPC metadata and HTTP/2 headers. Values are ASCII text. If a name ends with "-bin", its value is
+ * binary and is sent as base64.
  */
 import { assert } from "../../base/assert.ts";
 import { HeaderField } from "./http2/hpack/header-table.ts";
@@ -24,7 +24,7 @@ const PROTOCOL_HEADERS: ReadonlySet<string> = new Set([
 export const NO_METADATA: Metadata = [];
 const NO_FIELDS: readonly HeaderField[] = [];
 
-/** Throws AssertionError for names and values that headers cannot have. */
+/** Converts metadata to header fields. Throws AssertionError for a reserved name, or an invalid name or value. */
 export function metadataFields(metadata: Metadata): readonly HeaderField[] {
   if (metadata.length === 0) return NO_FIELDS;
   return metadata.map(([name, value]) => {

@@ -21,7 +21,7 @@ import {
 import { formatTimeout } from "../timeout.ts";
 
 export interface GrpcCallOptions {
-  /** After this time the call ends with DEADLINE_EXCEEDED. Infinity: never. */
+  /** The call fails with DEADLINE_EXCEEDED after this time. Infinity means no deadline. */
   readonly timeoutMs: number;
   /** Omits the grpc-timeout header, whose changing value both ends would have to process for every call. */
   readonly hidesTimeout?: boolean;
@@ -33,13 +33,13 @@ export interface CallEnd {
   /** The call's error, or null if its status is OK. */
   readonly error: GrpcError | null;
   /**
-   * The server has certainly not processed the call: it was never sent, or the server said so. Then it is safe to send it
-   * again, whatever it does.
+   * True if the server has certainly not processed the call, because the call was never sent or its stream was refused.
+   * Such a call is safe to retry even if it is not idempotent.
    */
   readonly isUnprocessed: boolean;
 }
 
-/** Gets the answer, or null if the call failed: `end.error` says how. */
+/** Receives the response of a unary call. If the call failed, `answer` is null and `end.error` has the error. */
 export type UnaryCallback = (answer: Buffer | null, end: CallEnd) => void;
 
 export interface ResponseHandler extends MessageReceiver {
@@ -82,7 +82,7 @@ export class ClientCall implements StreamListener {
   #unsentMessages: { readonly content: OutgoingContent; readonly isLast: boolean }[] = [];
   #isOver = false;
 
-  /** `onTimeout` is called when the deadline has passed, before the handler. */
+  /** `onTimeout` is called when the deadline passes, just before `handler.ended`. */
   constructor(
     handler: ResponseHandler,
     options: GrpcCallOptions,
@@ -102,12 +102,12 @@ export class ClientCall implements StreamListener {
     return this.#isOver;
   }
 
-  /** When the call was sent, on the clock of `performance.now()`; Infinity: it was not. */
+  /** The `performance.now()` time at which the call was sent, or Infinity if it has not been sent. */
   get sentAtMs(): number {
     return this.#sentAtMs;
   }
 
-  /** Whether everything that was sent has left the call's queue. */
+  /** Whether the call's send queue is empty. */
   get isDrained(): boolean {
     return this.#stream === null ? this.#unsentMessages.length === 0 : this.#stream.queue.length === 0;
   }
@@ -140,7 +140,10 @@ export class ClientCall implements StreamListener {
     this.send(NO_CONTENT, true);
   }
 
-  /** Cancels the local deadline. The server does not enforce it either once a unary response has begun. */
+  /**
+   * Cancels the client's deadline timer. The server likewise stops enforcing the deadline once it has begun to send a
+   * unary response.
+   */
   dropDeadline(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
   }
@@ -150,7 +153,10 @@ export class ClientCall implements StreamListener {
     this.fail(new GrpcError(STATUS.cancelled, "the call was cancelled"));
   }
 
-  /** Sends the call over a connection that can open a stream. */
+  /**
+   * Opens a stream on `connection`, and sends the headers and any queued messages. The connection must have a free
+   * stream slot.
+   */
   start(connection: Http2Connection, fixed: FixedFields): void {
     const stream = connection.open(this);
     this.#stream = stream;
@@ -168,7 +174,7 @@ export class ClientCall implements StreamListener {
     this.#unsentMessages = [];
   }
 
-  /** Ends the call from this side. */
+  /** Fails the call with `error`, and resets its stream. */
   fail(error: GrpcError): void {
     const stream = this.#stream;
     this.#end({ error, isUnprocessed: stream === null });
@@ -185,7 +191,7 @@ export class ClientCall implements StreamListener {
     this.#stream?.replenishWindow();
   }
 
-  /** Resumes a partly received response message if the handler's `admits` now accepts its size. */
+  /** Resumes reading a response message that flow control has held back, if `handler.admits` now accepts the message's size. */
   openWindowForMessage(): void {
     if (!this.#isOver) this.#reader?.openWindowForMessage();
   }
@@ -222,7 +228,7 @@ export class ClientCall implements StreamListener {
 
   closed(end: StreamEnd): void {
     if (end.kind === "complete" || this.#isOver) return;
-    // A server that has begun to answer has seen the call, whatever it says afterwards.
+    // If response headers have arrived, the server may have processed the call, even if it later refuses the stream.
     const isUnprocessed = end.kind === "refused" && this.#reader === null;
     const isLate = performance.now() >= this.#deadlineMs;
     const status = end.kind === "reset" ? statusOfReset(end.code, isLate) : STATUS.unavailable;

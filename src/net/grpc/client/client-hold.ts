@@ -5,8 +5,11 @@ import { isConnectionRefusedError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
- * "closed": the server had answered on the connection. "refused": nothing listens on the port, or the connection was closed
- * without an answer, as by a proxy whose server is gone. "failed": any other reason, such as a timeout or a bad certificate.
+ * How an idle connection ended.
+ * - "closed": it ended after the server had responded.
+ * - "refused": nothing listens on the port, or the connection closed before any response. A proxy does that when its
+ *   backend is down.
+ * - "failed": any other reason, such as a timeout or a bad certificate.
  */
 export type IdleConnectionEnd = "closed" | "refused" | "failed";
 
@@ -15,7 +18,10 @@ const HANDSHAKE_TIMEOUT_MS = 4000;
 const KEEPALIVE_INTERVAL_MS = 10_000;
 const STREAM_WINDOW_BYTES = 65_535;
 
-/** Keeps a new socket open, and calls `onEnd` once when it ends. Returns a function that closes it without that call. */
+/**
+ * Keeps an HTTP/2 connection open on `socket`, and calls `onEnd` once when it ends. Returns a function that closes the
+ * connection without calling `onEnd`.
+ */
 export function monitorIdleConnection(
   socket: ByteStream,
   onEnd: (end: IdleConnectionEnd) => void,

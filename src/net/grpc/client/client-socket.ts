@@ -22,13 +22,13 @@ import {
 
 export interface ClientTls {
   readonly credentials: TlsCredentials;
-  /** Connect without TLS to servers that do not have it yet. */
+  /** Falls back to plaintext for servers that have not enabled TLS yet. */
   readonly allowsPlain: boolean;
   /** Encrypt, but do not verify the certificates of servers. */
   readonly trustsAnyServer?: boolean;
   /** Names that the server's certificate must match in addition to its host. By default there is no such restriction. */
   readonly allowedNames?: AllowedNames | undefined;
-  /** Servers with these certificates are not called. Default: none. */
+  /** Revoked certificates. A server that presents one is rejected. */
   readonly revoked?: RevocationList | undefined;
   /** Called when a connection fails because of TLS. */
   readonly onFailure?: (address: string, problem: string) => void;
@@ -61,7 +61,7 @@ export function openTls(address: string, tls: ClientTls, ip?: string): ByteStrea
     // `secureContext` is missing from Bun's types, but Bun's `node:tls` passes it the same way.
     secureContext: tls.credentials.context.context,
     ALPNProtocols: ALPN_PROTOCOLS,
-    // The name that is sent to the server must not be an IP address.
+    // SNI does not allow IP addresses.
     serverName: isIP(certified) === 0 ? certified : undefined,
     // `serverCertificateError` verifies the certificate after the handshake instead.
     rejectUnauthorized: false,
@@ -131,8 +131,9 @@ export function serverCertificateError(
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return `the certificate does not match ${host}: ${describeValidHosts(leaf)}`;
-  // If the chain passed only RaftKV's own verification, require a subject alternative name. `checkServerIdentity` also
-  // accepts the common name, which `verifiedChain` does not check against name constraints.
+  // If `error` is set, only `verifiedChain` has accepted the chain, and it does not check the common name against name
+  // constraints. `checkServerIdentity` may have matched the common name, so also require a matching subject alternative
+  // name.
   if (error !== null && !isForHost(leaf, host))
     return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
   return allowedNamesViolation(leaf, tls.allowedNames) ?? tls.revoked?.revocationError(chain) ?? null;

@@ -1,4 +1,4 @@
-/** A gRPC client of one server. It connects with the first call, and again when a connection is lost. */
+/** A gRPC client for one server. It connects on the first call, and reconnects after losing the connection. */
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
@@ -10,9 +10,9 @@ import { GrpcError, STATUS } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 export interface GrpcClientOptions extends GrpcConnectionSettings {
-  /** Connects to the address, unless the client is given a connector. Default: without TLS. */
+  /** Opens the socket, by default in plaintext. Ignored if the client is constructed with a Connector. */
   readonly open?: (address: string) => ByteStream;
-  /** Returns metadata for all calls on a connection that has just been made to this address. */
+  /** Called for each new connection. Returns the metadata to attach to every call on that connection. */
   readonly metadata?: (address: string) => Metadata;
 }
 
@@ -22,10 +22,7 @@ export interface GrpcClientOptions extends GrpcConnectionSettings {
  */
 const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
 
-/**
- * Pauses after failed attempts to connect; each is twice as long as the last. They are short, so that a server that
- * was restarted gets the next heartbeat.
- */
+/** The delay after a failed dial. It is short, so that a restarted server receives the next heartbeat. */
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 80 };
 
 export class GrpcClient {
@@ -37,7 +34,6 @@ export class GrpcClient {
   #connection: ClientConnection | null = null;
   /** Cancels the connection attempt in progress. Null if there is none. */
   #cancelAttempt: (() => void) | null = null;
-  /** Why the last attempt has failed. */
   #lastDialError = "";
   #failedAttempts = 0;
   #backoffEndsAtMs = 0;
@@ -60,8 +56,8 @@ export class GrpcClient {
   }
 
   /**
-   * Begins a call. It waits for a connection that is being made; right after a failed attempt it ends with UNAVAILABLE.
-   * `path` is "/package.Service/Method".
+   * Starts a call to `path`, which is "/package.Service/Method". Without a connection, the call waits for a dial.
+   * During the backoff after a failed dial, it fails with UNAVAILABLE instead.
    */
   call(path: string, options: GrpcCallOptions, handler: ResponseHandler): ClientCall {
     const call = this.#connector.newCall(handler, options, this.#onTimeout);
@@ -75,14 +71,15 @@ export class GrpcClient {
   }
 
   /**
-   * Makes a unary call on the stream that its method has on this connection (../multiplexing.ts). Returns false if the caller must
-   * make an ordinary call instead: the request is large or would have to wait, or the server has not accepted such a stream.
+   * Sends a unary call on the method's shared stream (../multiplexing.ts). Returns false if the caller must make an
+   * ordinary call instead. That happens if the request is large or cannot be sent at once, or if the server has not
+   * accepted a shared stream.
    */
   multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
     return this.#connection?.multiplex(path, request, timeoutMs, done) ?? false;
   }
 
-  /** Connects without a call, unless there is a connection. */
+  /** Starts a dial if the client has no connection. */
   ensureConnected(): void {
     if (this.#connection === null) this.#connect();
   }
@@ -166,9 +163,9 @@ export class GrpcClient {
   }
 
   /**
-   * Tries a new connection when a call has timed out and nothing at all came since it was sent. After a network was
-   * interrupted, TCP sends again only after a pause that is as long as the interruption was; a new connection works at
-   * once. It replaces the old one when the first frame of the server arrives.
+   * Dials a new connection if nothing has been received since a timed-out call was sent. After a network outage, TCP's
+   * backoff can stall the old connection for as long as the outage lasted, but a new connection works at once. The old
+   * connection stays in use until the server responds on the new one.
    */
   #replaceSilentConnection(sentAtMs: number): void {
     if (this.#connection !== null && this.#connection.receivedAtMs < sentAtMs) this.#connect();

@@ -1,10 +1,13 @@
-/** What a client needs of its connections. The simulator has connections without sockets and HTTP/2. */
+/** The interfaces between GrpcClient and its connections. The simulator implements them without sockets or HTTP/2. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { Metadata } from "../metadata.ts";
 import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryCallback } from "./client-call.ts";
 
 export interface ConnectFailure {
-  /** "refused": no process listens, or it has closed the connection. "silent": nothing has answered. */
+  /**
+   * "refused" means that nothing listens, or that the server closed the connection. "silent" means that there was no
+   * response.
+   */
   readonly cause: "refused" | "silent" | "tls";
   readonly detail: string;
 }
@@ -12,7 +15,7 @@ export interface ConnectFailure {
 /** Called once, asynchronously: with null when the server's first frame has arrived, or else with the failure. */
 export type ConnectDone = (failure: ConnectFailure | null) => void;
 
-/** The client that makes its calls on a connection. */
+/** The metadata and callbacks that a GrpcClient registers with its connection. */
 export interface ConnectionOwner {
   /** Metadata attached to every call on the connection. */
   readonly metadata: Metadata;
@@ -25,7 +28,7 @@ export interface ConnectionOwner {
 }
 
 export interface ClientConnection {
-  /** The "host:port" that was called. */
+  /** The "host:port" that was dialed. */
   readonly address: string;
   /** Whether a call can start now. */
   readonly canOpen: boolean;
@@ -45,14 +48,14 @@ export interface ClientConnection {
   ping(): void;
   /** Refuses new calls, and closes when those in flight have ended. */
   drain(): void;
-  /** Ends the calls in flight. The server may have processed them. */
+  /** Closes the connection, and fails its in-flight calls. The server may already have processed those calls. */
   close(reason: string): void;
 }
 
 /** Makes the connections and calls of one client. */
 export interface Connector {
   nowMs(): number;
-  /** Calls `action` in a later turn. */
+  /** Runs `action` asynchronously. */
   defer(action: () => void): void;
   newCall(
     handler: ResponseHandler,

@@ -39,7 +39,10 @@ export class Multiplexer implements ResponseHandler {
   #wasAccepted = false;
   #isIdle = false;
   #nextId = 0;
-  /** One timer serves all calls. It is not cleared when they are answered, and fires no later than the earliest deadline. */
+  /**
+   * The deadline timer that all pending calls share. It fires no later than the earliest deadline, and keeps running
+   * when a call completes.
+   */
   #timer: ReturnType<typeof setTimeout> | undefined;
   #timerAtMs = Infinity;
 
@@ -61,14 +64,17 @@ export class Multiplexer implements ResponseHandler {
   }
 
   /**
-   * Whether to open a new stream: this one was accepted and then ended, for example by a proxy's timeout. A refused one
-   * is not retried.
+   * Whether the server accepted this stream and the stream has since ended, for example by a proxy's timeout. A stream
+   * that the server refused is never reopened.
    */
   get needsReplacement(): boolean {
     return this.#wasAccepted && this.#state === "ended";
   }
 
-  /** Makes a call if its request can leave at once. Otherwise returns false, and nothing was sent. */
+  /**
+   * Sends a unary call on the shared stream. Returns false, without sending anything, if the request cannot be written
+   * at once.
+   */
   call(request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
     if (this.#state !== "open") return false;
     const id = this.#nextId;
@@ -85,7 +91,7 @@ export class Multiplexer implements ResponseHandler {
     return true;
   }
 
-  /** Takes no more calls, and ends the stream when those in flight have ended. */
+  /** Refuses new calls, and closes the stream once the in-flight calls have ended. */
   close(): void {
     if (this.#state === "ended") return;
     this.#state = "closing";

@@ -1,4 +1,4 @@
-/** A client's connection with HTTP/2 over a socket. */
+/** Implements ClientConnection with HTTP/2 over a real socket. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import { Http2Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
@@ -35,7 +35,10 @@ export interface GrpcConnectionSettings {
 }
 
 const STREAM_WINDOW_BYTES = 1024 * 1024;
-/** A request above this size can hold up a PING: it takes half a second at 250 kbit/s. */
+/**
+ * A request above this size can delay a PING that is queued behind it. Sending this many bytes takes half a second at
+ * 250 kbit/s.
+ */
 const LARGE_REQUEST_BYTES = 16 * 1024;
 
 /** Clients need no memory budget, because they control how much they request. */
@@ -55,7 +58,7 @@ export class SocketConnection implements ClientConnection {
   /** The value of `receivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
   #receivedAtLastCallMs = -Infinity;
 
-  /** `timeoutMs`: how long the server may take for its first frame. */
+  /** `timeoutMs` limits the wait for the server's first frame. */
   constructor(
     socket: ByteStream,
     address: string,

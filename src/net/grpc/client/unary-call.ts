@@ -3,7 +3,7 @@ import type { GrpcClient } from "./client.ts";
 import type { OutgoingContent } from "../http2/stream.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
-/** Sends one framed message (message.ts) and waits for one. */
+/** Starts a unary call, and passes its result to `done`. `request` must already have gRPC's length prefix (message.ts). */
 export function sendUnaryRequest(
   client: GrpcClient,
   path: string,

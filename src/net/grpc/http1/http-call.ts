@@ -1,4 +1,4 @@
-/** A request over HTTP/2 that is not gRPC, from a browser or a health check, for example. */
+/** Serves HTTP/2 requests that are not gRPC, such as those of browsers and health checks. */
 import { EventEmitter } from "node:events";
 import { CHUNK_OVERHEAD_BYTES } from "./http1-request.ts";
 import { streamResponseBody, type HttpHandler } from "./http1.ts";
@@ -11,7 +11,7 @@ import type { ByteStream } from "../tcp-socket.ts";
 
 const NO_FIELDS: FixedFields = [];
 
-/** Answers the request when all of it has arrived. */
+/** Buffers one plain HTTP/2 request, passes it to the HTTP handler, and sends the response. */
 export class HttpCall extends EventEmitter implements StreamListener {
   readonly #connection: ByteStream;
   readonly #stream: Stream;

@@ -1,9 +1,10 @@
 /**
- * Reads one request of HTTP/1 (RFC 9112) from bytes that arrive in reads of any size. The body has a length, or comes in chunks:
+ * Parses one HTTP/1 request (RFC 9112) incrementally. The body either has a content-length or is chunked:
  *
  *   head  CRLF  ( size in hex  CRLF  bytes  CRLF )*  0  CRLF  trailers  CRLF
  *
- * As in Go, the lines of the head may end with a bare LF. Those of chunks may not: a proxy could see another end of the body there.
+ * As in Go, header lines may end with a bare LF. Lines in a chunked body must end with CRLF, because otherwise a proxy
+ * and this parser could disagree on where the body ends.
  */
 
 /** The limit on the request line and headers. It allows for tokens, and for cookies that other programs set for localhost. */
@@ -33,7 +34,10 @@ export interface Http1RequestHead {
 /** A malformed or oversized request. The connection must close, because the start of the next request cannot be found. */
 export class BadRequest extends Error {
   override readonly name = "BadRequest";
-  /** The HTTP status to respond with, or null to send nothing: an HTTP/2 client would misread the response as a frame. */
+  /**
+   * The HTTP status to respond with. Null if the request is not HTTP/1: then nothing is sent, because an HTTP/2 client
+   * would misread the response as a frame.
+   */
   readonly status: number | null;
 
   constructor(status: number | null, message: string) {
@@ -62,12 +66,15 @@ export class RequestReader {
     this.#maxBodyBytes = maxBodyBytes;
   }
 
-  /** Returns the body of a complete request, once. */
+  /** Returns the body of a complete request, and removes it from this reader. */
   takeBody(): Buffer {
     return Buffer.concat(this.#chunks.splice(0));
   }
 
-  /** Returns the bytes after the request; null if it is not complete. Throws BadRequest. */
+  /**
+   * Parses newly received bytes. Returns null while the request is incomplete, and otherwise the bytes that follow it.
+   * Throws BadRequest.
+   */
   read(arrived: Buffer): Buffer | null {
     const bytes = this.#partialLine.length === 0 ? arrived : Buffer.concat([this.#partialLine, arrived]);
     this.heldBytes += arrived.length + CHUNK_OVERHEAD_BYTES;
@@ -153,7 +160,7 @@ export class RequestReader {
 /** Matches a header line. Values exclude NUL, CR and LF, so that they can be forwarded over HTTP/2. */
 const HEADER_LINE_PATTERN = /^([\w!#$%&'*+.^`|~-]+):([^\0\r\n]*)$/;
 
-/** Returns the position of the LF of the first empty line after `start`; -1: it has not arrived. */
+/** Finds the empty line that ends the headers. Returns the offset of its LF, or -1 if it has not arrived yet. */
 function endOfHead(bytes: Buffer, start: number): number {
   for (let at = bytes.indexOf(LF, start); at !== -1; at = bytes.indexOf(LF, at + 1)) {
     const next = bytes[at + 1] === CR ? at + 2 : at + 1;
@@ -163,7 +170,7 @@ function endOfHead(bytes: Buffer, start: number): number {
 }
 
 function parseHead(text: string): Http1RequestHead {
-  // Some clients send an empty line after a body.
+  // Skip a leading empty line, which some clients send after the previous request's body.
   const [first = "", ...lines] = text.replace(/^\r?\n|\r?\n\r?$/g, "").split(/\r?\n/);
   const [, method, target, minor] = /^([A-Z]+) (\S+) HTTP\/1\.([01])$/.exec(first) ?? [];
   if (method === undefined || target === undefined) throw new BadRequest(null, "this is not HTTP/1");

@@ -19,11 +19,12 @@ export interface HttpRequest {
   readonly header: (name: string) => string | null;
   readonly body: Buffer;
   readonly connection: ByteStream;
-  /** Emits "close" when the client gives up, or has got the answer. */
+  /** Emits "close" when the response is complete or the client cancels the request. */
   readonly exchange: BodySink;
   /**
-   * Calls `listener`, now or later, if the client closes its sending side before it has the answer. Only HTTP/1 has this: there, a
-   * client that has given up looks like one that still reads.
+   * Calls `listener` if the client half-closes the connection before the response is complete, or has already done so.
+   * Only HTTP/1 requests have this hook, because HTTP/1 cannot distinguish a client that has disconnected from one that
+   * has only finished sending.
    */
   readonly onHangUp?: (listener: () => void) => void;
   /** Charges `bytes` to this request's memory account, or releases them if negative. */
@@ -53,7 +54,7 @@ export interface Http1Options {
   readonly closeAfter: (delayMs: number | null) => void;
 }
 
-/** One request and its answer. */
+/** The state of one HTTP request while it is being served. */
 class Exchange extends EventEmitter {
   destroyed = false;
   heldBytes = 0;
@@ -61,7 +62,7 @@ class Exchange extends EventEmitter {
   isStreaming = false;
 }
 
-/** Answers the requests of a connection, one after the other. */
+/** Serves the requests of one HTTP/1 connection, one at a time. */
 export class Http1Connection {
   readonly #socket: ByteStream;
   readonly #options: Http1Options;
@@ -123,7 +124,8 @@ export class Http1Connection {
   /** Closes the connection as soon as no request is arriving or being answered. */
   drain(): void {
     this.#isDraining = true;
-    // A client does not close its side of an unused connection, so `end` would not be enough.
+    // Destroy an idle socket. A graceful `end` would leave it half-open, because clients do not close their side of an
+    // idle connection.
     if (this.#exchange === null && this.#reader === null && !this.#hasEnded) this.#socket.destroy();
   }
 
@@ -188,7 +190,7 @@ export class Http1Connection {
     if (this.#isHalfClosedByClient && this.#exchange === null) this.#end();
   }
 
-  /** Resolves to whether the connection can take another request. */
+  /** Sends the response. Resolves to whether the connection stays open for another request. */
   async #answer(head: Http1RequestHead, response: Response, exchange: Exchange): Promise<boolean> {
     const isOpenEnded = response.headers.has("transfer-encoding");
     const wantsMore = head.isHttp10
@@ -269,7 +271,7 @@ function encodeResponseHead({ status, headers }: Response, more: readonly string
   return Buffer.from(`${lines.join("\r\n")}\r\n\r\n`, "latin1");
 }
 
-/** The reason phrases that scripts match on. node:http has the full list, but is slow to load. */
+/** Only the few HTTP reason phrases that users' scripts look for. node:http has the full list, but is slow to load. */
 const REASON_PHRASES: Readonly<Record<number, string>> = {
   200: "OK",
   400: "Bad Request",

@@ -43,13 +43,13 @@ const STREAM_OVERHEAD_BYTES = 1024;
 /** The size of an empty gRPC message. Smaller DATA frames count towards the flood limit. */
 const MIN_DATA_BYTES = 5;
 
-/** How long unsent bytes may take to leave after the connection was closed. */
+/** How long the socket stays open after the connection closes, to flush unsent bytes. */
 const LINGER_MS = 1000;
 
 export interface Http2ConnectionOptions extends LivenessOptions {
   readonly role: "server" | "client";
   readonly memory: MemoryBudget;
-  /** The fair scheduler for large reads and writes. Without it, the connection never yields. */
+  /** Shares the event loop among connections. If absent, large reads and writes never yield. */
   readonly turns?: TurnQueue;
   /** Called when the connection is closed because the peer misbehaved or holds too much memory. */
   readonly onDropped?: (reason: string) => void;
@@ -73,7 +73,7 @@ export class Http2Connection implements StreamOwner {
   readonly receiveWindow: ReceiveWindow;
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
-  /** The number of open streams for multiplexed calls that have no call in flight (client/multiplexer.ts). */
+  /** How many open streams are idle multiplexer streams (client/multiplexer.ts). */
   idleStreams = 0;
   readonly #socket: ByteStream;
   readonly #options: Http2ConnectionOptions;
@@ -88,7 +88,7 @@ export class Http2Connection implements StreamOwner {
   #hasPeerSettings = false;
   /** The highest accepted stream id. GOAWAY reports it, so that the client can safely retry later streams. */
   #lastAcceptedId = 0;
-  /** Bytes of the preface that have not arrived. */
+  /** How many bytes of the client's connection preface have not arrived yet. */
   #missingPreface: number;
   /** New streams are refused, and the connection closes when the last one has ended. */
   #isDraining = false;
@@ -99,7 +99,7 @@ export class Http2Connection implements StreamOwner {
     this.#socket = socket;
     this.#options = options;
     this.#streams = new StreamTable(isClient);
-    // Close with NO_ERROR: clients would read ENHANCE_YOUR_CALM as a refusal, yet some calls may have been processed.
+    // Not ENHANCE_YOUR_CALM: clients would assume that none of their calls had been processed.
     this.memory = options.memory.open((reason) => this.#drop(ERROR.none, reason));
     this.outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
       ended: (stream) => this.#endedLocally(stream),
@@ -221,7 +221,7 @@ export class Http2Connection implements StreamOwner {
 
   // Handling of incoming frames.
 
-  /** Returns where the bytes after the preface begin. */
+  /** Checks the connection preface, and returns the offset of the first byte after it. */
   #readPreface(bytes: Buffer): number {
     const at = PREFACE.length - this.#missingPreface;
     const byteLength = Math.min(this.#missingPreface, bytes.length);
@@ -443,7 +443,7 @@ export class Http2Connection implements StreamOwner {
     stream.isLocalEnded = true;
     this.#floodGuard.creditProgress();
     if (this.#options.role === "server" && !stream.isRemoteEnded) {
-      // The request was answered before it was complete, and the rest is not wanted (RFC 9113 §8.1).
+      // The response is complete, so tell the client to stop sending its request (RFC 9113 §8.1).
       this.outbox.frames.resetStream(stream.id, ERROR.none);
       this.#closeStream(stream, COMPLETE);
     } else {

@@ -1,9 +1,9 @@
 import { ConnectionError, ERROR } from "./frame.ts";
 
 /**
- * The burst size and the rate of a connection's limit on frames that carry no useful data, such as PING and RST_STREAM.
- * Handling one takes a few microseconds, so a flood within the limit takes a few percent of a core. A client that
- * cancels thousands of late calls stays below the limit.
+ * The rate limit, per connection, on frames that carry no useful data, such as PING and RST_STREAM. A frame takes a few
+ * microseconds to handle, so a flood within the limit costs a few percent of a core. The burst size lets a client
+ * cancel thousands of timed-out calls at once.
  */
 const MAX_BURST_FRAMES = 10_000;
 const MAX_FRAMES_PER_SECOND = 10_000;
@@ -21,7 +21,7 @@ const STREAM_UPDATES_PER_FRAME = 16;
 export const MIN_USEFUL_BYTES = 1024;
 
 /**
- * Limits the frames of a connection that cost us work and bring nothing: PING, SETTINGS, PRIORITY, resets, empty DATA
+ * Rate-limits the frames that cost CPU time but carry no useful data: PING, SETTINGS, PRIORITY, resets, empty DATA
  * and CONTINUATION, tiny window updates, frames for closed streams. Every client sends some; a flood of them is an
  * attack (CVE-2019-9512, 9515, 9517 and 9518, CVE-2023-44487, CVE-2024-27316, CVE-2025-8671).
  */
@@ -57,7 +57,7 @@ export class FloodGuard {
     this.count(streams / STREAM_UPDATES_PER_FRAME);
   }
 
-  /** Lowers the flood count after the connection has made real progress. */
+  /** Lowers the flood count. Call it when the connection has sent useful data or finished sending on a stream. */
   creditProgress(): void {
     this.#uselessFrames = Math.max(0, this.#uselessFrames - FRAME_CREDIT_PER_SEND);
   }

@@ -4,7 +4,7 @@ import { RecordReader } from "./record-reader.ts";
 const HTTP1_RESPONSE_MESSAGE =
   "the port answers with HTTP/1: check the address, and that any proxy forwards TCP or HTTP/2";
 
-/** Roughly the most that one `readSome` parses: a few hundred small calls. */
+/** One call of `readSome` parses about this many bytes at most, which is a few hundred small gRPC calls. */
 const MAX_PARSE_STEP_BYTES = 32 * 1024;
 
 /** Cuts the bytes of a connection into frames. */
@@ -17,8 +17,8 @@ export class FrameReader extends RecordReader {
   }
 
   /**
-   * Parses frames from `start` on, and returns where it stopped. Prefers a frame boundary, since a partial frame must
-   * be copied.
+   * Parses up to about MAX_PARSE_STEP_BYTES from `start`, and returns the offset at which it stopped. It stops at a
+   * frame boundary if possible, because a partial frame must be copied.
    */
   readSome(bytes: Buffer, start: number): number {
     let end = bytes.length;

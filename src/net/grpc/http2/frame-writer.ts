@@ -35,7 +35,7 @@ export class FrameWriter {
     return this.#length;
   }
 
-  /** Returns everything written since the last call. */
+  /** Returns the buffered frames, and empties the buffer. */
   take(): Buffer {
     const [bytes, length] = [this.#bytes, this.#length];
     const taken =
@@ -45,7 +45,10 @@ export class FrameWriter {
     return taken;
   }
 
-  /** Writes everything since the last call. Returns whether the socket could take all of it. */
+  /**
+   * Writes the buffered frames to the socket, and empties the buffer. Returns false if the socket had to queue some of
+   * the bytes.
+   */
   writeTo(socket: ByteStream): boolean {
     if (socket.writeCopy === undefined) return socket.write(this.take());
     const [bytes, length, pool] = [this.#bytes, this.#length, this.#pool];
@@ -136,7 +139,7 @@ export class FrameWriter {
 
   #copy(source: Uint8Array, at: number): void {
     const bytes = this.#bytes;
-    // Most header blocks have a byte or two, for which a loop is quicker than a call.
+    // Most HPACK header blocks are one or two bytes long. For so few bytes, a loop is faster than `set`.
     if (source.length > 16) bytes.set(source, at);
     else for (let n = 0; n < source.length; n++) bytes[at + n] = source[n] as number;
   }

@@ -66,7 +66,7 @@ export class StreamError extends Error {
   }
 }
 
-/** A frame, whose payload is `bytes[start..end)`. The bytes are those that the socket delivered. */
+/** A received frame. Its payload is `bytes[start..end)`, where `bytes` is usually the socket's read buffer. */
 export class Frame {
   readonly type: number;
   readonly flags: number;
@@ -104,7 +104,7 @@ export function hasFlag({ flags }: Frame, flag: number): boolean {
   return (flags & flag) !== 0;
 }
 
-/** Frame types that only make sense for a stream, and those that only make sense for the connection. */
+/** The frame types that require a non-zero stream id. */
 const STREAM_FRAMES: ReadonlySet<number> = new Set([
   FRAME.data,
   FRAME.headers,
@@ -116,7 +116,7 @@ const CONNECTION_FRAMES: ReadonlySet<number> = new Set([FRAME.settings, FRAME.pi
 
 const PRIORITY_BYTES = 5;
 
-/** Frame types whose payload has a fixed size. */
+/** The payload size of each fixed-size frame type. */
 const PAYLOAD_BYTES: ReadonlyMap<number, number> = new Map([
   [FRAME.priority, PRIORITY_BYTES],
   [FRAME.resetStream, 4],
@@ -146,7 +146,7 @@ export function withoutFramePadding(frame: Frame): Frame {
   return frame.with(bytes, start + 1, end - padding);
 }
 
-/** Returns a HEADERS frame without padding and without priority: what remains is its header block. */
+/** Strips the padding and the priority fields from a HEADERS frame, so that its payload is only the header block. */
 export function withoutPriority(frame: Frame): Frame {
   const content = withoutFramePadding(frame);
   if (!hasFlag(frame, FLAG.priority)) return content;

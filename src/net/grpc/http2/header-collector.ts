@@ -5,15 +5,15 @@ export const MAX_HEADER_LIST_BYTES = 16 * 1024;
 
 /** Joins a HEADERS frame and the CONTINUATION frames that follow it (RFC 9113 §4.3). */
 export class HeaderCollector {
-  /** The HEADERS frame with what has arrived of the header block. */
+  /** A HEADERS frame whose payload is the header block received so far. Null unless a CONTINUATION is expected. */
   #partialBlock: Frame | null = null;
 
-  /** The size of a block of which the last CONTINUATION has not arrived. */
+  /** The number of bytes buffered for an incomplete header block. */
   get partialBytes(): number {
     return this.#partialBlock?.byteLength ?? 0;
   }
 
-  /** Throws ConnectionError for a CONTINUATION that continues nothing, and for anything else within a header block. */
+  /** Throws ConnectionError if the frame is an unexpected CONTINUATION, or if it interrupts an incomplete header block. */
   checkOrder({ type, streamId }: Frame): void {
     const expectedId = this.#partialBlock?.streamId ?? null;
     if (expectedId !== (type === FRAME.continuation ? streamId : null)) {
@@ -21,7 +21,10 @@ export class HeaderCollector {
     }
   }
 
-  /** Adds a HEADERS or CONTINUATION frame. Returns the HEADERS frame with the whole header block if it is complete. */
+  /**
+   * Adds a HEADERS or CONTINUATION frame. Once the header block is complete, returns it as one HEADERS frame. Until
+   * then, returns null.
+   */
   add(frame: Frame): Frame | null {
     const block =
       this.#partialBlock === null ? withoutPriority(frame) : appendContinuation(this.#partialBlock, frame);

@@ -2,12 +2,13 @@ import type { ByteStream } from "../tcp-socket.ts";
 import type { Task, TurnQueue } from "../server/turn-queue.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 
-/** Handles frames from `start` on, for a few milliseconds at most. Returns where it has stopped. */
+/** Parses frames from `start` for a few milliseconds at most. Returns the offset of the first unparsed byte. */
 export type ParseFrames = (bytes: Buffer, start: number) => number;
 
 /**
- * Parses a connection's incoming bytes in slices, so that it cannot starve other connections. A socket delivers up to
- * half a megabyte at once, which can be 10,000 calls. The first slice is parsed at once, so a light client never waits.
+ * Parses a connection's incoming bytes in slices, so that a busy connection cannot starve other connections. One socket
+ * read can return half a megabyte, or 10,000 calls. The first slice is parsed immediately, so a client that sends
+ * little never waits.
  */
 export class Inbox implements Task {
   readonly #socket: ByteStream;

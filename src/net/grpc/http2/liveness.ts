@@ -1,5 +1,5 @@
 export interface LivenessOptions {
-  /** How long the peer may take until its first frame has arrived. Can be Infinity. */
+  /** The timeout for the peer's first frame. Infinity disables it. */
   readonly handshakeMs: number;
   /**
    * The keepalive interval. An idle peer gets a PING after this time, and is disconnected after the same time without a
@@ -8,7 +8,7 @@ export interface LivenessOptions {
   readonly silenceMs: number;
 }
 
-/** Notices a peer that is gone without having closed the connection. */
+/** Detects a dead peer with a handshake timeout and keepalive PINGs. */
 export class Liveness {
   readonly #keepaliveIntervalMs: number;
   readonly #ping: () => void;

@@ -10,15 +10,16 @@ const RESERVATION_TIMEOUT_MS = 500;
 
 /**
  * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
- * free: before a large request arrives, before it is served, and before a large response is produced.
+ * free: before a large request is received, before the handler runs, and before a large response is built.
  *
- * Unreserved memory is counted too: headers, small messages, and responses that already exist. Only this memory can
- * exhaust the budget, and only then are connections closed.
+ * Headers, small messages and already built responses are counted without a reservation, so they can exceed the budget.
+ * If they do, the connections that use the most memory are closed.
  */
 export class MemoryBudget {
   /**
-   * Memory for large requests in transit. Without this limit, clients interleave all their messages: 60 writes of 1 MiB
-   * would complete at the same moment, and keep a leader so busy that it is deposed.
+   * Limits the memory of large requests that are still being received. Without the limit, clients interleave their
+   * uploads, so 60 writes of 1 MiB can complete at the same moment. Such a burst keeps a leader busy long enough to
+   * lose its leadership.
    */
   readonly inboundRequests: MemorySemaphore;
   /** Memory for requests whose handlers are running. The limit is low, because a new write has to wait behind all of them. */
@@ -66,7 +67,10 @@ export class MemoryBudget {
     return 8 * this.#heldBytes > this.maxBytes;
   }
 
-  /** Opens the account of a connection. `close` must close the connection. */
+  /**
+   * Creates the memory account of a new connection. The budget calls `close` to drop that connection if it uses too
+   * much memory.
+   */
   open(close: (reason: string) => void): MemoryAccount {
     const account = new MemoryAccount(this, close);
     this.#accounts.add(account);
@@ -113,7 +117,7 @@ export class MemoryBudget {
     }, this.stallMs).unref();
   }
 
-  /** Closes those of `accounts` that hold most until the rest fits into `maxBytes`. */
+  /** Closes the connections of `accounts`, largest first, until the total memory in use is at most `maxBytes`. */
   #closeLargest(accounts: readonly MemoryAccount[], maxBytes: number, why: string): void {
     for (const account of accounts.toSorted((one, other) => other.heldBytes - one.heldBytes)) {
       if (this.#heldBytes <= maxBytes) return;

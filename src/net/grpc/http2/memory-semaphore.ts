@@ -4,8 +4,8 @@ import { remove } from "../../../base/remove.ts";
 const QUEUE_BYPASS_MAX_BYTES = 64 * 1024;
 
 /**
- * Clients that have reserved very little (QUEUE_BYPASS_MAX_BYTES) still get memory until the semaphore's `totalBytes` is
- * exceeded by this factor.
+ * Clients that bypass the queue (QUEUE_BYPASS_MAX_BYTES) are granted memory until the reserved total reaches this
+ * multiple of `totalBytes`.
  */
 const OVERCOMMIT_FACTOR = 1.5;
 
@@ -25,13 +25,16 @@ export interface SemaphoreLimits {
  * A fair semaphore of bytes. Clients reserve memory before they use it, and waiting clients are served round-robin.
  *
  * Example: the limits are 8 MiB in total and 4 MiB per client, and A and B hold 4 MiB each. C waits for 1 MiB until one
- * of them releases memory. D gets 10 KiB at once, because it is a light client.
+ * of them releases memory. D gets 10 KiB at once, because small reservations bypass the queue.
  */
 export class MemorySemaphore {
   readonly limits: SemaphoreLimits;
-  /** The bytes of private reservations, which count against their client's limit but not against the total. */
+  /** The reserved bytes that count against their client's limit, but not against `totalBytes`. */
   bytesExcludedFromTotal = 0;
-  /** The bytes reserved against `totalBytes`. This member and the following ones are internal to this file. */
+  /**
+   * The reserved bytes that count against `totalBytes`. Only the classes in this file should use this field and the
+   * fields below.
+   */
   reservedBytes = 0;
   waitingReservationCount = 0;
   /** The granted reservations that are checked for timeouts. Empty if the limits set no timeout. */
@@ -54,7 +57,7 @@ export class MemorySemaphore {
     this.#isGranting = false;
   }
 
-  /** Periodically checks granted reservations for timeouts, as long as others are waiting. */
+  /** Periodically checks the granted reservations for timeouts, as long as any reservation is waiting. */
   scheduleTimeoutCheck(): void {
     const { reservationTimeoutMs } = this.limits;
     if (
@@ -107,7 +110,10 @@ export class ClientMemoryQuota {
     return this.#waiting.length > 0;
   }
 
-  /** Grants waiting reservations beyond the limits while `mayGrant` returns true. They do not count against the total. */
+  /**
+   * Grants waiting reservations regardless of the limits, while `mayGrant` returns true. These reservations do not
+   * count against `totalBytes`.
+   */
   grantBeyondLimits(mayGrant: () => boolean): void {
     while (this.isWaiting && mayGrant()) {
       const claim = this.#waiting.shift();
@@ -143,8 +149,9 @@ export class ClientMemoryQuota {
 
 export class MemoryReservation {
   /**
-   * Returns whether the client has stopped reading this call. It is polled while other reservations wait. A stalled
-   * reservation is released, because its client may be waiting for another call that needs the memory.
+   * Returns whether the client has stopped reading the response for which this memory is reserved. Polled while other
+   * reservations wait. A stalled reservation is released to avoid a deadlock: the client may be waiting for another
+   * call that needs the memory.
    */
   isStalled: (() => boolean) | null = null;
   readonly #clientQuota: ClientMemoryQuota;
@@ -216,8 +223,8 @@ export class MemoryReservation {
   }
 
   /**
-   * Runs once per timeout period. Releases the reservation if its client has stopped reading. Otherwise, from the
-   * second period on, counts it only against its own client's limit.
+   * Runs once per `reservationTimeoutMs`. Releases the reservation if its client has stopped reading. A reservation
+   * that survives two checks stops counting against `totalBytes`.
    */
   checkTimeout(): void {
     if (this.isStalled?.() === true) this.release();

@@ -1,7 +1,7 @@
 /**
- * The sending half of a connection. Frames are gathered and leave in about one write per turn of the event loop: a write and
- * the wake-up of the peer cost more than the bytes. Data and trailers wait in the queue of their stream until the
- * peer's windows (RFC 9113 §5.2) and the socket accept them.
+ * The sending half of an HTTP/2 connection. Frames are batched into about one socket write per event loop turn, because
+ * each write costs a system call and wakes the peer. Data and trailers stay in their stream's queue until flow control
+ * (RFC 9113 §5.2) and the socket allow sending.
  */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { ByteStream } from "../tcp-socket.ts";
@@ -28,13 +28,13 @@ const ASSUMED_CHUNK_BYTES = 256 * 1024;
 /** The bytes that one stream may send before the next stream's turn, so that large responses do not hold up small ones. */
 const STREAM_QUANTUM_BYTES = 64 * 1024;
 
-/** How long a PING acknowledgement is delayed. This is harmless, because keepalive timeouts are seconds long. */
+/** How long `answerPing` delays an ack. It is far below any keepalive timeout. */
 const PING_ACK_DELAY_MS = 25;
 
 /**
- * The payload of the PING with which grpc-go estimates the bandwidth-delay product to size its window. If less than
- * half a window was sent within PING_ACK_DELAY_MS, the window is large enough, and the ack is delayed further. That
- * saves CPU time, because each ack wakes this process twice: for its timer, and for the next PING.
+ * The payload of the PING that grpc-go sends to decide whether to grow its window. If little data is flowing, the
+ * window need not grow, so the ack is delayed by another BANDWIDTH_PING_DELAY_MS. That saves CPU time, because each ack
+ * prompts grpc-go's next PING.
  */
 const GRPC_GO_BDP_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
 const BANDWIDTH_PING_DELAY_MS = 100;
@@ -47,10 +47,10 @@ const PING_PAYLOAD = Buffer.alloc(8);
  */
 const MAX_UNREAD_BYTES = 256 * 1024;
 
-/** A connection with this many buffered bytes is flushed early when the next response is for another connection. */
+/** The minimum of buffered bytes for which `trySendData` flushes a connection before the turn ends. */
 const EARLY_FLUSH_BYTES = 1024;
 
-/** Flushes the connection that buffered a response most recently. It is called when another connection buffers one. */
+/** Flushes the last connection that buffered a response. Called when a different connection buffers a response. */
 let flushLastSender: (() => void) | null = null;
 
 /** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
@@ -110,7 +110,7 @@ export class Outbox implements Task {
   #windowBytes = DEFAULT_WINDOW_BYTES;
   #isSending = false;
   #isFlushDue = false;
-  /** The payload of the PING that is not answered yet. */
+  /** The payload of the peer's PING whose ack is being delayed, or null. */
   #unackedPing: Buffer | null = null;
   /** The data bytes sent since the unacknowledged PING arrived. */
   #bytesSincePing = 0;
@@ -259,8 +259,8 @@ export class Outbox implements Task {
   }
 
   /**
-   * Answers a PING after a pause, or when the next one arrives. To measure the bandwidth, grpc-go sends a PING whenever it
-   * gets data and its last PING was answered. With prompt answers, that is a second write and read for every call.
+   * Acknowledges a PING after a delay, or when the next PING arrives. grpc-go sends a PING whenever it receives data
+   * and has no PING outstanding, so prompt acks would add a write and a read to every call.
    */
   answerPing(payload: Uint8Array): void {
     if (this.#unackedPing === null) setTimeout(() => this.#onPingAckTimer(), PING_ACK_DELAY_MS);
@@ -346,8 +346,8 @@ export class Outbox implements Task {
   }
 
   /**
-   * Acquires memory and CPU time for the stream's next chunk. If it returns false, the stream is rescheduled once it
-   * has them.
+   * Reserves memory and a time slice for the stream's next chunk. Returns false if the stream must wait, in which case
+   * it is rescheduled later.
    */
   #reserveForChunk(stream: Stream, { nextChunk, unproducedBytes, hasSentChunk }: OutgoingData): boolean {
     // Reserve memory only for a message's first chunk. Waiting for memory in the middle of a message could deadlock
@@ -453,8 +453,8 @@ export class Outbox implements Task {
   }
 
   /**
-   * Advances past a sent chunk. The stream keeps its memory reservation until the last chunk. Otherwise all streams
-   * would start their messages, and a peer that reads one at a time could wait for a stream that has no memory.
+   * Advances past a sent chunk. The stream keeps its memory reservation until the message is complete. Otherwise other
+   * streams could take the memory, and a peer that reads one message at a time would wait forever.
    */
   #finishChunk(stream: Stream, next: OutgoingData, byteLength: number): void {
     stream.chargeUnsentBytes(-byteLength);

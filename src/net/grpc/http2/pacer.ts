@@ -1,24 +1,24 @@
 /**
- * Sends large messages no faster than the peer reads them, and detects whether it reads at all. The socket reveals
- * neither: the kernel buffers megabytes, and TCP fills the queue of a slow link, where other connections' heartbeats
- * then wait for seconds.
+ * Sends large messages no faster than the peer reads them, and detects a peer that has stopped reading. Socket
+ * backpressure is not enough, because the kernel buffers megabytes. TCP also fills the queue of a slow link, which
+ * delays the heartbeats of other connections by seconds.
  *
  * A large message is sent in bursts, each followed by a PING. An HTTP/2 peer acknowledges a PING once it has read all
  * earlier bytes.
  *
  *   DATA DATA ... DATA PING -------------------> ack
- *   |<---- TARGET_BURST_MS ----->|<---- round trip ---->|
+ *   |<- TARGET_BURST_MS ->|<---- round trip ---->|
  *
- * The acks give the bandwidth. The window limits the bytes in flight to what the link carries in a round trip plus
- * TARGET_BURST_MS. The round-trip time is measured by a probe: a PING while nothing is in flight.
+ * The timing of the acks gives the bandwidth. A send window limits the bytes in flight to what the link carries in a
+ * round trip plus TARGET_BURST_MS. The round-trip time is measured by a probe: a PING sent while no data is in flight.
  *
  * Example: at 1 MB/s with a round trip of 20 ms, the window settles at 60 KB and a burst at 40 KB, so a heartbeat waits
  * about 40 ms.
  *
- * When acks suddenly come late, either the bandwidth has dropped or the latency has risen. The window shrinks in both
- * cases, and probes follow as soon as it is small. If two probes are just as late, the cause is latency, and the window
- * is restored. On a saturated link, probes are RTT_PROBE_INTERVAL_MS apart, because frequent ones would mistake other senders'
- * queues for latency.
+ * When acks suddenly come late, either the bandwidth has dropped or the latency has risen. The pacer first shrinks the
+ * window, and then sends probes. If two probes are as late as the acks, the cause is latency, and the window is
+ * restored. On a saturated link, probes are RTT_PROBE_INTERVAL_MS apart, because frequent probes would mistake other
+ * senders' queued data for latency.
  *
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
  */
@@ -75,7 +75,7 @@ const SLOW_LINK_SAMPLE_MS = 2000;
 export interface PaceListener {
   /** Called when the peer has read more of a large message. */
   progressed?(): void;
-  /** Called again and again while the link is slow. */
+  /** Called periodically with the measured throughput, as long as the link is slow. */
   slow(bytesPerSecond: number): void;
 }
 
@@ -101,7 +101,10 @@ interface Burst {
 interface AckDelaySpike {
   /** The latency of the most recent late ack. */
   ackLatencyMs: number;
-  /** The window before the episode, which is restored if the cause turns out to be latency. */
+  /**
+   * The send window before the acks became late. It is restored if the cause turns out to be higher latency rather than
+   * lower bandwidth.
+   */
   readonly windowBytesBefore: number;
   /**
    * How many round-trip probes, sent with no data in flight, were as slow as the late ack. Such probes show that
@@ -129,17 +132,20 @@ export class Pacer {
   /** The window size estimated from the previous PING ack. */
   #lastWindowEstimate = Infinity;
   /**
-   * The estimated round-trip time. It is the minimum of the last two measuring PINGs and of all later acks, because any
-   * single PING may queue behind other traffic.
+   * The estimated round-trip time: the lowest latency among the last two round-trip probes and all PINGs since. The
+   * minimum is used because any single PING may be delayed by other traffic.
    */
   #roundTripMs = 0;
   #lastRttProbe = { ms: Infinity, atMs: -Infinity };
   /**
-   * The state of the round-trip probe. When it is "due", data is held back until nothing is in flight and the probe has
-   * returned.
+   * The state of the PING that measures the round-trip time. "due" means that the PING is sent once all data in flight
+   * is acknowledged. No new burst starts until the state returns to "none".
    */
   #rttProbeState: "none" | "due" | "sent" = "none";
-  /** When the last late ack arrived, or -Infinity if the link's queue has been empty since. */
+  /**
+   * When the last late PING ack arrived. A very fast ack resets this to -Infinity, because it shows that the link is no
+   * longer congested.
+   */
   #lastLateAckAtMs = -Infinity;
   /**
    * The current episode of late PING acks. It is kept until new round-trip measurements show whether bandwidth or
@@ -157,7 +163,7 @@ export class Pacer {
     this.#nowMs = nowMs;
   }
 
-  /** Whether all data must wait for `resume`. */
+  /** Whether sending must pause until the pacer calls `PacedLink.resume`. */
   get isFull(): boolean {
     if (this.#burst !== null) return false;
     if (this.#rttProbeState !== "none") return true;
@@ -213,7 +219,10 @@ export class Pacer {
     return this.#burst.startOffset + this.#burst.maxBytes - this.sentBytes;
   }
 
-  /** Returns whether a small message may be sent whole right now, without `allowedFrameBytes`. That requires that no burst is in flight. */
+  /**
+   * Returns whether a message may bypass pacing and be sent whole right now. The message must be small, and all paced
+   * data must be acknowledged.
+   */
   canSendUnpaced(byteLength: number): boolean {
     return this.#burst === null && this.sentBytes === this.#ackedBytes && this.#mayBypassPacing(byteLength);
   }
@@ -229,7 +238,7 @@ export class Pacer {
     return unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES);
   }
 
-  /** Called after each DATA frame. `isComplete`: it ends its message. */
+  /** Records a sent DATA frame, and sends a PING if one is due. `isComplete` is true for the last frame of a message. */
   sent(byteLength: number, isComplete: boolean): void {
     const burst = this.#burst;
     if (burst === null) return void (this.#unpacedBytes += byteLength);

@@ -1,4 +1,4 @@
-/** Decides how much the peer of a connection may send (RFC 9113 §5.2). */
+/** Receive-side flow control for an HTTP/2 connection (RFC 9113 §5.2). */
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
 import { DEFAULT_WINDOW_BYTES, SETTING } from "./settings.ts";
@@ -7,22 +7,29 @@ import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
 
 /**
- * The connection-level receive windows, for untrusted clients and for trusted peers. They are replenished as data
- * arrives, so they only limit what a peer can send before it learns that its stream windows have shrunk.
+ * The connection-level receive windows for untrusted clients and for trusted peers. They are replenished as soon as
+ * data arrives, so backpressure comes from the stream windows. These sizes only bound the data that is already in
+ * flight when the stream windows shrink.
  */
 const CLIENT_CONNECTION_WINDOW = 1024 * 1024;
 const TRUSTED_CONNECTION_WINDOW = 16 * 1024 * 1024;
 
-/** A client gets a WINDOW_UPDATE after this many bytes. During a slow upload, nothing else shows it that the server is alive. */
+/**
+ * The server sends a WINDOW_UPDATE each time it has received this many bytes from a client. During a slow upload, these
+ * updates are the client's only sign that the server is alive.
+ */
 const WINDOW_UPDATE_THRESHOLD_BYTES = 64 * 1024;
 
 /**
- * The stream window on priority connections from other members. A batch of entries that does not fit costs another
- * round trip.
+ * The stream window on connections from other members. It is large because a batch of log entries that exceeds the
+ * window needs an extra round trip.
  */
 const PRIORITY_STREAM_WINDOW_BYTES = 2 * 1024 * 1024;
 
-/** The stream window while a connection holds a lot of memory. Otherwise 1,000 calls could send 64 MiB without flow control. */
+/**
+ * The reduced stream window of a connection that uses too much memory. With the default window, 1,000 calls could send
+ * 64 MiB before flow control stops them.
+ */
 const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 
 /** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
@@ -32,7 +39,7 @@ const LOW_MEMORY_THRESHOLD_BYTES = 128 * 1024;
 /** The baseline memory of an open stream, which smaller windows cannot reduce. */
 const IDLE_STREAM_BYTES = 2048;
 
-/** The minimum memory reservation, which keeps small messages from holding thousands of reservations at once. */
+/** Smaller reservations are rounded up to this size, so that a quota cannot be split into thousands of tiny reservations. */
 const MIN_RESERVATION_BYTES = 16 * 1024;
 
 export class ReceiveWindow {
@@ -65,7 +72,10 @@ export class ReceiveWindow {
     this.#isClient = isClient;
   }
 
-  /** Called for each DATA frame, before it is handled, and with 0 when the connection begins. */
+  /**
+   * Accounts for an incoming DATA frame before it is handled, and adjusts the windows. A new connection calls this with
+   * 0 to announce its initial window.
+   */
   received(byteLength: number): void {
     const isTrusted = this.#isClient || this.#memory.hasPriority;
     const heldBytes = isTrusted ? 0 : this.#memory.heldBytes - this.#streams.size * IDLE_STREAM_BYTES;
@@ -88,7 +98,7 @@ export class ReceiveWindow {
     this.#outbox.flushSoon();
   }
 
-  /** Reserves memory for a message that exceeds its stream's window, and opens the window once that is granted. */
+  /** Reserves memory for a message that exceeds its stream's window. Opens the window once the memory is granted. */
   reserveForMessage(stream: Stream): void {
     if (this.#memory.hasPriority) return stream.openWindow(stream.missingBytes);
     if (stream.inboundMemory?.isGranted === false) return;

@@ -5,9 +5,9 @@
 const MIN_CAPACITY_BYTES = 256;
 
 /**
- * Splits a byte stream into records: HTTP/2 frames or gRPC messages. Each begins with a fixed-size header that gives
- * its length. Unless memory was reserved for it, a partial record takes at most twice the bytes received, whatever
- * length it announces.
+ * Splits a byte stream into records: HTTP/2 frames or gRPC messages. Each record begins with a fixed-size header that
+ * gives its length. The length is not trusted for allocation unless memory was reserved: a partial record's buffer
+ * grows to at most twice the bytes received.
  */
 export abstract class RecordReader {
   readonly #headerBytes: number;

@@ -9,7 +9,7 @@ export interface RequestHead {
   readonly fields: readonly HeaderField[];
 }
 
-/** Throws StreamError for a request that HTTP/2 calls malformed (RFC 9113 §8.3.1). */
+/** Parses a request's pseudo-headers. Throws StreamError if the request is malformed (RFC 9113 §8.3.1). */
 export function requestHead(fields: readonly HeaderField[]): RequestHead {
   let method: string | null = null;
   let scheme: string | null = null;
@@ -32,13 +32,13 @@ export function requestHead(fields: readonly HeaderField[]): RequestHead {
   return { method, path, fields };
 }
 
-/** Returns the value of a field that may occur once. */
+/** Returns the field's value. Throws if the field is a duplicate, which is the case when `earlier` is not null. */
 function uniqueValue({ name, value }: HeaderField, earlier: string | null): string {
   if (earlier !== null) throw malformed(`${name} occurs twice`);
   return value;
 }
 
-/** Checks headers that came after the first ones. */
+/** Throws StreamError if a request's trailers are malformed. */
 export function checkTrailers(fields: readonly HeaderField[], isLast: boolean): void {
   if (!isLast) throw malformed("trailers that do not end the stream");
   if (fields.some(({ isPseudo }) => isPseudo)) throw malformed("a pseudo-header field among trailers");

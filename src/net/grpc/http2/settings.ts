@@ -68,7 +68,7 @@ export function applySettings(settings: PeerSettings, payload: Buffer): void {
         settings.maxFrameBytes = value;
         break;
       default:
-      // Others are advisory or unknown, and ignored (RFC 9113 §6.5.2).
+      // Ignore advisory and unknown settings (RFC 9113 §6.5.2).
     }
   }
 }

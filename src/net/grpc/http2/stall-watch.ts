@@ -1,11 +1,15 @@
 /**
- * Breaks flow-control deadlocks with senders that cannot finish one request while another waits for its window. HAProxy
- * reads all streams of a client from one buffer, so a request that has reserved memory can be stuck behind one that has
- * none.
+ * Breaks flow-control deadlocks between the uploads of one connection. A large request gets its window only after it
+ * has reserved memory. HAProxy forwards all streams of a client from one buffer, so a request that has memory can be
+ * stuck behind a request that is waiting for memory.
  *
- * A connection is stalled if some requests wait for memory, no data arrives for those that have it, and the peer has
- * acknowledged a PING, so it knows its windows. Each stall doubles what the connection may reserve, until it is idle
- * again. If the budget does not allow that, the waiting requests are refused so that the others can finish.
+ * A connection is stalled when all of these hold:
+ * - Some requests are waiting for memory.
+ * - No data arrives for the requests that have memory.
+ * - The peer has acknowledged a PING, so it has seen all window updates.
+ *
+ * Each stall doubles the memory that the connection may reserve, until the connection is idle again. If the budget is
+ * too small for that, the waiting requests are refused so that the remaining requests can finish.
  *
  * Example: request A holds the connection's whole 1 MiB, but the proxy must send B first. The stall raises the
  * allowance to 2 MiB, B gets its window, and both complete.
@@ -27,8 +31,8 @@ const MAX_PING_CHECKS = 100;
 const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
 
 /**
- * A deadlocked connection gets extra memory only while the extra memory of other connections is below this fraction of
- * the budget. So at least one connection can get enough to finish its uploads.
+ * A deadlocked connection gets extra memory only while all other connections together hold less than this fraction of
+ * the budget as extra memory. Otherwise many connections could each get a part, and none enough to finish its uploads.
  */
 const MAX_OTHERS_MEMORY_FRACTION = 1 / 4;
 
@@ -40,13 +44,13 @@ interface NoDataPeriod {
   checkCount: number;
   isPingAnswered: boolean;
   isStall: boolean;
-  /** The total memory reserved outside the semaphore's shared limit at the last check. `sinceMs` is when it last changed. */
+  /** The value of `MemorySemaphore.bytesExcludedFromTotal` at the last check. `sinceMs` is when that value last changed. */
   bytesExcludedFromTotal: number;
   sinceMs: number;
 }
 
 export class StallWatch {
-  /** Called when requests are refused. */
+  /** Called when waiting requests are refused to break a deadlock. */
   onRefused: ((reason: string) => void) | null = null;
   readonly #memory: MemoryAccount;
   readonly #clientQuota: ClientMemoryQuota;
@@ -106,7 +110,10 @@ export class StallWatch {
     }, CHECK_INTERVAL_MS).unref();
   }
 
-  /** Advances the stall detection. Returns false to stop polling, when no data is expected from the peer or nothing waits. */
+  /**
+   * Runs one round of stall detection. Returns false if polling can stop, because no request waits for memory or no
+   * data is expected from the peer.
+   */
   #check(): boolean {
     const silence = this.#noDataPeriod;
     if (!this.#clientQuota.isWaiting) return false;

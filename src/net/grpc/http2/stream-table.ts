@@ -5,10 +5,7 @@ import type { Stream } from "./stream.ts";
 /** Ids have 31 bits. The client replaces a connection that has used them up, which takes a billion calls. */
 export const MAX_STREAM_ID = 2 ** 31 - 1;
 
-/**
- * The streams of a connection. Each side numbers the streams that it opens upwards: the client with odd ids, the
- * server, which opens none here, with even ones (RFC 9113 §5.1.1).
- */
+/** The streams of one connection. Only the client opens streams, with increasing odd ids (RFC 9113 §5.1.1). */
 export class StreamTable {
   /** The open streams, sorted by id. */
   readonly #openStreams: Stream[] = [];
@@ -56,7 +53,7 @@ export class StreamTable {
     return id;
   }
 
-  /** Notes that the peer opens a stream. Throws ConnectionError if it may not use this id. */
+  /** Records the id of a stream that the peer opens. Throws ConnectionError if the id is not allowed. */
   takePeerId(id: number): void {
     if (this.#isClient || id % 2 === 0) throw new ConnectionError(ERROR.protocol, `HEADERS for stream ${id}`);
     if (id === this.#lastPeerId) {
@@ -72,7 +69,10 @@ export class StreamTable {
     this.#openStreams.push(stream);
   }
 
-  /** Removes a stream that is closed. If its handler still works, `releaseClosedSlot` must follow. */
+  /**
+   * Removes a closed stream. If its handler is still running, the stream counts against the limit until
+   * `releaseClosedSlot` is called.
+   */
   remove(stream: Stream): void {
     if (this.#openStreams[0] === stream) this.#openStreams.shift();
     else this.#openStreams.splice(this.#indexOf(stream.id), 1);

@@ -56,13 +56,13 @@ export interface OutgoingTrailers {
   readonly others: readonly HeaderField[];
 }
 
-/** Bytes of messages, summed over any number of streams. */
+/** Counters of message bytes, which several streams may share. */
 export interface Traffic {
   sentBytes: number;
   receivedBytes: number;
 }
 
-/** Whole messages, summed over any number of streams. */
+/** Counters of complete messages, which several streams may share. */
 export interface MessageCounts {
   sent: number;
   received: number;
@@ -165,8 +165,8 @@ export class Stream {
   }
 
   /**
-   * Copies both parts into one DATA frame if it can be sent without queueing, and returns whether it did. Triggers no
-   * `drained`.
+   * Sends `head` and `rest` as one DATA frame, bypassing the stream's queue. Returns false if that is not possible
+   * right now. The listener's `drained` is not called.
    */
   sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.trySendData(this, head, rest);
@@ -186,14 +186,14 @@ export class Stream {
     });
   }
 
-  /** Ends our side of the stream with headers. */
+  /** Sends the trailers after any queued data, and ends this side of the stream. */
   sendTrailers(fixed: FixedFields, others: readonly HeaderField[] = []): void {
     if (this.isClosed) return;
     if (this.queue.length === 0 && this.#owner.outbox.canSendNow) this.sendHeaders(fixed, others, true);
     else this.#queue({ kind: "trailers", fixed, others });
   }
 
-  /** Replenishes the receive window. The peer stops sending until this is called, which bounds the memory of a busy listener. */
+  /** Replenishes the receive window. A busy listener applies backpressure by delaying this call. */
   replenishWindow(): void {
     // Send a WINDOW_UPDATE only once half the window is used, because one per small message would be too costly.
     const { streamWindowBytes } = this.#owner.receiveWindow;
@@ -220,7 +220,10 @@ export class Stream {
     return this.outboundMemory;
   }
 
-  /** Reserves memory for an outgoing message. It is released if the peer stops reading this stream while others wait. */
+  /**
+   * Reserves memory for an outgoing message. The reservation is released early if the peer stops reading this stream
+   * while other calls wait for memory.
+   */
   reserveOutbound(bytes: number, onGranted: () => void): MemoryReservation {
     const claim = this.memory.outboundResponses.reserve(bytes, onGranted);
     let seenFrames = -1;
@@ -272,9 +275,9 @@ export class Stream {
   }
 
   /**
-   * Announces a handler that works on the request until `finishWork`. Until then the stream counts against the limits of
-   * its connection, also after a reset: otherwise a client could start any number of handlers by resetting each request
-   * at once (CVE-2023-44487).
+   * Marks the request's handler as running, until `finishWork`. Meanwhile the stream counts against its connection's
+   * limits, even after a reset. Otherwise a client could start unlimited handlers by resetting each request at once
+   * (CVE-2023-44487).
    */
   beginWork(): void {
     this.isBusy = true;

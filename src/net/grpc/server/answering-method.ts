@@ -14,12 +14,16 @@ const MAX_IN_FLIGHT = 1000;
 
 const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
-/** Resolves to the answer. A rejection with GrpcError ends the call; any other one is a bug, and ends the process. */
+/**
+ * Handles one request, and resolves to its response. Rejecting with a GrpcError fails the call. Any other rejection is
+ * a bug, and ends the process.
+ */
 export type ServeMessage = (request: Buffer) => Promise<Buffer>;
 
 /**
- * Returns a method that serves each message as if it were a call of its own, and answers in order. `begin` is called for each
- * stream. It may end the stream later with `fail`, which takes what ServeMessage rejects with.
+ * Returns a streaming method that handles each message as a separate request, and responds in request order. `begin` is
+ * called once per stream, and returns the stream's message handler. Calling `fail` ends the stream as if that handler
+ * had rejected.
  */
 export function requestResponseStream(
   begin: (call: ServerCall, fail: (error: unknown) => void) => ServeMessage,
@@ -77,7 +81,10 @@ class RequestResponseHandler implements CallHandler, Task {
     this.#startQueuedRequests(true);
   }
 
-  /** Starts queued requests while the client keeps reading responses. Reopens its window only when all have been started. */
+  /**
+   * Starts queued requests as long as the client keeps reading responses. The receive window is reopened only after all
+   * queued requests have started.
+   */
   #startQueuedRequests(isOwnTurn: boolean): void {
     const call = this.#call;
     for (let hasTime = isOwnTurn; !call.isOver && !this.#isQueued; hasTime = false) {

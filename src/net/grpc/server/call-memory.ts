@@ -1,10 +1,10 @@
-/** The share that one call has of its server's memory budget (../README.md). */
+/** Manages the reservations that one call holds in its server's MemoryBudget. */
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import type { GzipRequests } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 
 /**
- * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.serving`, which
+ * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.runningHandlers`, which
  * allows 4 MiB per connection and at most 12 MiB in total. So at most 1,024 calls run per connection, and 3,072 in total.
  */
 export const CALL_OVERHEAD_BYTES = 4096;
@@ -58,8 +58,8 @@ export class CallMemory {
   }
 
   /**
-   * Resolves when memory for building a large response is reserved, or the call is over. It is held until the response
-   * is sent.
+   * Reserves memory for building a large response, and holds the reservation until the response is sent. Resolves when
+   * the memory is granted or the call ends.
    */
   waitForResponseMemory(bytes: number): Promise<void> {
     return new Promise((resolve) => {
@@ -73,8 +73,8 @@ export class CallMemory {
    * Reserves `bytes` for a proxied response until the call closes. Returns false if the caller must wait with
    * `waitForResponseMemory`.
    *
-   * The handler's reservation is resized to cover `keptBytes`. From now on it counts only against this client's limit,
-   * because a slow client can prolong the call.
+   * Also resizes the handler's reservation to the call's overhead plus `keptBytes`. That reservation then counts only
+   * against this client's limit, so that a client that reads slowly does not block other clients.
    */
   reserveProxiedResponse(bytes: number, keptBytes: number): boolean {
     if (this.#isOver) return false;
@@ -104,7 +104,8 @@ export class CallMemory {
   handlerFinished(hasLongMessage: boolean): void {
     const { unsentBytes, keepsOutboundMemory } = this.#stream;
     if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemory) return this.releaseHandlerMemory();
-    // Unread responses count against this client's limit, so it cannot request more without reading.
+    // Count the unread response against this client's limit, so that a client that stops reading cannot keep starting
+    // calls.
     this.#handlerReservation?.excludeFromTotal();
     this.#handlerReservation?.resize(unsentBytes);
   }

@@ -10,8 +10,8 @@ export class CallRecord {
   receivedBytes = 0;
   sentBytes = 0;
   /**
-   * Called with each increase of `sentBytes`. If the client abandons a long message, it is called with minus the unsent
-   * bytes.
+   * Called with each change of `sentBytes`. The change is negative if the client cancels the call before a long message
+   * has been sent completely.
    */
   onBytesSent: ((bytes: number) => void) | null = null;
   /** How many times this call's work has yielded to other calls. */

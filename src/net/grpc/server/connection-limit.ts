@@ -1,15 +1,16 @@
 /**
- * Limits the connections of several ports together.
+ * Enforces one connection limit across several ports.
  *
- * Beyond the limit, each port still accepts a few spare connections, because only its first request shows whether a connection is
- * that of a member or a probe. A spare connection serves no calls of clients. It is evicted for a newer one, unless a member uses it.
+ * Members and health checks must get through even at the limit, but they can be recognised only by their first request.
+ * So each port accepts a few spare connections beyond the limit, and refuses ordinary client calls on them. When the
+ * spare slots are full, the oldest spare connection that no member uses is closed.
  */
 import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
- * Classifies a call on a connection accepted beyond the connection limit. Only calls of members and health checks
- * ("probe") are served there, and a member's connection is never evicted.
+ * The kind of caller on a connection that was accepted beyond the connection limit. Such a connection serves only
+ * members and health checks ("probe"). A member's connection is never evicted.
  */
 export type CallerClass = "member" | "probe" | "client";
 
@@ -20,7 +21,7 @@ export class ConnectionLimit {
   readonly #maxOverLimitConnections: number;
   readonly #ports = new Set<PortConnections>();
   readonly #sockets = new Set<ByteStream>();
-  /** The candidates for eviction at the connection limit, oldest first. One is closed only if TLS has not admitted its client. */
+  /** The connections that `#closeOldestTlsRejected` has not examined yet, oldest first. */
   readonly #tlsUncheckedSockets = new Set<ByteStream>();
 
   /**
@@ -62,8 +63,8 @@ export class ConnectionLimit {
   }
 
   /**
-   * Closes the oldest connection whose client TLS has not admitted, so that clients without a certificate cannot fill
-   * the connection limit. Returns false if there is none.
+   * Closes the oldest connection that has not passed the port's TLS checks, so that clients without a certificate
+   * cannot use up the connection limit. Returns false if there is no such connection.
    */
   #closeOldestTlsRejected(): boolean {
     for (const socket of this.#tlsUncheckedSockets) {
@@ -92,7 +93,10 @@ export class PortConnections {
     return `too many connections: the limit is ${this.limit.max}, and depends on the limit of open files (ulimit -n)`;
   }
 
-  /** Admits a new connection, as a spare one if the limit is reached. Returns false if it had to be closed. */
+  /**
+   * Admits a new connection. If the limit is reached, the connection gets one of the port's spare slots. Returns false
+   * if the connection had to be closed.
+   */
   admit(socket: ByteStream): boolean {
     if (this.limit.add(socket)) return true;
     this.#overLimitConnections.set(socket, false);

@@ -35,7 +35,7 @@ export class GzipRequests implements Handler {
   #hasEnded = false;
   #isClosed = false;
 
-  /** `fail` gets the errors that cannot be thrown, because they happen in a later turn. */
+  /** `fail` is called with errors that occur asynchronously, such as a failed decompression. */
   constructor(stream: Stream, maxMessageBytes: number, handler: Handler, fail: (error: GrpcError) => void) {
     this.#stream = stream;
     this.#maxMessageBytes = maxMessageBytes;

@@ -7,7 +7,7 @@ import { withReverseConnections } from "./offered-connection.ts";
 import { isSocketPath, listenTcp, type ByteStream } from "../tcp-socket.ts";
 import { listenTls, type ServerTls } from "../tls/tls-port.ts";
 
-/** The ports of a server, and the connections that came in there. */
+/** A server's listening sockets, and the connections that they have accepted. */
 export class Listener {
   readonly #admission: PortConnections;
   readonly #tls: ServerTls | null;
@@ -49,7 +49,7 @@ export class Listener {
     return chosen;
   }
 
-  /** Accepts no new connections. Open ones stay. */
+  /** Stops listening. Existing connections stay open. */
   close(): void {
     this.#admission.limit.removePort(this.#admission);
     for (const listener of this.#ports.splice(0)) listener.stop();

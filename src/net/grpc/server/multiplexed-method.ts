@@ -7,8 +7,8 @@ import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
 
 /**
- * Serves one request, and calls `answer` once, now or later. `stream` has the metadata of all requests. It may have been open for
- * days, so the caller's rights must be checked again.
+ * Serves one multiplexed request, and calls `answer` exactly once. The request's metadata comes from the shared
+ * `stream`. That stream may have been open for days, so check the caller's permissions for every request.
  */
 export type ServeMultiplexed = (
   request: Buffer,

@@ -18,12 +18,15 @@ export function openReverseConnection(address: string, ip: string, text: string)
   return connection;
 }
 
-/** Registers `take` for the reverse connections that arrive at a plaintext port. `take` must close them. */
+/** Registers `take` as the handler for reverse connections on a plaintext port. The handler is responsible for closing them. */
 export function acceptReverseConnections(port: number, take: ReverseConnectionHandler): void {
   handlersByPort.set(port, take);
 }
 
-/** Adds detection of reverse connections to a socket handler. A fragmented preamble is missed, and its sender retries later. */
+/**
+ * Wraps a socket handler so that it detects reverse connections by their preamble. A preamble that is split across
+ * reads is not detected; the sender then retries later.
+ */
 export function withReverseConnections(plain: SocketHandler<TcpSocket>): SocketHandler<TcpSocket> {
   return {
     ...plain,

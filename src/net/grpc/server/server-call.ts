@@ -29,14 +29,14 @@ import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
 
 /**
- * Starts serving a call, and returns the handler for its messages. After `ServerCall.beginWork`, `end` or `fail` must
- * follow even if the call is cancelled, because it counts against its connection's limits until then.
+ * Starts serving a call, and returns the handler for its messages. A method that calls `ServerCall.beginWork` must
+ * later call `end` or `fail`, even if the client cancels. Until then, the call counts against its connection's limits.
  */
 export type Method = (call: ServerCall) => CallHandler;
 
 /** Receives a call's events. `message` and `ended` may throw GrpcError, which ends the call with its status. */
 export interface CallHandler extends MessageReceiver {
-  /** Whether the call has one request and one answer, and so ends by itself. */
+  /** Whether the call is unary. A draining server waits longer for unary calls than for streams, which may never end. */
   readonly isUnary?: boolean;
   /** Called after the client's last message. */
   ended(): void;
@@ -72,15 +72,15 @@ const OK_TRAILERS: FixedFields = [new HeaderField("grpc-status", "0")];
 const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
 
 /**
- * Spreads error responses over turns of the event loop. A call queued here still counts against its connection's limit.
- * Otherwise 141 KB of calls to an unknown method would stall a leader for seconds.
+ * Spreads error responses over several turns of the event loop. Otherwise a flood of calls to an unknown method, only
+ * 141 KB in total, would stall a leader for seconds. A queued call still counts against its connection's stream limit.
  */
 const errorQueue = new TurnQueue();
 
 export class ServerCall implements StreamListener {
-  /** Called when the client gives up, or the connection is lost. */
+  /** Called when the client cancels the call or the connection is lost. */
   onCancelled: (() => void) | null = null;
-  /** Called with the status, once. */
+  /** Called once when the call ends, with its gRPC status. */
   onEnded: ((status: number) => void) | null = null;
 
   /** Set by a unary method that keeps no view of its request after `end`, so that the buffer can be reused. */
@@ -147,7 +147,7 @@ export class ServerCall implements StreamListener {
     return this.#handler?.isUnary === true;
   }
 
-  /** Whether everything that was sent has left the call's queue. */
+  /** Whether the call's send queue is empty. */
   get isDrained(): boolean {
     return this.#stream.queue.length === 0;
   }
@@ -156,17 +156,17 @@ export class ServerCall implements StreamListener {
     return metadataOf(this.#fields);
   }
 
-  /** Returns the first value of a name in the metadata; null if there is none. */
+  /** Returns the first value of the request header `name`, or null if the header is absent. */
   header(name: string): string | null {
     return (this.#headerNameLengthMask & (1 << name.length)) === 0 ? null : headerValue(this.#fields, name);
   }
 
-  /** Milliseconds until the client gives up, 0 when it has; null: it has no deadline. */
+  /** The time left until the call's deadline, never negative. Null if the call has no deadline. */
   get remainingMs(): number | null {
     return this.#deadlineMs === null ? null : Math.max(0, this.#deadlineMs - performance.now());
   }
 
-  /** Calls the method with this call, unless the call was refused already. */
+  /** Starts serving the call with `method`. Does nothing if the call has already been refused. */
   begin(method: Method, maxMessageBytes: number): void {
     if (this.#isOver) return;
     this.#handler = method(this);
@@ -181,11 +181,11 @@ export class ServerCall implements StreamListener {
     );
   }
 
-  /** Adds the bytes of this call to `traffic`, and its messages to `messages`, as they pass. */
+  /** Makes this call count its bytes in `traffic` and its messages in `messages`. */
   attachTrafficCounters(traffic: Traffic, messages: MessageCounts): void {
     this.#stream.messages = messages;
     this.#stream.traffic = traffic;
-    // Include the bytes that arrived while the call was waiting for its method (held-call.ts).
+    // Include the bytes that arrived before the counters were attached, while the call was deferred (held-call.ts).
     traffic.receivedBytes += this.record.receivedBytes;
   }
 
@@ -198,7 +198,7 @@ export class ServerCall implements StreamListener {
     this.#stream.beginWork();
   }
 
-  /** Resolves when everything that was sent has left the call's queue, or the call is over. */
+  /** Resolves when the send queue is empty or the call has ended. */
   whenDrained(): Promise<void> {
     return new Promise((resolve) => {
       if (this.#isOver || this.isDrained) resolve();
@@ -274,8 +274,9 @@ export class ServerCall implements StreamListener {
    * Aborts the call in the middle of a response message, even after `end`, and drops queued data. Data loss is reported
    * with a gRPC status, and other errors with RST_STREAM.
    *
-   * grpc-go ignores a status that arrives in the middle of a message. If the call has no side effects, it gets
-   * REFUSED_STREAM instead. It then retries, and the retry can fail with the status before any message is sent.
+   * grpc-go ignores a status that arrives in the middle of a message. So if the call has no side effects, a grpc-go
+   * client gets REFUSED_STREAM instead, which makes it retry. The retry can then fail with the real status before any
+   * message is sent.
    */
   abort(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;
@@ -328,7 +329,7 @@ export class ServerCall implements StreamListener {
     this.#finishWork();
   }
 
-  /** Answers that the deadline has passed, while the call's handler may still work. */
+  /** Fails the call with DEADLINE_EXCEEDED. The handler may still be running. */
   expire(): void {
     this.#finish(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }

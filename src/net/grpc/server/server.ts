@@ -1,6 +1,6 @@
 /**
- * A gRPC server. Its ports also answer requests that are not gRPC, over HTTP/1 and HTTP/2: the first bytes of a
- * connection tell the protocol.
+ * A gRPC server. Its ports also serve plain HTTP/1 and HTTP/2 requests. The protocol is detected from the first bytes
+ * of each connection.
  */
 import type { ByteStream } from "../tcp-socket.ts";
 import { Http1Connection, type HttpHandler } from "../http1/http1.ts";
@@ -29,24 +29,25 @@ export interface GrpcServerOptions {
   readonly methods: Pick<ReadonlyMap<string, Method>, "get">;
   /** Called before a method begins. May throw GrpcError to refuse the call. */
   readonly authorize?: (call: ServerCall, path: string) => void;
-  /** Called when a call of a known method begins. The result is called once, when the call has ended, with its status. */
+  /** Called when a call to a known method begins. May return a callback, which receives the gRPC status when the call ends. */
   readonly observe?: (path: string, call: ServerCall) => ((status: number) => void) | null;
   /** Answers requests that are not gRPC. */
   readonly http: HttpHandler;
-  /** Larger requests are refused with RESOURCE_EXHAUSTED, also if they are larger only when decompressed. */
+  /** The size limit of a request message, both before and after decompression. Larger requests fail with RESOURCE_EXHAUSTED. */
   readonly maxMessageBytes: number | ((path: string) => number);
   /** The body size limit of plain HTTP requests. Default: 4 MiB. */
   readonly maxBodyBytes?: number;
   /**
-   * While this promise is pending, the server does not send its HTTP/2 SETTINGS first, but waits for a request. gRPC
-   * clients wait for the SETTINGS, so they see the port as not ready. HTTP health checks are still served.
+   * Until this promise resolves, the server withholds its HTTP/2 SETTINGS from clients that have not sent a request.
+   * gRPC clients wait for SETTINGS before they send one, so they see the port as not ready. HTTP health checks are
+   * still served.
    */
   readonly speaksLastUntil?: Promise<void>;
   /** The limit on concurrent calls per connection. Clients queue further calls. Default: 256. */
   readonly maxCallsPerConnection?: number;
   /** The TLS settings. By default the server uses plaintext. */
   readonly tls?: ServerTls | null;
-  /** Called when a client could not connect because of TLS or the limit of connections, or its requests do not fit into memory. */
+  /** Called when a client is refused because of a TLS failure, the connection limit, or a lack of memory for its requests. */
   readonly onRefused?: (clientAddress: string, reason: string) => void;
   /** The limit on open connections. By default, all ports of the process share one. */
   readonly connectionLimit?: ConnectionLimit;
@@ -56,9 +57,9 @@ export interface GrpcServerOptions {
    */
   readonly classifyCaller?: (path: string) => CallerClass;
   /**
-   * The memory budget of all connections together. Clients are slowed down long before it is reached
-   * (memory-budget.ts). Above a quarter of it, connections that read nothing for `stallMs` are closed; above all of it,
-   * the largest ones. Default: 512 MiB.
+   * The memory budget of all connections together (memory-budget.ts). Default: 512 MiB. Clients are slowed down long
+   * before the budget is used up. Once a quarter is in use, connections that read nothing for `stallMs` are closed. If
+   * the budget is exceeded, the connections that use the most memory are closed.
    */
   readonly maxHeldBytes?: number;
   /**
@@ -70,7 +71,10 @@ export interface GrpcServerOptions {
   readonly onDropped?: (clientAddress: string, reason: string) => void;
   /** The fair scheduler for the connections' work. By default the server creates its own. */
   readonly turns?: TurnQueue;
-  /** Selects priority methods. After an authorized call of one, its connection bypasses the scheduler and waits for no memory. */
+  /**
+   * Returns whether a method has priority. Once a connection has made an authorized call to such a method, the
+   * connection bypasses the scheduler and never waits for memory.
+   */
   readonly isUrgent?: (path: string) => boolean;
   /**
    * The keepalive interval. A client that sends nothing for this long gets a PING, and has the same time again to
@@ -82,7 +86,7 @@ export interface GrpcServerOptions {
 /** The initial stream window. Most requests fit into it, and need no WINDOW_UPDATE. */
 const STREAM_WINDOW_BYTES = 65_535;
 
-/** How long a new connection may take to show its protocol. */
+/** The timeout for a new connection's first bytes, from which its protocol is detected. */
 const HANDSHAKE_TIMEOUT_MS = 10_000;
 
 /** The first three bytes of the HTTP/2 preface. They identify the protocol, because no HTTP/1 method begins with them. */
@@ -128,8 +132,8 @@ export class GrpcServer {
   }
 
   /**
-   * Serves a connection that was accepted elsewhere. Its HTTP/2 handshake is never postponed until the server is ready,
-   * because that would block the JSON gateway's in-process connections.
+   * Serves a connection that was accepted elsewhere. `speaksLastUntil` does not apply to it, because a postponed
+   * handshake would block the JSON gateway's in-process connections.
    */
   serve(socket: ByteStream): void {
     this.#serve(socket, false);
@@ -216,8 +220,8 @@ export class GrpcServer {
     this.#listener.close();
     for (const [connection, socket] of this.#connections) {
       if (!(connection instanceof Http2Connection)) connection.drain();
-      // Do not drain the priority connections of members, nor in-process connections, which carry requests that are
-      // still being served.
+      // Keep other members' connections open. Also keep in-process connections, because in-flight requests still need
+      // them.
       else if (!connection.memory.hasPriority && socket.isInternal !== true) connection.announceDrain();
     }
     const startMs = performance.now();
@@ -228,7 +232,7 @@ export class GrpcServer {
     }
   }
 
-  /** Refuses new calls, lets open ones end for `graceMs`, then cuts them off. */
+  /** Refuses new calls, waits up to `graceMs` for in-flight calls, and then closes all connections. */
   async close(graceMs: number): Promise<void> {
     this.#state = "closing";
     this.#listener.close();
@@ -264,8 +268,8 @@ export class GrpcServer {
   }
 
   /**
-   * Serves a connection as HTTP/2. If TLS has rejected the client, `refusal` is the reason: the first call fails with
-   * it, and the connection closes.
+   * Serves a connection as HTTP/2. `refusal` is the error message if the client failed the TLS checks. In that case,
+   * the first call fails with this message and the connection closes.
    */
   #serveHttp2(socket: ByteStream, refusal: string | null): Http2Connection {
     const connection: Http2Connection = new Http2Connection(socket, {
@@ -339,7 +343,7 @@ function hasUnaryCall(connection: object): boolean {
   return [...connection.streams].some(({ listener }) => listener instanceof ServerCall && listener.isUnary);
 }
 
-/** Returns whether the first bytes of a connection are HTTP/2 without a request. */
+/** Returns whether `received` is the start of an HTTP/2 connection that has not sent a HEADERS frame yet. */
 function isHttp2WithoutRequest(received: Buffer): boolean {
   if (!received.subarray(0, HTTP2_START.length).equals(HTTP2_START) || received.length > 1024) return false;
   let at = PREFACE.length;

@@ -1,12 +1,12 @@
 /**
- * Decodes header blocks (RFC 7541 §6). Each field begins with one of these bytes:
+ * Decodes HPACK header blocks (RFC 7541 §6). The first byte of each entry gives its type:
  *
- *   1iiiiiii   the field at index i
- *   01iiiiii   a field to be added to the table: its name at index i, or, with i = 0, as text; its value as text
- *   001sssss   the table's new size, before all fields
- *   000xiiii   as 01, but not added to the table
+ *   1iiiiiii   an indexed field: entry i of the table
+ *   01iiiiii   a literal field that is added to the table; i is the index of its name, or 0 for a literal name
+ *   000xiiii   a literal field that is not added to the table
+ *   001sssss   a table size update, allowed only before the first field
  *
- * A number that does not fit into its bits goes on in the next bytes, 7 bits each, lowest first.
+ * An integer that does not fit into the first byte continues in the next bytes, 7 bits each, least significant first.
  */
 import { ConnectionError, ERROR } from "../frame.ts";
 import { decodeHuffman } from "./huffman.ts";
@@ -26,7 +26,7 @@ const NO_BYTES: Buffer = Buffer.alloc(0);
 export class HeaderDecoder {
   readonly #table = new HeaderTable();
   readonly #maxListBytes: number;
-  /** The block that is being decoded ends at `#end`. */
+  /** The buffer that holds the header block being decoded. */
   #bytes = NO_BYTES;
   #readOffset = 0;
   #end = 0;
@@ -37,8 +37,8 @@ export class HeaderDecoder {
   }
 
   /**
-   * Decodes the complete block `bytes[start..end)`. Throws ConnectionError if it is malformed: the tables of the two ends
-   * would differ from then on.
+   * Decodes the complete header block `bytes[start..end)`. A malformed block throws ConnectionError, because it leaves
+   * the HPACK table out of sync with the peer's table.
    */
   decode(bytes: Buffer, start = 0, end = bytes.length): HeaderList {
     this.#bytes = bytes;
@@ -87,7 +87,7 @@ export class HeaderDecoder {
     this.#table.resize(maxBytes);
   }
 
-  /** Reads the number in the lowest `prefixBits` bits of the next byte, and in what follows (RFC 7541 §5.1). */
+  /** Reads an HPACK integer with a prefix of `prefixBits` bits (RFC 7541 §5.1). */
   #readInteger(prefixBits: number): number {
     const prefix = (1 << prefixBits) - 1;
     let value = this.#readByte() & prefix;

@@ -27,8 +27,9 @@ export class HeaderEncoder {
   }
 
   /**
-   * Returns a header block. The fixed fields are added to the table, and cost one byte each from the second time on.
-   * The others are not: values that change, such as timeouts, would only push useful fields out.
+   * Encodes a header block. The `fixed` fields are added to the dynamic table, so each takes one byte in later blocks.
+   * The fields in `others` are sent as literals, because changing values such as timeouts would evict useful table
+   * entries.
    */
   encode(fixed: FixedFields, others: readonly HeaderField[] = []): Buffer {
     const block = this.#cachedBlocks.get(fixed) ?? this.#encodeFixed(fixed);

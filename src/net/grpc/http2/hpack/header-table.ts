@@ -37,7 +37,7 @@ export class HeaderField {
   }
 }
 
-/** RFC 7541 appendix A; the first entry has index 1. */
+/** HPACK's static table (RFC 7541 appendix A). The first entry has index 1. */
 const STATIC_TABLE: readonly HeaderField[] = `
 :authority
 :method GET
@@ -110,7 +110,7 @@ www-authenticate`
 /** The initial size of the HPACK dynamic table. RaftKV never advertises another size. */
 export const DEFAULT_TABLE_BYTES = 4096;
 
-/** The static table, followed by the fields that the encoder added most recently, newest first. */
+/** HPACK's index space: the static table, followed by the dynamic table with its newest field first. */
 export class HeaderTable {
   /** The dynamic table, oldest field first. */
   readonly #dynamicFields: HeaderField[] = [];
@@ -142,7 +142,10 @@ export class HeaderTable {
     return { index: sameName, isSame: false };
   }
 
-  /** Adds a field and drops the oldest ones for it. A field larger than the table empties it (RFC 7541 §4.4). */
+  /**
+   * Adds a field, and evicts the oldest fields to make room. A field that exceeds the table's size limit empties the
+   * table (RFC 7541 §4.4).
+   */
   add(field: HeaderField): void {
     this.#dynamicFields.push(field);
     this.#dynamicBytes += field.byteLength;

@@ -14,10 +14,7 @@ const CODE_LENGTHS =
   "qqkjmnmpqqqrrqopjlqrrqrollqqsrrrkoklmllnmmppooqnqrqqrrrrrsrrrrrq" +
   "u";
 
-/**
- * The code as a binary tree: `TREE[2 * node + bit]` is the next node, or, below 0, the bitwise complement of the
- * symbol that is complete.
- */
+/** The Huffman decoding tree. `TREE[2 * node + bit]` is the next node. A negative entry is a leaf, and holds `~symbol`. */
 const TREE = buildTree();
 
 function buildTree(): Int16Array {
@@ -46,7 +43,7 @@ function buildTree(): Int16Array {
 /** A shared output buffer, because allocating one per field would take longer than decoding. */
 const SCRATCH = Buffer.alloc(1024);
 
-/** Returns the text that `bytes[start..end)` encodes. Throws ConnectionError if they are not a valid encoding. */
+/** Decodes the Huffman-coded string in `bytes[start..end)`. Throws ConnectionError if the encoding is invalid. */
 export function decodeHuffman(bytes: Buffer, start: number, end: number): string {
   // The shortest code has 5 bits.
   const maxLength = Math.ceil(((end - start) * 8) / 5);
@@ -74,7 +71,7 @@ export function decodeHuffman(bytes: Buffer, start: number, end: number): string
       onlyOnes = true;
     }
   }
-  // The last byte is filled up with the first bits of the end-of-string code, which are ones.
+  // Valid padding is at most 7 bits, all of them ones (RFC 7541 §5.2).
   if (pendingBits > 7 || !onlyOnes) throw invalid("wrong padding");
   return text.toString("latin1", 0, length);
 }
