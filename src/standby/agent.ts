@@ -31,12 +31,15 @@ const POLL_MS = 250;
  */
 const WRITER_FAILOVER_TIMEOUT_MS = 3000;
 const TAKEOVER_WRITER_TIMEOUT_MS = 15_000;
-/** Retries at startup are slow, because each may log in at the source, which adds an entry to etcd's log. */
+/**
+ * The delays between attempts at startup. They are long because each attempt may log in at the source, and etcd writes
+ * a log entry for every login.
+ */
 const STARTUP_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_TIMEOUT_MS = 1000;
 /**
- * Logins at the source are rate-limited, because each adds a log entry there. If the limiter needs longer than this to
- * recover from past logins, the agent is being restarted in a loop.
+ * The agent assumes that it is being restarted in a loop if the rate limiter for logins at the source needs more than
+ * this time to refill. Logins are limited because each adds an entry to the source's log.
  */
 const RESTART_LOOP_THRESHOLD_MS = 20_000;
 
@@ -57,8 +60,8 @@ export class StandbyAgent {
   }
 
   /**
-   * Makes the cluster a standby, unless it is one. Rejects with RaftKvError if the arguments name an unsuitable
-   * cluster, or if a cluster does not answer in time.
+   * Makes the cluster a standby, if it is not one already. Rejects with RaftKvError if the source or the standby
+   * cluster is unsuitable, or does not answer in time.
    */
   async initializeStandby(): Promise<void> {
     const { clock, retryTimeoutMs } = this.#dependencies;
@@ -83,7 +86,7 @@ export class StandbyAgent {
     const isKnown = [...followed, ...advertisedAddresses].some((address) =>
       parts.source.addresses.includes(address),
     );
-    // A supervisor may start the agent again after the takeover. It then ends without an error, so that it does not loop.
+    // A supervisor may restart the agent after the takeover. Exit without an error, or the restarts would never end.
     if (isKnown && state?.isOpen === true) return;
     if (state?.isOpen === true) throw notEmptyError("has taken over, and is no standby any more");
     // Skip the startup checks if the agent is being restarted in a loop, because each login adds an entry to the
@@ -134,8 +137,8 @@ export class StandbyAgent {
       } catch (error) {
         if (this.#condition.hasEnded()) return;
         const restMs = this.#failures.recordFailure(error);
-        // The backoff ends early if the source accepts writes again (its fence is lifted). The agent must record that
-        // before a takeover opens the standby for writes.
+        // End the backoff early if the source's fence is lifted. The source can then get new writes, and the agent must
+        // record this in the standby before a takeover completes without those writes.
         await this.#condition.until(() => this.#fenceWatch.isFenceLifted, restMs);
         if (this.#fenceWatch.isFenceLifted) await this.#condition.pause(POLL_MS);
       }
@@ -171,8 +174,8 @@ export class StandbyAgent {
         await this.#writer.save({}, { kind: "changed" });
         continue;
       }
-      // An agent's first write (sequence 1) only registers it and keeps the stored notes, so `hasReleasedWriteAccess` then still
-      // describes the previous agent.
+      // An agent's first write (sequence 1) leaves the notes unchanged. Until its second write,
+      // `hasReleasedWriteAccess` therefore describes the previous agent.
       const isReleased = hasReleasedWriteAccess && state.sequence > 1;
       if (state.isOpen || isReleased || state.agent === this.#writer?.agentId) return state;
 
@@ -180,8 +183,8 @@ export class StandbyAgent {
         ? TAKEOVER_WRITER_TIMEOUT_MS
         : WRITER_FAILOVER_TIMEOUT_MS;
       const step = `${state.agent} ${state.sequence}`;
-      // An old report does not prove that the other agent is dead: clocks may differ, and a slow standby may have
-      // delayed it. So this agent must also observe the silence itself.
+      // An old `reportedAtMs` does not prove that the other agent is dead: clocks may differ, or a slow standby may
+      // have delayed the report. So also require that this agent has itself seen no new write for a while.
       const isOverdue = state.timeMs - reportedAtMs > silenceMs && askedMs - seenMs > silenceMs / 2;
       if (step === seen && (isOverdue || askedMs - seenMs > silenceMs)) return state;
       if (seen === "") log.info("another agent has the standby; waiting until it falls silent");
@@ -247,8 +250,8 @@ export class StandbyAgent {
       if (phase.name === "held") next.applyPhaseEvent({ kind: "parted", reason: phase.reason });
       else if (phase.name !== "sealed") next.applyPhaseEvent({ kind: "changed" });
     }
-    // "misfit" means that a copied key has other revisions or another version than the standby would assign, so the
-    // data differs.
+    // The standby returns "misfit" if a copied key's revisions or version do not follow from the data that the standby
+    // has. So the two clusters differ.
     if (hasErrorName(error, "misfit"))
       next.updateNotes({ comparison: { differentRevision: now.revision, mismatchAddress: "" } });
     await next.release({ agent: { fault, lastConnectionError: writer.notes.agent.lastConnectionError } });

@@ -1,11 +1,12 @@
 /**
- * The ancestry check decides whether a snapshot descends from the standby's data, when the source has compacted the
- * standby's revision (rule Y4). The snapshot's key versions from before that revision must match the standby. A source
- * that has lost writes has older or different versions.
+ * Decides whether a snapshot of the source descends from the standby's data (rule Y4). The check is needed when the
+ * source has compacted the standby's revision, so that their histories cannot be compared directly. Keys that the
+ * snapshot last modified up to that revision must be the same in the standby.
  *
- * Example: the standby is at revision 100, and has version 3 of a key, written at revision 90. Version 4 from revision
- * 120 in the snapshot is consistent with that. Version 2 from revision 80 shows a lost write. Version 9 from revision
- * 102 shows another history, because six puts do not fit into two revisions.
+ * Example: the standby is at revision 100, and has version 3 of a key, written at revision 90. If the snapshot has
+ * - version 4 from revision 120, it is consistent with the standby.
+ * - version 2 from revision 80, the source has lost a write.
+ * - version 9 from revision 102, the histories have diverged, because six puts do not fit into two revisions.
  */
 import { crc32 } from "node:zlib";
 import type { KeyRecordHeader } from "../engine/kv/store/value-segment.ts";
@@ -16,7 +17,7 @@ import { lastChangedKeys } from "./continuation.ts";
 import { LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
-/** The number of key versions sampled before the standby's revision, and again after it. */
+/** How many key versions are sampled on each side of the standby's current revision. */
 const SAMPLED_KEY_COUNT = 256;
 /** This many keys fit into one response even if all have values of the maximum size. */
 const PAGE_KEYS = 16;
@@ -35,8 +36,10 @@ interface SnapshotSamples {
 }
 
 /**
- * "kin": the snapshot descends from the standby's data. "other": it does not. "unproven": nothing contradicts the
- * standby, but one of its newest keys is missing, and may have been lost instead of deleted.
+ * Whether a snapshot of the source descends from the standby's data:
+ * - "kin": it does.
+ * - "other": it does not.
+ * - "unproven": the snapshot lacks one of the standby's newest keys, which the source may have deleted or lost.
  */
 type SnapshotAncestry = "kin" | "unproven" | "other";
 
@@ -55,7 +58,10 @@ export async function checkSnapshotAncestry(
   return hasNewKey ? "unproven" : "kin";
 }
 
-/** Resolves to the standby's keys that were put after a revision, and to whether one without a lease was also created then. */
+/**
+ * Resolves to the standby's keys that were put after `revision`. `hasNewKey` is true if any of these keys was created
+ * after `revision` and has no lease.
+ */
 async function keysChangedAfter(
   revision: number,
   { standby }: StandbyWriter,
@@ -89,8 +95,8 @@ async function samplesMatchStandby(
   }
   if (samples.length > 0) return true;
   if (!(await hasKeys(snapshot))) return (await countKeysAtRevision(standby, 0)) === 0;
-  // A snapshot that shares no key with the standby is plausible only if keys are short-lived, so the standby must have
-  // no key from the first half of its history.
+  // The snapshot shares no key with the standby. That is plausible only if all keys are short-lived, so check that the
+  // standby has no key that was created in the first half of its revisions.
   const old = {
     ...ALL_KEYS_REQUEST,
     max_create_revision: Math.ceil(state.revision / 2) + 1,
@@ -106,8 +112,8 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
 }
 
 /**
- * Samples the snapshot's keys that the standby must also have: those modified nearest to the standby's revision, and
- * those that the standby changed last.
+ * Samples keys of the snapshot that should also exist in the standby. It picks the keys whose mod revision is closest
+ * to the standby's revision, and the keys that the standby changed most recently.
  */
 async function sampleSnapshotKeys(snapshot: SourceSnapshot, writer: StandbyWriter): Promise<SnapshotSamples> {
   const { revision } = writer.state;

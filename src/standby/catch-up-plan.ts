@@ -32,14 +32,15 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   if (writer.state.loads === 0)
     return planWithSnapshot(context, (session) => loadSourceSnapshot(session, "first"));
   const isMember = (address: string): boolean => writer.notes.source.advertisedAddresses.includes(address);
-  // Normally, another cluster id at this address may mean that the source was restored. But if the operator has also
-  // listed known members of the source, it means that this address is wrong.
+  // An unexpected cluster id usually suggests that the source was restored. But if this address is unknown and the
+  // operator listed it next to known members of the source, treat the address as a mistake.
   const isListedWithMembers = !isMember(source.address) && parts.source.addresses.some(isMember);
   await requireSource(parts, source, writer.state, "elsewhere", isListedWithMembers ? "source" : "stranger");
   const latest = await latestRevision(source);
   if (latest !== writer.state.revision) await writer.save({}, { kind: "changed" });
   const verdict = await compareHistories(source, writer);
-  // A copy of the source, such as one restored for a drill, must neither stop the standby nor replace its data.
+  // Make sure that this is the real source. A copy, such as one restored for a drill, must not make the standby stop
+  // following or reload its data.
   if (verdict !== "continued") await requireSource(parts, source, writer.state, "stranger");
   if (verdict === "continued" ? await hasLostUsers(context) : latest === 1)
     throw stopFollowing(writer, "the source has come back empty");
@@ -69,8 +70,8 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
   const { position, meanRevisionBytes } = writer.notes.progress;
   const [own, now] = [writer.state.revision, await readSourcePosition(source)];
   writer.applyPhaseEvent({ kind: "continued" });
-  // If the source is still fenced for this standby, record the unfinished takeover again. The standby forgets it when
-  // it stops following (phase "held").
+  // If the source is still fenced for this standby, a takeover is unfinished. Record that again, because the record is
+  // lost whenever the standby stops following (phase "held").
   if ((await corruptAlarmIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
     writer.applyPhaseEvent({ kind: "fencing" });
   writer.updateNotes({ source: { addresses: parts.source.addresses } });
@@ -78,7 +79,8 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
   const bytes = estimateBacklogBytes(position, now, now.revision - own, meanRevisionBytes);
   if (bytes > parts.source.budget.loadLimits.maxWatchBacklogBytes)
     return planWithSnapshot(context, catchUpFromSnapshot);
-  // Users are copied first, so that a revoked permission cannot be used to read the missed revisions.
+  // Copy the users first. Otherwise a user whose permission was revoked at the source could read the new revisions from
+  // the standby.
   return { start: own, prepare: (session) => session.copyUsers("quick") };
 }
 

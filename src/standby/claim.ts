@@ -1,10 +1,11 @@
 /**
- * Only one agent at a time may write to a standby. Each write is a numbered entry in the standby's Raft log, which also
- * stores the agent's progress (notes.ts). A writer loses its right when another one registers (the "claim" action), or
- * when a write fails, because that write may still be applied later.
+ * Only one agent at a time may write to a standby. Each write is a numbered entry in the standby's Raft log, and
+ * includes the agent's progress (notes.ts). An agent becomes the writer by registering with the "claim" action. After a
+ * failed write it must register again, because the failed write could otherwise still be applied later.
  *
- * Example: write 5 of agent id 71 times out. The process registers again with id 93. If write 5 was applied before
- * that, the reply shows its revisions. If it arrives later, the standby refuses it, because 71 is no longer the writer.
+ * Example: write 5 of agent id 71 times out. The process registers again with id 93. If write 5 was already applied,
+ * the reply includes its revisions. If write 5 arrives later, the standby refuses it, because 71 is no longer the
+ * writer.
  */
 import { ConditionVariable } from "../backup/agent/condition.ts";
 import { assert, defined } from "../base/assert.ts";
@@ -25,8 +26,8 @@ import type { StandbyClient } from "./standby-client.ts";
 const STANDBY_WRITE_RPC = typedRpc("raft.Standby", "TakeStep");
 const HEARTBEAT_MS = 1000;
 /**
- * The extra timeout for each chunk of a large write that was uploaded in advance. The standby answers no other write of
- * the agent while it applies the chunks.
+ * A large write is uploaded in chunks, and its timeout grows by this much per chunk. The standby does not answer the
+ * agent's writes until it has applied all chunks.
  */
 const TIMEOUT_PER_CHUNK_MS = 1000;
 const MAX_ACQUIRE_ATTEMPTS = 10;
@@ -88,8 +89,8 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Takes the exclusive right to write to the standby for an operator's command. It retries, because a running agent
-   * takes that right anew whenever it reconnects, possibly between this method's read and its write.
+   * Like `acquire`, but for an operator's command, which may race with a running agent. The agent registers as the
+   * writer whenever it reconnects. If it does so between this method's read and write, the method tries again.
    */
   static async acquireWithRetries(parts: FollowDependencies, standby: StandbyClient): Promise<StandbyWriter> {
     for (let attempts = 1; ; attempts++) {
@@ -131,8 +132,8 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Records that the source has reached this revision. If the standby lacks the revision during a takeover, its copy no
-   * longer counts as complete (phase "sealed").
+   * Records that the source has reached this revision. If the standby is behind, it leaves the phase "sealed", in which
+   * a takeover considers the copy complete.
    */
   recordSourceRevision(sourceRevision: Revision): void {
     if (sourceRevision > this.notes.progress.sourceRevision)
@@ -159,8 +160,8 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Sends one write to the standby, after all earlier writes have ended. `outcome` updates the stored progress and
-   * `phaseEvent` the phase, but only if the write succeeds. Rejects with RaftKvError.
+   * Sends one write to the standby, after all earlier writes have ended. If the write succeeds, `outcome` is applied to
+   * the notes, and `phaseEvent` is applied to the phase. Rejects with RaftKvError.
    */
   write(step: StandbyWrite, outcome: NotesUpdate = {}, phaseEvent?: PhaseEvent): Promise<void> {
     assert(

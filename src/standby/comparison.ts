@@ -25,7 +25,10 @@ export class KeyspaceComparison {
     this.#standby = standby;
   }
 
-  /** Resolves to whether both clusters have the same keys at the revision, in the first page of keys or in all pages. */
+  /**
+   * Resolves to whether both clusters have the same keys at `revision`. `pages` selects whether to compare all keys or
+   * only the first page.
+   */
   async isEqual(revision: Revision, pages: "first" | "all"): Promise<boolean> {
     await this.compareNextPage(revision);
     if (pages === "all") while (!this.isFinished) await this.compareNextPage(revision);
@@ -33,8 +36,8 @@ export class KeyspaceComparison {
   }
 
   /**
-   * Compares the next page. Its range end comes from the standby's keys, because with an open range etcd would count
-   * all remaining keys for each page.
+   * Compares the next page of keys. The standby is read first, so that its last key can bound the request to the
+   * source. Without that bound, etcd would count all remaining keys for each page.
    */
   async compareNextPage(revision: Revision): Promise<void> {
     try {

@@ -3,8 +3,8 @@
  * enough, because a restore of etcd can keep it.
  *
  * Example: the standby is at revision 1000. The source is restored to 990, and new writes take it to 1020. The check
- * reads keys that the standby changed in revisions 937 to 1000 from both clusters, each at its revision. Those after
- * 990 differ, so the result is "parted".
+ * reads keys that the standby changed in revisions 937 to 1000 from both clusters, each at its revision. The changes
+ * after 990 differ, so the histories have diverged ("parted").
  */
 import { isCompacted } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
@@ -22,8 +22,9 @@ const COMPARED_REVISIONS = 64;
 /** Several keys of each revision are compared, because different transactions can share one key, such as a counter. */
 const KEYS_PER_REVISION = 4;
 /**
- * The time limit for comparing the last revisions, which large values or a rate limit can slow down. A new leader at
- * the source may indicate a restore, so the limit is then long enough for all reads, even at a round trip of 50 ms.
+ * The time limit for comparing the standby's last revisions with the source. Large values or a rate limit can make this
+ * slow. If the source has a new leader, it may have been restored from a backup. `otherLeader` therefore allows time
+ * for all reads, even at a round trip of 50 ms.
  */
 const COMPARE_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 
@@ -69,8 +70,10 @@ export async function compareHistories(source: ClusterLink, writer: StandbyWrite
 }
 
 /**
- * Compares the standby's last changes with the source. "short" means that fewer than `COMPARED_REVISIONS` revisions were
- * available. It reads single keys, because a watch of these revisions would make etcd decode all later ones, too.
+ * Compares the standby's last changes with the source. If they match, resolves to "long", or to "short" if fewer than
+ * `COMPARED_REVISIONS` revisions were available.
+ *
+ * The keys are read one by one, because a watch of these revisions would make etcd decode all later revisions too.
  */
 async function compareLastChanges(
   source: ClusterLink,

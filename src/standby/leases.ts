@@ -38,8 +38,8 @@ export async function standbyLeases({ standby }: StandbyWriter): Promise<Ttls> {
 }
 
 /**
- * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period, at a
- * wall-clock time derived from its id, so a restart of the agent does not postpone it.
+ * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period. The
+ * time is derived from the lease id and the wall clock, so restarting the agent does not postpone the refresh.
  */
 export function expireCachedTtls(known: Ttls, fromMs: number, toMs: number, minPeriodMs: number): void {
   // The period grows only by doubling, because each change moves the refresh times of all leases.
@@ -53,8 +53,8 @@ export function expireCachedTtls(known: Ttls, fromMs: number, toMs: number, minP
 }
 
 /**
- * Resolves to the encoded leases of these key versions, so that a backup of the standby has their true TTLs. It skips
- * the leases for which it would have to wait for the rate limit.
+ * Fetches and encodes the leases to which these key versions are attached, so that a backup of the standby has the
+ * correct TTLs. Fetches only as many leases as the source's rate limit allows without waiting.
  */
 export async function fetchLeasesOfKeys(
   source: ClusterLink,
@@ -86,8 +86,8 @@ async function fetchLeaseTtls(source: ClusterLink, ids: readonly LeaseId[], know
 }
 
 /**
- * Makes the standby's leases equal to `wanted`, after refreshing the TTLs in `wanted` that disagree. Resolves to
- * whether they were equal already. Rejects with RaftKvError.
+ * Makes the standby's leases equal to `wanted`. Where a TTL differs, it is first fetched from the source again and
+ * updated in `wanted`. Resolves to true if the standby needed no change. Rejects with RaftKvError.
  */
 export async function reconcileLeases(
   source: ClusterLink,
@@ -96,7 +96,7 @@ export async function reconcileLeases(
 ): Promise<boolean> {
   const corrections = new Map(wanted);
   for (const [id, ttlSeconds] of await standbyLeases(writer)) {
-    // The cached TTL is fetched again, because a client may have granted the same lease id with another TTL since.
+    // The cached TTL may be stale, because a client can grant the same lease id again with a different TTL.
     if (wanted.has(id) && wanted.get(id) !== ttlSeconds)
       wanted.set(id, (await fetchLeaseTtls(source, [id], new Map())).get(id) ?? 0);
     if (wanted.get(id) === ttlSeconds) corrections.delete(id);

@@ -74,8 +74,8 @@ export function pollUsers(session: FollowSession): Promise<void> {
 }
 
 /**
- * Keeps the stored addresses of the source's members up to date. A takeover with --source-is-lost must check that no
- * member responds, and the operator may have listed only some.
+ * Keeps the stored addresses of the source's members up to date. A takeover with --source-is-lost needs them to check
+ * that no member responds, because the operator may not have listed every member.
  */
 export function pollSourceMembers(session: FollowSession): Promise<void> {
   const { source, writer } = session;
@@ -85,7 +85,7 @@ export function pollSourceMembers(session: FollowSession): Promise<void> {
   });
 }
 
-/** Ends an interrupted takeover whose fence somebody has lifted. */
+/** Returns the standby to normal following if a takeover was interrupted and the source's fence has since been lifted. */
 export function pollFence(session: FollowSession): Promise<void> {
   const { source, writer } = session;
   return runPeriodically(session, FENCE_POLL_MS, async () => {
@@ -116,8 +116,8 @@ export async function comparePeriodically(session: FollowSession): Promise<void>
 }
 
 /**
- * Compares all keys, and stores the result in the standby. If the revision is compacted meanwhile, the remaining keys
- * are compared at a later one.
+ * Compares all keys of both clusters at the standby's current revision, and stores the result in the standby. If that
+ * revision is compacted meanwhile, the comparison continues at a later revision.
  */
 export async function compareAllKeys(session: FollowSession): Promise<void> {
   const { writer, source } = session;
@@ -128,8 +128,8 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
   while (!comparison.isFinished) {
     try {
       await comparison.compareNextPage(revision);
-      // Extend the deadline while the comparison makes progress. Earlier attempts do not count, so a comparison that
-      // keeps restarting is reported as overdue.
+      // Extend the deadline in proportion to this attempt's running time. Time spent in earlier attempts earns no
+      // extension, so a comparison that keeps restarting is reported as overdue.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARISON_GRACE_MS);
       const last = writer.notes.comparison;
       const dueMs = last.lastMatchAtMs === 0 ? equalMs : last.lastMatchAtMs + session.parts.compareEveryMs;

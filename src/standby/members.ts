@@ -18,7 +18,10 @@ interface ReportedIdentity {
   readonly version: string;
 }
 
-/** Resolves to the source's members. It omits addresses that are advertised twice, and local addresses of a remote source. */
+/**
+ * Resolves to the source's members, without the addresses that could lead to the wrong server: duplicates, and local
+ * addresses (such as localhost) if the source is on another machine.
+ */
 export async function advertisedMembers(source: ClusterLink): Promise<readonly SourceMember[]> {
   const { members } = await source.call(RPCS.members, {});
   const all = members.flatMap(({ clientURLs, peerURLs }) => urlsToAddresses([...clientURLs, ...peerURLs]));
@@ -41,7 +44,10 @@ function urlsToAddresses(urls: readonly string[]): readonly string[] {
   return [...new Set(urls.flatMap((url) => parseUrl(url) ?? []).map(formatAddress))];
 }
 
-/** Resolves to the identity of the server at the address, or to null if none answers. With "callOnce", it does not log in. */
+/**
+ * Resolves to the identity of the server at the address, or to null if no server answers. Logs in when necessary,
+ * unless `how` is "callOnce".
+ */
 export async function identifyServerAt(
   cluster: ClusterAccess,
   address: string,
@@ -55,8 +61,8 @@ export async function identifyServerAt(
 }
 
 /**
- * Identifies a server that refuses Status, as etcd 3.6 does without a login. A refused watch still names the cluster
- * and the member.
+ * Identifies a server that refuses the Status call, as etcd 3.6 does without a login. Even when the server refuses a
+ * watch, the response header contains the cluster id and the member id.
  */
 async function identifyByWatch({ dialer }: ClusterAccess, link: ClusterLink): Promise<ReportedIdentity> {
   const timer = dialer.network.clock.setTimer(IDENTIFY_TIMEOUT_MS, () => link[Symbol.dispose]());

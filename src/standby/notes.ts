@@ -1,8 +1,9 @@
 /**
- * The standby's notes: the progress that an agent stores in the standby with every write, so that any other agent can continue.
+ * The standby's notes: the progress that an agent stores in the standby with every write, so that any other agent can
+ * continue from there.
  *
- * In memory, they are the phase with its own state, and the facts that outlast a change of phase, grouped by subject. They are
- * stored as the flat message StandbyNotes of raft.proto, which every release reads and writes. This file converts between the two.
+ * This file converts between their two forms. In memory, `Notes` groups the fields by subject. The stored form is the
+ * flat message `StandbyNotes` of raft.proto, which every release reads and writes.
  */
 import type { Revision } from "../engine/kv/key-version.ts";
 import { raftCodecOf } from "../net/wire/definition.ts";
@@ -17,8 +18,8 @@ interface SourceNotes {
   /** The addresses that the source's members advertise to clients. */
   readonly advertisedAddresses: StandbyNotes["advertised"];
   /**
-   * The source's members, which must all be stopped before a takeover completes. They are stored apart from the phase,
-   * because an interrupted takeover can be resumed.
+   * The source's members, which must all be stopped before a takeover completes. The list is not part of `Phase`,
+   * because it must survive phase changes so that an interrupted takeover can be resumed.
    */
   readonly members: StandbyNotes["members"];
 }
@@ -37,7 +38,7 @@ interface ProgressNotes {
    * a backup.
    */
   readonly indexMinusRevision: number;
-  /** The mean size of the last revisions. */
+  /** The mean size of the source's recent revisions, used to estimate how many bytes the standby is behind. */
   readonly meanRevisionBytes: number;
 }
 
@@ -56,7 +57,7 @@ interface ComparisonNotes {
   readonly differentRevision: Revision;
   /** The address of the source's member that differed. */
   readonly mismatchAddress: string;
-  /** When the next comparison is overdue. */
+  /** The time after which the next comparison is reported as overdue. */
   readonly deadlineMs: number;
 }
 
@@ -68,7 +69,10 @@ interface UsersNotes {
   readonly authVersion: string;
   /** A hash of the copied users and roles, because a restored source can reach the same auth revision with other users. */
   readonly digest: string;
-  /** Whether the standby may lack a change of users. Until it has the change, only root may read keys. */
+  /**
+   * Whether the source may have changed its users since they were last copied. While true, only root may read keys from
+   * the standby.
+   */
   readonly isCopyPending: boolean;
   /**
    * Whether the source's users changed while it was fenced. etcd before 3.6 checks no permissions in that state, so the
@@ -86,7 +90,7 @@ interface AgentNotes {
   readonly lastConnectionError: string;
   /** When the notes were stored. */
   readonly reportedAtMs: number;
-  /** The state of the rate limiter for calls to the source, at `reportedMs`. Members of release 0.4 do not return it. */
+  /** The state of the rate limiter for calls to the source, at `reportedAtMs`. Members of release 0.4 do not return it. */
   readonly rateLimiterState: SourceCost | null;
 }
 
@@ -100,7 +104,7 @@ export interface Notes {
   readonly agent: AgentNotes;
 }
 
-/** New values for some fields of the notes. It cannot name the phase, which only `nextPhase` changes. */
+/** New values for some fields of the notes. The phase is excluded, because only `nextPhase` may change it. */
 export type NotesUpdate = { readonly [Subject in Exclude<keyof Notes, "phase">]?: Partial<Notes[Subject]> };
 
 export function updatedNotes(notes: Notes, update: NotesUpdate): Notes {

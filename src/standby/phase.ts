@@ -1,12 +1,12 @@
 /**
- * The phases of a standby, and `nextPhase`, the only function that changes them.
+ * The phases of a standby. All transitions go through `nextPhase`.
  *
- *  loading    The standby has no data yet, or a snapshot is replacing its data.
- *  following  The agent copies each revision.
- *  held       The source's history has diverged, so the standby keeps its data until --reload.
- *  fenced     A takeover has begun, so the source may refuse writes.
- *  sealed     The standby has everything of the fenced source, whose cluster id, revision, users and members it stores.
- *  open       The standby has taken over, and accepts writes.
+ * - loading: The standby has no data yet, or a snapshot is replacing its data.
+ * - following: The agent copies each revision.
+ * - held: The source's history has diverged, so the standby keeps its data until --reload.
+ * - fenced: A takeover has begun, so the source may refuse writes.
+ * - sealed: The fenced source is fully copied, and its cluster id, revision, users and members are recorded.
+ * - open: The standby has taken over, and accepts writes.
  */
 import { assert } from "../base/assert.ts";
 import { standbyPhaseOf, type Phase } from "../health/standby-phase.ts";
@@ -15,7 +15,7 @@ export { standbyPhaseOf as phaseOf, type Phase };
 
 export type PhaseEvent =
   | { readonly kind: "loadBegun" | "loadGivenUp" | "loaded" }
-  /** The source has the standby's history. */
+  /** A check has found that the source's history has not diverged from the standby's. */
   | { readonly kind: "continued" }
   | { readonly kind: "parted"; readonly reason: string }
   | { readonly kind: "fencing" | "unfenced" }

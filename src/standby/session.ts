@@ -1,4 +1,7 @@
-/** A session copies new revisions over one connection, after the source has been shown to have the standby's history. */
+/**
+ * Copies new revisions from the source to the standby over one connection. The caller must first have checked that the
+ * two histories have not diverged.
+ */
 import { ConditionVariable } from "../backup/agent/condition.ts";
 import { expectedError, nullIfExpected } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
@@ -59,9 +62,9 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Runs the session. First `prepare` brings the standby to at least `start`, while the watch buffers new revisions.
-   * Then all tasks run, and the first one to end decides the result. Afterwards the connection is closed, and no task
-   * writes to the standby.
+   * Runs the session. First, `prepare` brings the standby up to the watch's start revision, while new revisions are
+   * buffered. Then copying and the tasks in `others` run concurrently, until one of them resolves or rejects. When this
+   * method ends, the connection is closed and all tasks have stopped.
    */
   async run(prepare: FollowTask, ...others: readonly FollowTask[]): Promise<void> {
     await using _ = this.#backlog;
@@ -107,8 +110,8 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Copies the source's users to the standby. Calls run one at a time, so that a snapshot that is already downloading
-   * is never assumed to contain a later change.
+   * Copies the source's users to the standby. A call waits for the previous call instead of sharing its result, because
+   * the previous call's snapshot may predate the latest change of users.
    */
   copyUsers(depth: UsersCheckDepth): Promise<void> {
     this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, depth));
@@ -116,8 +119,8 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Writes to the standby the revisions of the batch that it lacks. The caller must first have checked the source for
-   * changed users.
+   * Writes the batch to the standby, skipping revisions that the standby already has. The caller must first have
+   * checked whether the source's users have changed.
    */
   async copy(batch: readonly RevisionChanges[]): Promise<void> {
     const { writer } = this;
@@ -190,18 +193,19 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Writes the remaining backlog after the connection has ended, since it may be the only copy of the source's last
-   * revisions.
-   * The source's users can no longer be checked, and count as unchanged unless there was a sign of a change. Otherwise
-   * every source that fails under load would leave a standby that serves only root.
+   * Writes the remaining backlog to the standby after the connection has ended. If the source is lost, the backlog is
+   * the only copy of its last revisions.
+   *
+   * The source's users can no longer be checked. They are assumed to be unchanged unless there was a sign of a change.
+   * A standby with outdated users lets only root read, and that must not happen whenever a busy source fails.
    */
   async #drain(): Promise<void> {
     const { writer } = this;
     if (this.#backlog.batchCount === 0 || this.#receivedRevision <= writer.state.revision) return;
     if (this.#usersMayBeStale || writer.notes.users.isCopyPending) {
       if (!(await hasAuthEnabled(writer.standby))) return;
-      // Make the next agent download the users again. An agent of release 0.5 would otherwise never lift the
-      // restriction to root that is set below.
+      // Force the next agent to download the users again. Otherwise an agent of release 0.5 would never clear
+      // `isCopyPending`, which is set below and lets only root read.
       invalidateAuthVersion(this);
       // `isCopyPending` restricts reads to root, and must take effect before the new revisions are readable. It needs its
       // own write, because members apply a write's revisions before its notes.

@@ -25,7 +25,10 @@ import type { FollowDependencies } from "./dependencies.ts";
 
 const SNAPSHOT_RPC = typedRpc("etcdserverpb.Maintenance", "Snapshot");
 const TIME_SLICE_MS = 20;
-/** Downloads are throttled, because at full speed one uses a whole core of etcd, and delays its clients. */
+/**
+ * Snapshot downloads are throttled, because a download at full speed uses a whole CPU core of the etcd server and
+ * delays other clients.
+ */
 const DOWNLOAD_BYTES_PER_MS = 40_000;
 const THROTTLE_TOLERANCE_MS = 2;
 
@@ -87,7 +90,8 @@ export class SourceSnapshot implements AsyncDisposable {
   /** Resolves to the snapshot's users and roles, encoded for the standby, and to a digest for detecting changes. */
   async users(): Promise<{ readonly users: string; readonly usersDigest: string }> {
     const imported = importUsers(this.bolt);
-    // RaftKV's own copy of the users is preferred, because etcd's buckets cannot hold some of its password hashes.
+    // A snapshot from RaftKV holds the users twice: in etcd's format and in RaftKV's. Prefer RaftKV's format, because
+    // etcd's cannot represent every password hash.
     const own = (await readRaftkvBucket(this.bolt))?.state.auth;
     const { revision, users, roles, isEnabled } = own?.revision === imported.revision ? own : imported;
     const textWith = (key: string): string =>

@@ -1,4 +1,4 @@
-/** Finds the member of the source that a command reads from, and decides whether it is the source of this standby. */
+/** Connects to a member of the source, and verifies that it belongs to the cluster that this standby follows. */
 import type { ConditionVariable } from "../backup/agent/condition.ts";
 import { askAll } from "../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../base/errors.ts";
@@ -19,8 +19,8 @@ const LIST_LIMITS = typedRpc("raft.Limits", "ListLimits");
 const SLOW_ADDRESS_WAIT_MS = 200;
 
 /**
- * Connects to the first address of the source whose member has a leader. Gives up when `until` ends. Rejects with
- * RaftKvError.
+ * Connects to the first listed member of the source that has a leader. Calling `until.end()` cancels the attempt.
+ * Rejects with RaftKvError.
  */
 export async function connectSource(
   cluster: ClusterAccess,
@@ -125,11 +125,11 @@ export async function readLimits(
 }
 
 /**
- * What a connection leads to, if not to the source:
- * - "stranger": a cluster with another id.
- * - "copy": a cluster with the source's id but none of its members, while those still seem to exist.
- * - "elsewhere": a cluster that looks like the source, at a new address, while the old address still accepts
- *   connections.
+ * How the connected cluster compares with the source that the standby has recorded:
+ * - "source": it is the recorded source.
+ * - "stranger": it has a different cluster id.
+ * - "copy": it has the same id but entirely different members, and the recorded members still seem to exist.
+ * - "elsewhere": it looks like the source but has a new address, and the old address still accepts connections.
  */
 type SourceMatch = "source" | "stranger" | "copy" | "elsewhere";
 

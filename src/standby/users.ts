@@ -1,11 +1,12 @@
 /**
- * Copies users and roles. They have no watch events, and etcd writes every query about them to its log. So the agent
- * polls the source's auth version: whether authentication is enabled, and the auth revision, if possible from etcd's
- * metrics. When that changes, it downloads a snapshot, because only a snapshot has the password hashes.
+ * Copies users and roles. They cannot be watched, and polling them is costly, because etcd writes every such query to
+ * its log. So the agent polls only the source's auth version, if possible through etcd's metrics. The auth version is a
+ * text such as "true 7": whether authentication is enabled, and the auth revision. When it changes, the agent downloads
+ * a snapshot, because only a snapshot has the password hashes.
  *
  * Example: the stored auth version is "true 7". The source revokes a permission, and then writes revision 500. Before
- * copying 500, the agent reads "true 8", so it copies the users first. If the rate limiter allows no snapshot yet, it
- * sets `isCopyPending` instead, and only root can read the standby's keys until the users arrive (rule Y7).
+ * copying 500, the agent reads "true 8", so it copies the users first. If the rate limiter allows no snapshot yet, the
+ * agent sets `isCopyPending` instead, and only root can read the standby's keys until the users arrive (rule Y7).
  */
 import { typedRpc } from "../client-core/rpcs.ts";
 import { probeAuthEnabled, latestRevision, USER_LIST_RPC, type RpcTarget } from "./rpc/calls.ts";
@@ -17,7 +18,10 @@ import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
 import { corruptAlarmIds } from "./rpc/fence.ts";
 
 const AUTH_STATUS = typedRpc("etcdserverpb.Auth", "AuthStatus");
-/** AuthStatus needs etcd 3.5 on all members. Those of etcd 3.4 panic when they apply it, and again at each restart. */
+/**
+ * AuthStatus may be called only if all members run etcd 3.5 or later. The call goes through the Raft log, and an etcd
+ * 3.4 member panics when it applies the entry, and again at each restart.
+ */
 const MIN_ETCD_MINOR_FOR_AUTH_STATUS = 5;
 /**
  * The first minor version of etcd 3 that checks permissions while it is fenced. Earlier versions then let anybody
@@ -26,13 +30,13 @@ const MIN_ETCD_MINOR_FOR_AUTH_STATUS = 5;
 const MIN_ETCD_MINOR_FOR_SAFE_FENCE = 6;
 
 /**
- * The auth revision of a source that has never had a user. Such a source needs no test login to show that
- * authentication is off, and etcd's alerts would count the failed login.
+ * The auth revision of a source that has never had a user, and so cannot have authentication enabled. The agent then
+ * skips its probe with an empty login, which etcd's alerts would count as a failed request.
  */
 const INITIAL_AUTH_REVISION = 1;
 /**
- * A prefix for the stored auth state, such as "true 7". With the prefix, it never equals the source's state, so the
- * users are checked against a snapshot.
+ * Prepended to the stored `authVersion` to invalidate it. The stored value then cannot equal the source's, which makes
+ * the agent check the users against a snapshot.
  */
 const UNVERIFIED_AUTH_VERSION_PREFIX = "doubted ";
 
@@ -48,9 +52,11 @@ export const FROZEN_USERS_MESSAGE =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
 
 /**
- * Resolves to whether the source has authentication enabled and to its auth revision, as a text such as "true 7".
- * Resolves to null if only a snapshot can show a change of users. `mayLog` allows a query that adds a log entry even if
- * authentication is disabled. Rejects with ClusterCallError.
+ * Resolves to a text such as "true 7": whether the source has authentication enabled, and its auth revision. Resolves
+ * to null if the auth revision cannot be read. Rejects with ClusterCallError.
+ *
+ * Without etcd's metrics, the query adds an entry to etcd's log. It is then made only if authentication is enabled or
+ * `mayLog` is true.
  */
 export async function readAuthVersion(
   context: ReadOnlyFollowContext,
@@ -59,8 +65,8 @@ export async function readAuthVersion(
   const { parts, source, writer } = context;
   const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
   if (revision !== null) {
-    // etcd raises the auth revision when authentication is disabled, but not when it is enabled. So a source that had
-    // it enabled at this revision still has, and needs no test login.
+    // Disabling authentication increments etcd's auth revision, but enabling it does not. So if the revision is
+    // unchanged, a stored "enabled" is still correct, whereas a stored "disabled" must be probed again.
     const isEnabled =
       writer.notes.users.authVersion.endsWith(`true ${revision}`) ||
       (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
@@ -81,8 +87,8 @@ export async function hasUncopiedUserChanges(context: ReadOnlyFollowContext): Pr
 }
 
 /**
- * Forces the next check of users to use a snapshot. A source that was rolled back can reach the same auth revision with
- * other users, unless it has never had any.
+ * Forces the next check of users to use a snapshot, because a source that was rolled back can reach the same auth
+ * revision with different users. Does nothing if the source has never had a user.
  */
 export function invalidateAuthVersion({ writer }: FollowContext): void {
   const { authVersion: usersMark } = writer.notes.users;
@@ -129,8 +135,11 @@ async function haveUsersChanged({ source, writer }: FollowContext, mark: string 
 }
 
 /**
- * Decides when to download a snapshot without a sign of changed users, if the source's auth revision cannot be read:
- * "quick" never does, "thorough" does if the source is known to have users, and "final" always does.
+ * When to download a snapshot just to look for changed users. Applies only if the source's auth revision cannot be
+ * read.
+ * - "quick": never.
+ * - "thorough": if the source is known to have users.
+ * - "final": always.
  */
 export type UsersCheckDepth = "quick" | "thorough" | "final";
 
@@ -153,7 +162,8 @@ export async function copyUsers(context: FollowContext, depth: UsersCheckDepth):
   const isDue = awaitsUsers || depth === "final" || (hadUsers && depth === "thorough");
   if (usersMark === null && !isDue) return;
   if (usersMark !== null && writer.phase.name === "sealed") await writer.save({}, { kind: "changed" });
-  // A standby without authentication cannot restrict reads to root, so no new keys are copied until it has the users.
+  // While its users are outdated, a standby normally lets only root read. A standby without authentication cannot
+  // enforce that, so new keys must wait until the users have been copied.
   const holdsKeys =
     awaitsUsers &&
     !(await hasAuthEnabled(writer.standby)) &&
@@ -174,8 +184,9 @@ export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
 }
 
 /**
- * Copies the snapshot's users, unless they may have been changed without permission checks. `usersMark` must have been
- * read before the download, so that a change in between is detected later.
+ * Copies the snapshot's users, unless they may have been changed while a fence disabled permission checks. `usersMark`
+ * is the result of `readAuthVersion`. Read it before the download, so that the next check detects any change that the
+ * snapshot missed.
  */
 export async function copyUsersFrom(
   context: FollowContext,

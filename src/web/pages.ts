@@ -9,7 +9,7 @@ const PAGES: ReadonlyMap<string, Bun.HTMLBundle> = new Map([
   ["/playground", playground],
 ]);
 
-/** The pages load nothing from elsewhere. No website may put them in a frame, where it could trick a user into clicking. */
+/** These headers forbid loading resources from other origins. They also forbid framing, to prevent clickjacking. */
 const SECURITY_HEADERS = {
   "content-security-policy":
     "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -40,8 +40,8 @@ async function filesByPath(): Promise<ReadonlyMap<string, Blob>> {
 }
 
 /**
- * Returns a page's HTML, scripts and styles. The executable embeds them, but when RaftKV runs from source, they are
- * bundled here.
+ * Returns a page's HTML, scripts and styles. The compiled executable has them embedded. When RaftKV runs from source,
+ * this function bundles them.
  */
 async function bundledPageFiles(
   page: Bun.HTMLBundle,

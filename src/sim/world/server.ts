@@ -53,12 +53,12 @@ const RESTART_DELAY_US = 500_000;
 export interface ServerHooks {
   /** Called after each action that runs in the server's process. */
   readonly afterAction: (server: SimServer) => void;
-  /** The server is at a moment at which a crash is most likely to show a bug. */
+  /** Called where a crash is most likely to expose a bug, such as just after a vote or during a file operation. */
   readonly onCrashPoint: (server: SimServer, point: CrashPoint) => void;
   readonly onStartRefused: (server: SimServer) => void;
-  /** The server starts with new files in place of lost or damaged ones. */
+  /** Called when the server starts with new files in place of lost or damaged ones. */
   readonly onFilesReplaced: (server: SimServer) => void;
-  /** The server has caught up since it got new files, and takes part in elections again. */
+  /** Called when a server with new files has caught up with the log, and takes part in elections again. */
   readonly onCaughtUp: (server: SimServer) => void;
 }
 
@@ -88,8 +88,8 @@ export class SimServer implements PeerEndpoint {
   /** Whether a fault has damaged the files since the last start. The server is then allowed to exit, and to refuse to start. */
   isDamaged = false;
   /**
-   * The unit in which the server's emergency reserve of disk space is sized, from its next start on. If null, it has no
-   * reserve, and a full disk stops writes at once.
+   * Sizes the emergency disk space (`DiskReserve`) that the server allocates at its next start. If null, the server
+   * reserves no space, and a full disk stops writes at once.
    */
   reserveUnitBytes: number | null = null;
   /** The server has new files and has not caught up yet. */
@@ -146,7 +146,7 @@ export class SimServer implements PeerEndpoint {
     return this.#peerRequests.hasSnapshotChunk;
   }
 
-  /** Returns how many calls that the server accepted as leader before `untilUs` are unanswered. */
+  /** Counts the unanswered client calls that the server accepted as leader before `untilUs`. */
   countPendingClientCalls(untilUs: number): number {
     return this.#state.kind === "running" ? countPendingClients(this.#state, untilUs) : 0;
   }
@@ -177,7 +177,10 @@ export class SimServer implements PeerEndpoint {
     this.#state = { kind: "down" };
   }
 
-  /** Rebuilds or rejoins a server that refused to start with damaged files, then starts it. Does nothing during a repair. */
+  /**
+   * Repairs a server that refused to start with damaged files, by a rebuild or a rejoin, and then starts it. Does
+   * nothing if a repair is already running.
+   */
   async repair(): Promise<void> {
     if (this.#state.kind !== "refused" || this.recovery.isRunning) return;
     this.#wasRepairAttempted = true;
@@ -186,7 +189,7 @@ export class SimServer implements PeerEndpoint {
     this.start();
   }
 
-  /** Kills the process and removes the files. No configuration that is in use may contain the server. */
+  /** Kills the process and removes the files. The server must not be a member of any Raft configuration still in use. */
   removeFiles(): void {
     this.kill();
     this.disk.replace();
@@ -335,8 +338,8 @@ export class SimServer implements PeerEndpoint {
   /** Ends the process after a storage failure, as a real server does. After an I/O error, unsynced data may be lost too. */
   #onStorageFailure(error: unknown): void {
     if (error instanceof RetiredFilesError) {
-      // The cluster no longer accepts these files. A rejoin that replaces them was committed but interrupted, and the
-      // server then rebuilt the old files.
+      // The cluster committed a rejoin of this server, so it rejects the old files. The server still has them because
+      // the rejoin was interrupted, and the next repair rebuilt the old files instead of replacing them.
       this.#trace("ends because its files are retired");
       this.kill();
       this.isDamaged = true;

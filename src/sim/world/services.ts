@@ -41,7 +41,7 @@ const MAX_TASK_DURATION_MS = 10;
 /** The interval of watch progress notifications, short enough that most simulated connections get one. */
 const WATCH_PROGRESS_INTERVAL_MS = 100;
 
-/** A password is its own hash, because bcrypt would take real time. */
+/** Stores passwords as plain text, because bcrypt would take real time. */
 const PLAIN_HASHER: PasswordHasher = {
   hash: (password) => Promise.resolve(password.toString("latin1")),
   verify: (password, hash) => Promise.resolve(password.toString("latin1") === hash),
@@ -90,7 +90,7 @@ function acceleratedClock(clock: Clock, speed: number): Clock {
 
 export interface SimServices {
   readonly routing: Routing;
-  /** The task queue's clock, with which a fault can slow reads down. Used only if the run has range clients. */
+  /** The task queue's clock, exposed so that a fault can slow reads down. Unused if `settings.rangeClients` is 0. */
   readonly cpuTimeClock: Pick<CpuTimeClock, "fixedTurnDurationUs">;
   /** The gRPC methods, by path. */
   readonly methods: ReadonlyMap<string, Method>;
@@ -106,8 +106,8 @@ export function startServices(
   clock.extraTurnDelayUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LEADER_LINK_TIMEOUT_MS, fail });
   const busyClock = new CpuTimeClock(clock, random);
-  // Hide the store's timestamps from `Tokens` by passing only the auth state. Here it uses the monotonic clock, which
-  // is not comparable with them.
+  // Pass `Tokens` only the auth state, so that it cannot see the store's wall-clock timestamps. In the simulator,
+  // `Tokens` runs on the monotonic clock, and must not compare the two kinds of time.
   const users = {
     get auth(): typeof machine.auth {
       return machine.auth;

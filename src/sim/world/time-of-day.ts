@@ -13,8 +13,9 @@ const CLOCK_BASE_TIMES_MS = CLOCK_JUMP_TARGETS_MS.flatMap((wrongMs) => [
 ]);
 
 /**
- * Returns a server's wall-clock time. With clock drift, clocks also jump: server 0 is sometimes years ahead if other
- * voters can overrule it, and sometimes all clocks are years ahead or in 1970.
+ * Returns a server's wall-clock time. If `isDrifting`, the clocks also jump:
+ * - Server 0 is sometimes years ahead, provided that there are enough other voters to overrule its time.
+ * - Sometimes all clocks jump together, years ahead or back to 1970.
  */
 export function timeOfDayAt(id: MemberId, clock: Clock, isDrifting: boolean, voters: number): number {
   const nowMs = clock.nowMs();

@@ -50,8 +50,8 @@ export class Timeline {
   }
 
   /**
-   * Moves the empty root slot down to a leaf, and returns its index. The heap's last element fills it and usually
-   * belongs near the bottom, so this needs fewer comparisons than an ordinary sift-down.
+   * Moves the empty root slot down to a leaf, and returns the leaf's index. The caller inserts the heap's last element
+   * there. That element usually belongs near the bottom, so this needs fewer comparisons than a sift-down.
    */
   #moveEmptySlotToLeaf(): number {
     const heap = this.#heap;

@@ -22,11 +22,11 @@ const LOG_ENTRY_BURST = 30;
 const MIN_SNAPSHOT_COST_MS = 5000;
 const SNAPSHOT_BYTES_PER_MS = 1024;
 /**
- * The maximum burst of snapshot downloads, by purpose. The limit for users is lower, so that one download remains for
- * copying keys.
+ * The maximum burst of snapshot downloads, depending on whether the snapshot is needed to copy users or keys. Both
+ * share one bucket, so the lower limit for users reserves one download for keys.
  */
 const SNAPSHOT_BURST = { users: 3, keys: 4 } as const;
-/** Each snapshot that was downloaded but not used multiplies the wait that the next one causes by this factor. */
+/** The rate-limit cost of a snapshot download is multiplied by this factor for each preceding download that went unused. */
 const UNUSED_SNAPSHOT_PENALTY = 4;
 const SESSIONS_BEFORE_BACKOFF = 3;
 const SESSION_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
@@ -46,8 +46,8 @@ export interface SourceLoadLimits {
   /** The longest rate-limit delay that a single read, snapshot or reconnection can cause. */
   readonly maxThrottleDelayMs: number;
   /**
-   * The most bytes of missed revisions that are fetched by a watch instead of a snapshot. etcd decodes all missed
-   * revisions under a lock that blocks its writes.
+   * If the standby is further behind than this many bytes, it catches up from a snapshot instead of a watch. To serve a
+   * watch, etcd decodes all missed revisions under a lock that blocks writes.
    */
   readonly maxWatchBacklogBytes: number;
 }
@@ -55,8 +55,8 @@ export interface SourceLoadLimits {
 export class SourceRateLimiter {
   readonly loadLimits: SourceLoadLimits;
   /**
-   * Whether all calls to the source are rate-limited, as for an agent. If false, as for an operator's command, only key
-   * comparisons are limited.
+   * True in an agent, where all calls to the source are rate-limited. False in an operator's command, where only key
+   * comparisons are rate-limited.
    */
   isThrottled = false;
   /** The rate limits of a RaftKV source that may apply to the agent's user. */
@@ -96,7 +96,10 @@ export class SourceRateLimiter {
     };
   }
 
-  /** Counts a call, and returns how long it must wait. */
+  /**
+   * Counts a call, and returns how many milliseconds it must wait. `isLogged` means that etcd writes the call to its
+   * Raft log.
+   */
   chargeCall(isLogged: boolean): number {
     this.#totals.calls += 1;
     const waitMs = this.#chargeIfThrottled("callsMs", CALL_COST_MS) - CALL_BURST * CALL_COST_MS;

@@ -38,7 +38,7 @@ export async function probeAuthEnabled(source: ClusterLink): Promise<boolean> {
   throw answer;
 }
 
-/** Logs in if that is needed. Rejects with ClusterCallError without the rights of root. */
+/** Checks that the client has root's permissions, logging in if necessary. Rejects with ClusterCallError if it does not. */
 export async function requireRoot(source: ClusterLink): Promise<void> {
   if (source.isRaftKv || (await probeAuthEnabled(source))) await source.call(USER_LIST_RPC, {});
 }

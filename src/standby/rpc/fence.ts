@@ -1,6 +1,6 @@
 /**
- * The fence is the alarm CORRUPT, for a member id that no member has. The source then refuses every change of keys and leases, also after a
- * restart. It still serves reads, renewals, and changes of users and members.
+ * Fences the source by raising etcd's CORRUPT alarm for a nonexistent member id. The source then refuses every change
+ * of keys and leases, even after a restart. It still serves reads, lease renewals, and changes of users and members.
  */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
@@ -16,8 +16,8 @@ export const FENCE_INEFFECTIVE_MESSAGE =
   "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again";
 
 /**
- * Returns the member id for a standby's fence alarm. Each standby has its own, so that two cannot take over one source.
- * An in-place migration from etcd passes "".
+ * Returns the member id under which a standby raises its fence alarm. The id differs for each standby, so a second
+ * standby can see that the source is already being taken over. For an in-place migration from etcd, `standbyId` is "".
  */
 export function fenceAlarmMemberId(standbyId: string): bigint {
   return (FENCE_ID_PREFIX << 32n) | BigInt(crc32(standbyId));
@@ -36,7 +36,10 @@ export async function corruptAlarmIds(source: RpcTarget): Promise<readonly bigin
     .map((text) => BigInt(/memberID:\s*(\d+)/.exec(text)?.[1] ?? 0));
 }
 
-/** Resolves to whether the source has this fence. Rejects with RaftKvError if it has another alarm CORRUPT. */
+/**
+ * Resolves to whether the source has a CORRUPT alarm for the member id `fence`. Rejects with RaftKvError if it has one
+ * for any other member id.
+ */
 export async function checkFenceAlarm(source: RpcTarget, fence: bigint): Promise<boolean> {
   const alarms = await corruptAlarmIds(source);
   const other = alarms.find((id) => id !== fence);
@@ -52,8 +55,8 @@ export async function setFence(source: RpcTarget, memberID: bigint, isRaised: bo
 }
 
 /**
- * Resolves to whether the fence is in effect, by revoking lease 0, which never exists. Up to etcd 3.5, a change of the
- * NOSPACE alarm disables the fence, although it stays listed.
+ * Resolves to whether the fence is in effect. It tries a harmless write: revoking lease 0, which never exists. Listing
+ * the alarms is not enough: up to etcd 3.5, raising or clearing NOSPACE disables the fence but leaves its alarm listed.
  */
 export async function refusesWrites(source: RpcTarget): Promise<boolean> {
   const answer = await source.call(RPCS.revoke, { ID: 0 }).catch((error: unknown) => error);

@@ -1,6 +1,6 @@
 /**
- * One connection to the source or to the standby. It never reconnects, because the cluster may have been restored or
- * replaced meanwhile, which the caller must check first.
+ * One connection to the source or to the standby. It never reconnects by itself: the cluster may have been restored or
+ * replaced in the meantime, so the caller must verify the cluster on each new connection.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
@@ -30,8 +30,8 @@ const IDLE_CONNECTION_TIMEOUT_MS = 5000;
 /** The fixed overhead charged for reading one key from the source, in addition to its size. */
 const KEY_COST_BYTES = 256;
 /**
- * Matches the calls of `raftkv follow` that etcd writes to its Raft log, except for logins without a name. RaftKV logs
- * only Alarm and LeaseRevoke.
+ * Matches the gRPC paths of the agent's calls that etcd writes to its Raft log. `#addsLogEntry` handles two exceptions:
+ * etcd does not log an empty login, and RaftKV logs none of the agent's Auth calls.
  */
 const RAFT_LOGGED_CALLS = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
@@ -55,11 +55,11 @@ export interface ClusterAccess {
   /** The cluster's addresses, each as "host:port". */
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
-  /** Resolves to the logins that are tried, in turn, when a call lacks rights. */
+  /** Resolves to the accounts to log in with, one after another, when a call is denied. */
   readonly logins: () => Promise<readonly Account[]>;
-  /** Limits the load on the cluster. Only the source has this field and the following ones. */
+  /** Limits the load on the cluster. This field and the fields below are set only for the source. */
   readonly budget?: SourceRateLimiter;
-  /** The common name of the client certificate, which is the user of calls without a login. */
+  /** The common name of the client certificate. The server uses it as the user name for calls that carry no token. */
   readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
   readonly metrics?: (address: string) => Promise<string>;
@@ -92,7 +92,7 @@ export function isTransientFailure(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code === "unavailable";
 }
 
-/** Returns whether an answer had more than MAX_LINK_MESSAGE_BYTES. */
+/** Returns whether a call failed because its response exceeded `MAX_LINK_MESSAGE_BYTES`. */
 export function isResponseTooLarge(error: unknown): boolean {
   const ending = findErrorStatus(error);
   return ending?.status === STATUS.resourceExhausted && ending.reason === null;
@@ -106,7 +106,7 @@ export class ClusterLink implements Disposable {
   isRaftKv = false;
   /** Whether the last call of `metric` has found a value. */
   hasMetrics = false;
-  /** Caches whether no member runs an older minor version than the connected one. It is null until checked. */
+  /** True if every member runs at least the connected member's minor version of etcd. Null until first checked. */
   hasNoOlderPeer: boolean | null = null;
   readonly budget: SourceRateLimiter | null;
   readonly #access: ClusterAccess;

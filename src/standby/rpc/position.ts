@@ -1,6 +1,6 @@
 /**
- * Reads the source's position (term, applied index, revision and database size) with cheap calls, and estimates
- * backlogs from it.
+ * Reads the source's position (term, applied index, revision and database size) with cheap calls. Two positions give an
+ * estimate of how many bytes were written between them.
  */
 import type { SourcePosition } from "../../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "./calls.ts";
@@ -9,8 +9,8 @@ import { LINK_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 /** The minimum size assumed for a revision when estimating how many bytes a watch must catch up on. */
 const MIN_REVISION_BYTES = 1024;
 /**
- * Multiplies the estimated size of missed revisions when the growth of the source's database is unknown, and so cannot
- * confirm the estimate.
+ * The size of missed revisions is estimated from their count, and checked against the growth of the source's database.
+ * If the growth is unknown, the estimate is multiplied by this factor instead.
  */
 const BACKLOG_ESTIMATE_SAFETY_FACTOR = 4;
 

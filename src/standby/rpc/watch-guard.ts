@@ -1,4 +1,7 @@
-/** Gives up a watch that has fallen behind. etcd would decode its whole backlog again and again, under the lock that its writes need. */
+/**
+ * Detects when the agent's watch has fallen behind and must be cancelled. etcd decodes the whole backlog of such a
+ * watch again and again, under a lock that blocks writes.
+ */
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { SourcePosition } from "../../net/wire/wire.ts";

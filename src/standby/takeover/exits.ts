@@ -24,9 +24,12 @@ import {
   type TakeoverPlan,
 } from "./plan.ts";
 
-/** How far the revision jumps when the source is lost: more revisions than a source creates in a day. */
+/**
+ * A takeover from a lost source raises the revision by this much, so that it does not reuse revisions that the standby
+ * never received. This is more revisions than a source creates in a day.
+ */
 const REVISION_BUMP = 1_000_000_000;
-/** An agent that still reaches the source records that in the standby within this time. */
+/** How long to wait for a progress report from the agent. A new report would show that the source is still reachable. */
 const AGENT_REPORT_WAIT_MS = 1500;
 
 /** Lifts the fence, and resolves to a message for the operator. Rejects with RaftKvError. */

@@ -17,14 +17,14 @@ export class FenceWatch {
   /** The standby's state as the agent last read it. */
   state: StandbyState | null = null;
   /**
-   * Whether the source was seen without its fence after a takeover had copied everything (phase "sealed"). The agent
-   * resets the flag.
+   * Set when the source's fence is found lifted although a takeover had finished copying (phase "sealed"). The agent
+   * clears the flag.
    */
   isFenceLifted = false;
 
   /**
-   * Polls whether the source is still fenced, while a takeover has copied everything and waits for the source to stop
-   * (phase "sealed"). Resolves when `until` ends.
+   * Polls the source's fence whenever the phase is "sealed", in which a takeover has finished copying and waits for the
+   * source to stop. Resolves after `until.end()` is called.
    */
   async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
     for (; !until.hasEnded(); await until.pause(POLL_MS))

@@ -91,8 +91,8 @@ async function planTextForReachableSource(
     (await corruptAlarmIds(source)).includes(fence),
     await latestRevision(source),
   ];
-  // Record a lifted fence or a changed source now, because a later attempt may find the source stopped, and could not
-  // see either.
+  // If the fence was lifted or the source has changed, mark the standby's copy as incomplete now. The source may be
+  // stopped before the next takeover attempt, which then could not detect the problem.
   if (phaseOf(state).name === "sealed") {
     const writer = { state, notes };
     if (!isFenced || (await hasSourceChanged({ parts, source, writer })))
@@ -168,8 +168,8 @@ async function waitForStandbyRevision(
 }
 
 /**
- * Resolves to whether the source has another revision, other users or new members, compared with what the standby has
- * stored. The fence does not prevent changes of users or members.
+ * Resolves to whether the source's revision or users differ from the standby's copy, or the source has new members.
+ * Users and members can change even while the source is fenced.
  */
 export async function hasSourceChanged(seen: ReadOnlyFollowContext): Promise<boolean> {
   const { source, writer } = seen;

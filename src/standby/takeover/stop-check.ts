@@ -1,6 +1,6 @@
 /**
- * Checks whether the source's members are stopped (rule Y5). A refused connection shows that only if the address leads
- * to the member from this machine, so the ports are first probed while the source still runs.
+ * Checks whether the source's members are stopped (rule Y5). A refused connection proves nothing if the address never
+ * worked from this machine, so the ports are first probed while the source still runs.
  *
  * Example: a member's ports close at second 0, so without the operator's confirmation it counts as stopped at second
  * 30. If a supervisor restarts it at second 20, it must next stay down for 3 * 20 = 60 s.
@@ -24,14 +24,14 @@ const SHUTDOWN_DRAIN_MS = 15_000;
  */
 export const RESTART_WAIT_MS = 30_000;
 /**
- * After a member has restarted, members must stay down for this multiple of its downtime. The kubelet doubles its wait
- * each time.
+ * If a stopped member comes back, the downtime required of all members grows to this multiple of the time that it was
+ * down. The factor exceeds 2 because the kubelet doubles its restart delay each time.
  */
 const DOWNTIME_FACTOR = 3;
 
 /**
- * Resolves to the source's members, each with the addresses that are reachable from here, and so can show later that it
- * has stopped. The members and addresses in `earlier` are kept.
+ * Resolves to the source's members, each with the addresses that are reachable from this machine. Only such addresses
+ * can later show that a member has stopped. The result also includes the members and addresses in `earlier`.
  */
 export async function probeSourceMembers(
   parts: FollowDependencies,
@@ -47,8 +47,8 @@ export async function probeSourceMembers(
     const clientAddresses = [...new Set(found.flatMap((each) => each.clientAddresses))];
     const peerAddresses = [...new Set(found.flatMap((each) => each.peerAddresses))];
     const merged = { id: member.id, name: member.name, clientAddresses, peerAddresses };
-    // The addresses of a member that is already down cannot be tested. Assume that they are reachable from this machine
-    // if the peer ports of a majority are.
+    // The addresses of a member that is already down cannot be tested. If this machine can reach the peer ports of most
+    // members, assume that the down member's advertised addresses are usable too.
     return clientAddresses.length + peerAddresses.length > 0 || !arePeersVisible ? merged : member;
   });
   return [...members, ...earlier.filter(({ id }) => !members.some((each) => each.id === id))];
@@ -70,8 +70,8 @@ async function withReachableAddresses(
 }
 
 /**
- * Returns the addresses whose closed ports show that the member has stopped. A local peer address of a one-member
- * cluster is omitted: it is often an unused default, and any process on this machine may have the port.
+ * Returns the addresses to probe in order to tell whether the member has stopped. In a one-member cluster, a localhost
+ * peer address is omitted: it is often an unused default, and an unrelated process may be listening there.
  */
 function watchedAddresses(member: SourceMember, all: readonly SourceMember[]): readonly string[] {
   const peers = member.peerAddresses.filter((address) => all.length > 1 || !isLocalAddress(address));

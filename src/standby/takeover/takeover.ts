@@ -1,10 +1,11 @@
 /**
- * Moves the writes from the source to its standby. Each phase is saved in the standby, so the command can be repeated:
+ * Performs a takeover, after which the standby accepts writes instead of the source. Each phase is saved in the
+ * standby, so an interrupted command can be run again.
  *
- *   1. Become the standby's writer, catch up, and enter the phase "fenced".
- *   2. Fence the source. Copy the last revisions, leases and users, and enter "sealed".
- *   3. Check that the source does not change, until all its members are stopped.
- *   4. Open the standby for writes. An abort replaces the writer first, so only one of the two succeeds.
+ * 1. Become the standby's writer, catch up, and enter the phase "fenced".
+ * 2. Fence the source. Copy the last revisions, leases and users, and enter "sealed".
+ * 3. Keep checking that the source does not change, until all its members are stopped.
+ * 4. Open the standby for writes. This fails if --abort has run, because --abort becomes the standby's writer.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
@@ -49,12 +50,12 @@ import {
 } from "./plan.ts";
 import { NOT_STOPPED_TEXTS, RESTART_WAIT_MS, SourceShutdownCheck, probeSourceMembers } from "./stop-check.ts";
 
-/** An agent that has seen the fence lifted records that in the standby within this time. */
+/** If the source is unreachable, the takeover first waits this long, so that the agent can report a lifted fence. */
 const AGENT_REPORT_WAIT_MS = 1500;
 /**
- * A takeover fails if a majority of the source has been running for this long without a check that it still refuses
- * writes. An election or a restart takes less time. It fails at once if the members may be running, but none can be
- * reached.
+ * A takeover fails if a majority of the source's members runs for this long while the fence cannot be verified, because
+ * the fence may have been lifted unnoticed. The limit allows for an election or a restart. There is no such allowance
+ * if a majority may be running but no member can be reached.
  */
 const MAX_FENCE_UNCHECKED_MS = 15_000;
 
@@ -135,8 +136,8 @@ export class Takeover implements Disposable {
       const { clock } = this.#dependencies;
       const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfExpected);
       let now = await read();
-      // A second takeover command, with --stopped, may have replaced this one. Wait for its result, which can take
-      // until the source has closed its streams.
+      // A second takeover command, run with --stopped, may have replaced this one as the standby's writer. Wait for its
+      // result. It may still be waiting for the source's members to finish shutting down.
       for (
         const endMs = clock.nowMs() + RESTART_WAIT_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
@@ -205,8 +206,8 @@ export class Takeover implements Disposable {
         throw followPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
       }
       if (await hasSourceChanged(session)) await this.#markCopyIncomplete(writer);
-      // Copy the remaining data at least once, even if an earlier command has finished that. The source may have been
-      // unfenced for a while since.
+      // Always copy in the first iteration, even if an earlier takeover command completed the copy. The fence may have
+      // been lifted temporarily between the two commands.
       if (isFirst || writer.phase.name !== "sealed") await this.#copyRemainingData(session, fence);
       else writer.applyPhaseEvent({ kind: "copied", atMs });
       this.#fenceUncheckedMs = 0;
@@ -231,8 +232,8 @@ export class Takeover implements Disposable {
     const revision = await session.sourceRevision();
     if (!(await session.waitForRevision(revision, STANDBY_CATCH_UP_TIMEOUT_MS)))
       throw standbyBehindError(writer.state.revision, revision);
-    // Check the users once more: after fencing, a legitimate change cannot be told from one that bypassed permission
-    // checks.
+    // Copy any last change of users now. A fenced etcd before 3.6 skips permission checks, so changes that are found
+    // after fencing cannot be trusted.
     if (await hasUncopiedUserChanges(session)) await session.copyUsers("final");
     await writer.save({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);

@@ -8,7 +8,10 @@ interface AccountProps {
   readonly onChange: () => void;
 }
 
-/** Shows the user, and logs in and out. A user with a certificate can log in as another one. */
+/**
+ * Shows the current user, with a button to log in or out. A user who is identified by a client certificate can still
+ * log in as a different user.
+ */
 export function AccountMenu({ rights: { user, authEnabled }, onChange }: AccountProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   const { isRunning, error, run } = useAction();

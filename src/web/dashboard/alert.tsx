@@ -19,7 +19,10 @@ export function Alert({ error }: AlertProps) {
   );
 }
 
-/** Shows the error of a background read, except during an outage: then all reads fail, and their errors would hide the cause. */
+/**
+ * Shows the error of a background read. Shows nothing during an outage, when every read fails and the many errors would
+ * distract from the outage notice.
+ */
 export function BackgroundErrorAlert({ error }: AlertProps) {
   return useContext(OutageContext) === null ? <Alert error={error} /> : null;
 }

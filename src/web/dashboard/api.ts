@@ -54,7 +54,10 @@ export async function call<Answer>(
   return (await post(path, request, AbortSignal.timeout(timeoutMs))).json();
 }
 
-/** Makes a call that writes. The message of a failure says if the write may have taken effect. */
+/**
+ * Makes a call that writes. If the call fails with an unknown outcome, the error message warns that the write may still
+ * take effect.
+ */
 export async function callWrite<Answer>(path: string, request: object): Promise<Answer> {
   try {
     return await call<Answer>(path, request);
@@ -68,7 +71,7 @@ export async function callWrite<Answer>(path: string, request: object): Promise<
   }
 }
 
-/** Changes the cluster. Rejects if the reply has an error. */
+/** Calls one of the frontend's cluster management methods. Rejects if the reply has an error. */
 export async function manageCluster<
   M extends "NewCluster" | "StartServer" | "StopServer" | "TransferLeadership",
 >(method: M, request: ServiceRpcs["FrontEnd"][M]["request"]): Promise<void> {

@@ -2,7 +2,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 
 export const formatCount = new Intl.NumberFormat("en").format;
 
-/** Returns three significant digits, such as "12.3K". */
+/** Formats a number with three significant digits, such as "12.3K". */
 export const formatRounded = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 })
   .format;
 
@@ -17,7 +17,7 @@ const TIME_UNITS = [
   ["s", 1000],
 ] as const;
 
-/** Returns at most three digits in the largest unit that fits, such as "4.92 s". */
+/** Formats a duration with at most three digits in the largest unit that fits, such as "4.92 s". */
 export function formatDuration(ms: number): string {
   const [unit, size] = TIME_UNITS.find(([, each]) => Number(ms.toPrecision(3)) >= each) ?? ["ms", 1];
   return `${formatRounded(Number((ms / size).toFixed(2)))} ${unit}`;
@@ -40,7 +40,7 @@ export function formatKeyCount(count: number): string {
   return count === 1 ? "1 key" : `${formatCount(count)} keys`;
 }
 
-/** Returns the decimal id of a lease in hexadecimal, as etcdctl prints it. */
+/** Converts a decimal lease id to hexadecimal, as etcdctl prints it. */
 export function formatLease(id: string): string {
   return BigInt(id).toString(16);
 }
@@ -70,12 +70,12 @@ export function escapeUnprintableBytes(bytes: ByteString): string {
   return bytes.replaceAll(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
 }
 
-/** Returns the bytes as text, or else with escapes. */
+/** Decodes the bytes as UTF-8 if they are printable text. Otherwise, escapes the unprintable bytes. */
 export function displayText(bytes: ByteString): string {
   return editableText(bytes) ?? escapeUnprintableBytes(bytes);
 }
 
-/** Returns the beginning of a value, which may have megabytes. It is not cut inside of a character. */
+/** Returns about the first 160 bytes of a value for display, without splitting a UTF-8 character. */
 export function preview(value: ByteString): string {
   return displayText(/^.{0,160}[\x80-\xbf]{0,3}/s.exec(value)?.[0] ?? "");
 }

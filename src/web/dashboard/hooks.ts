@@ -4,7 +4,7 @@ import { capitalizedMessage } from "./format.ts";
 export interface PollResult<T> {
   /** The last result; null before the first. */
   readonly value: T | null;
-  /** Why the last attempt has failed; null if it has not. */
+  /** The error message of the last poll, or null if it succeeded. */
   readonly error: string | null;
   /** Polls at once. */
   readonly refresh: () => void;

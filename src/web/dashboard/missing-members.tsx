@@ -8,7 +8,7 @@ interface ReportingMember {
   readonly warnings?: readonly string[];
 }
 
-/** Names the members whose part of a merged report is missing or incomplete. */
+/** Shows a warning for each member whose data is missing or incomplete in a cluster-wide report. */
 export function MissingMembers({
   what,
   members,

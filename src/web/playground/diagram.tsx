@@ -1,4 +1,4 @@
-/** The servers on a circle, their links, and the messages on the links. */
+/** Draws the servers on a circle, the network links between them, and the messages in flight. */
 import {
   isLinkCut,
   type PlaybackFrame,
@@ -71,7 +71,10 @@ function circleRadius(serverSlotCount: number): number {
   return Math.max(158, 26 * serverSlotCount);
 }
 
-/** Returns a server's position. A negative id stands for the scenario's script, whose requests come from the centre. */
+/**
+ * Returns a server's position in the diagram. Requests that a scenario's script sends have a negative sender id, and
+ * start at the centre.
+ */
 function serverPosition(id: MemberId, serverSlotCount: number): Point {
   if (id < 0) return { x: 0, y: 0 };
   const angle = (2 * Math.PI * id) / serverSlotCount;
@@ -183,7 +186,10 @@ function Server({
   );
 }
 
-/** Returns a candidate's vote count, or the vote of a follower that knows no leader yet; otherwise null. */
+/**
+ * Returns the election label of a server: "2 of 5 votes" for a candidate, or "voted for S1" for a follower that knows
+ * no leader yet. Returns null for other servers.
+ */
 function voteText(
   { id, role, term, votedFor, leaderId, voters }: RecordedServerState,
   { servers }: PlaybackFrame,

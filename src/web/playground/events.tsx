@@ -10,7 +10,10 @@ interface EventsProps {
   readonly player: Player;
 }
 
-/** The events up to the player's position, newest first. A screen reader announces them while the user steps. */
+/**
+ * Lists the events up to the playback position, newest first. While playback is paused, screen readers announce the
+ * newest event.
+ */
 export function Events({ events, player }: EventsProps) {
   const count = countAtOrBefore(events, player.playheadMs);
   const newest = events[count - 1];

@@ -16,7 +16,7 @@ interface LogsProps {
   readonly servers: readonly RecordedServerState[];
 }
 
-/** The ends of all logs, with one column per index, as in the figures of the Raft paper. */
+/** Shows the newest entries of each server's log, with one column per index, as in the figures of the Raft paper. */
 export function Logs({ recording, servers }: LogsProps) {
   const last = Math.max(0, ...servers.map(({ lastIndex }) => lastIndex));
   const first = Math.max(1, last - MAX_COLUMNS + 1);

@@ -4,7 +4,10 @@ import type { Playback } from "./use-playback.ts";
 const SPEEDS = [0.25, 0.5, 1, 2, 5, 25];
 const SLIDER_STEPS = 500;
 
-/** Selectors of the elements that handle the arrow keys or the space bar themselves. The player's shortcuts are off there. */
+/**
+ * CSS selectors for elements that handle the arrow keys or the space bar themselves. The playback shortcut for such a
+ * key is ignored while the element has the focus.
+ */
 const ARROW_KEY_ELEMENTS_SELECTOR = "input, select, .scroll";
 const SPACE_KEY_ELEMENTS_SELECTOR = `${ARROW_KEY_ELEMENTS_SELECTOR}, button, [role=button]`;
 

@@ -4,7 +4,10 @@ import { basename, join } from "node:path";
 
 const DIRECTORY = join(import.meta.dir, "../../../tests/scenarios");
 
-/** Returns the scenarios without their output, which the page computes. */
+/**
+ * Returns the scenario files without their expected output (the indented lines). The page produces the output by
+ * running each scenario.
+ */
 export function scenarioFiles(): { name: string; text: string }[] {
   return readdirSync(DIRECTORY)
     .filter((file) => file.endsWith(".txt"))

@@ -106,7 +106,7 @@ function Run({ seed, violation, recording }: SimulationRecording) {
   );
 }
 
-/** One lane per server, with a bar for each period in which it kept its role and term. */
+/** Draws a timeline with one row per server. A new bar begins whenever the server's role or term changes. */
 function RoleTimeline({ servers, end }: Recording) {
   const bars = servers.flatMap((states) => {
     const changes = states.filter(({ value }, i) => {

@@ -17,7 +17,7 @@ export interface Playback {
   readonly updateAndRedraw: (change: () => void) => void;
 }
 
-/** Draws the component in every frame while the player moves. A paused page does no work. */
+/** Re-renders the calling component on every animation frame during playback. Requests no frames while paused. */
 export function usePlayback(player: Player): Playback {
   const [, redraw] = useState({});
   const update = (change: () => void): void => {

@@ -21,7 +21,7 @@ const LOG_SCALE_TICKS = [0.01, 0.1, 1, 10, 100, 1000, 10_000];
 const COLOURS = ["accent", "good", "warning", "text", "bad"];
 const LINE_DASH_PATTERNS = [[], [6, 3], [2, 2]];
 
-/** Hovering shows the events within this fraction of the time range around the pointer. */
+/** The tooltip lists the events near the pointer. This is the maximum distance, as a fraction of the chart's time range. */
 const HOVER_TIME_RANGE_FRACTION = 0.01;
 const MAX_TOOLTIP_EVENTS = 4;
 
@@ -37,8 +37,8 @@ interface ChartProps {
 }
 
 /**
- * Draws one chart. Its legend, which screen readers get, shows the values under the pointer, at the selected minute, or
- * else the latest.
+ * Draws one chart. The legend shows the values under the pointer, falling back to the selected minute and then to the
+ * latest values. Screen readers get the legend instead of the plot.
  */
 export function Chart(props: ChartProps) {
   const { title, kind, members, times, nowMs, events, atMs } = props;
@@ -126,7 +126,10 @@ function toPlotData(times: readonly number[], lines: readonly ChartLine[]): Plot
   return [[...times], ...lines.map(({ values }) => [...values])];
 }
 
-/** Shades the chosen minute, and marks the events above the lines. The most severe are drawn last, so that no other hides them. */
+/**
+ * Shades the selected minute, and draws a mark above the plot for each event. The most severe events are drawn last, so
+ * that their marks stay on top.
+ */
 function drawEventsAndSelection(plot: Plot, { events, atMs, times: [startMs = 0] }: ChartProps): void {
   const { ctx, bbox } = plot;
   const pixel = devicePixelRatio;

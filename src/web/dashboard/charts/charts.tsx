@@ -17,7 +17,7 @@ const REFRESHES_PER_TIME_RANGE = 60;
 const MAX_POLL_MS = 60_000;
 
 interface ChartsProps {
-  /** The members' names. The series from a frontend lack the names of members that are down. */
+  /** Fallback names for the members. A frontend's Series reply has no name for a member that is down. */
   readonly names: readonly NamedMember[];
   /** The titles of the charts to show. Default: all. */
   readonly titles?: readonly string[];

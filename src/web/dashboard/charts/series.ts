@@ -4,7 +4,10 @@ import type { MemberSeries, SeriesPoint, SeriesReply } from "../../../net/wire/w
 import { formatDuration, formatRate, formatRounded } from "../format.ts";
 import { memberName } from "../../../health/naming.ts";
 
-/** Charts end this long before now. Members take a sample every 5 seconds, so a more recent sum would lack some members. */
+/**
+ * Charts omit the most recent data for this long. Each member takes a sample only every 5 seconds, so a cluster-wide
+ * sum of newer data would be incomplete.
+ */
 const SAMPLE_DELAY_MS = 6000;
 
 export interface ChartLine {

@@ -32,7 +32,7 @@ export interface ShownEvent extends JournalEvent {
 }
 
 export interface ShownJournal extends EventsReply {
-  /** All events except logged warnings, such as slow calls. Under load, those outnumber all other events. */
+  /** All events except logged warnings, such as those about slow calls. Under load, the warnings would flood the list. */
   readonly events: readonly ShownEvent[];
   readonly eventsIncludingWarnings: readonly ShownEvent[];
 }

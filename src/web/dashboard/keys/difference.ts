@@ -1,15 +1,21 @@
-/** Compares two values: text by words, and anything else by bytes. The work and the result are bounded, because a value may have megabytes. */
+/**
+ * Diffs two values: word by word if both are text, and otherwise byte by byte. The running time and the output are
+ * limited, because a value can be megabytes long.
+ */
 import { diffChars, diffLines, diffWordsWithSpace, type Change } from "diff";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText, escapeUnprintableBytes, formatCount } from "../format.ts";
 
 /** Limits for the diff, which blocks the page while it runs. Beyond them, a coarser diff is shown. */
 const DIFF_LIMITS = { maxEditLength: 1000, timeout: 250 };
-/** The common prefix and suffix are left out of the diff, except for this many characters, which keep changed words whole. */
+/**
+ * The common prefix and suffix of two values are trimmed before diffing. This many characters of each are kept, so that
+ * a changed word is not cut in half.
+ */
 const CONTEXT_CHARS = 40;
 /**
- * How many characters are shown at each end of a long unchanged, removed or added section of a diff. An escaped byte
- * counts as four.
+ * A long section of a diff is shown with its middle omitted. This many characters remain at each end, by kind of
+ * section. A byte of a binary value counts as four characters.
  */
 const CHARS_SHOWN_AT_EACH_END = { same: 120, removed: 1000, added: 1000 };
 const MAX_DIFF_SECTIONS = 500;

@@ -1,4 +1,4 @@
-/** Loads the children of one prefix of the tree, and keeps them up to date. */
+/** Loads one folder of the key browser, which is the keys and subfolders under a prefix, and keeps it up to date. */
 import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
@@ -29,8 +29,8 @@ export interface Folder {
   readonly revision: number;
   readonly keys: number;
   /**
-   * The folder's size; null if the leader's release reports no sizes. `entries` is then a flat list, and `containing`
-   * is ignored.
+   * The folder's size, or null if the leader runs an older release that reports no sizes. In that case `entries` is a
+   * flat list of keys, and the query's substring filter has no effect.
    */
   readonly total: Size | null;
   readonly entries: readonly FolderEntry[];
@@ -45,7 +45,7 @@ interface FolderState {
   readonly nextAtMs: number;
 }
 
-/** Loads the folder again while it is older than `revision`. */
+/** Loads a folder, and reloads it whenever the query changes or the loaded data is older than `revision`. */
 export function useFolder(query: FolderQuery, revision: number): Pick<FolderState, "folder" | "error"> {
   const [loaded, setLoaded] = useState<FolderState>({ folder: null, error: null, asked: "", nextAtMs: 0 });
   const asked = JSON.stringify(query);

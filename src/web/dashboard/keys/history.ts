@@ -55,7 +55,10 @@ export async function hasChangedAfter(key: ByteString, revision: number): Promis
 }
 
 export interface DeletionSearch extends LoadedHistory {
-  /** The keys that the search has already met. It runs from newest to oldest, so their further changes are ignored. */
+  /**
+   * The keys whose latest change has been found. The search runs from newest to oldest, so any further change of these
+   * keys is older, and is ignored.
+   */
   readonly seenKeys: ReadonlySet<ByteString>;
 }
 
@@ -78,7 +81,7 @@ export async function findDeletions(range: KeyRange, known: DeletionSearch | nul
   }
 }
 
-/** Says when a change was made, and by whom. */
+/** Returns a line of text with the time and the author of a change. */
 export function describeStamp(stamp: Stamp | null): string {
   if (stamp === null) return "Time and author unknown";
   const { timeMs, user, address, lease, expired } = stamp;

@@ -30,10 +30,14 @@ function draftToBytes({ text, isBase64 }: Draft): ByteString {
   }
 }
 
-/** Writes an old value, unless the key has changed since the page read it. An existing key keeps its lease. A deleted key gets its old lease back. */
+/**
+ * Restores an old value, unless the key has changed since the page read it. If the key exists, it keeps its current
+ * lease. If the key was deleted, it is attached to the restored version's lease.
+ */
 async function restoreVersion({ key, value, lease }: Version, seen: KeyState): Promise<void> {
   if (seen.current !== null) return writeKey(key, value, seen.current);
-  // The history is checked, because a transaction cannot detect that a missing key was created and deleted meanwhile.
+  // Another client may have created and deleted the key since it was read. A transaction's comparison cannot detect
+  // that, so check the key's history.
   if (await hasChangedAfter(key, seen.revision)) {
     throw new Error("Nothing was written: another client has changed the key.");
   }

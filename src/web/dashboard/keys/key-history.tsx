@@ -12,7 +12,7 @@ import type { Version } from "./store.ts";
 
 interface KeyHistoryProps {
   readonly name: ByteString;
-  /** The revision at which the editor has read the key. The history ends there, so both show the same state. */
+  /** The revision at which the editor read the key. Later changes are not listed, so that the list matches the editor. */
   readonly revision: number;
   /** Restores an old version; null if the user may not write the key. */
   readonly onRestore: ((version: Version) => Promise<void>) | null;
@@ -83,7 +83,7 @@ interface ComparisonProps extends Pick<KeyHistoryProps, "onRestore"> {
   readonly changes: readonly StampedVersion[];
 }
 
-/** Shows how a version differs from the one before it, or from another that the user chooses. */
+/** Shows the diff between a version of a key and its previous version. The user can pick a different version to compare with. */
 function Comparison({ change, changes, onRestore }: ComparisonProps) {
   const [other, setOther] = useState<Version | null>(null);
   const { isRunning, error, run } = useAction();
@@ -169,7 +169,7 @@ function renderDiffPart({ kind, text }: DifferencePart) {
   return kind === "added" ? <ins class="good">{visible}</ins> : <del class="bad">{visible}</del>;
 }
 
-/** Shows a whole value in a collapsed section. It is rendered only when opened, because a value may have megabytes. */
+/** Shows a whole value in a collapsed section. It is rendered only when opened, because a value can be megabytes long. */
 function WholeValue({ version: { value, revision } }: { readonly version: Version }) {
   const [isOpen, setOpen] = useState(false);
   const text = useMemo(() => editableText(value), [value]);

@@ -15,7 +15,7 @@ interface TreeProps {
   readonly onSelect: (key: ByteString) => void;
 }
 
-/** Shows keys as folders that end at slashes. A folder is loaded when it is opened. */
+/** Shows the keys as a tree, with "/" as the folder separator. A folder is loaded when it is opened. */
 export function KeyTree(tree: TreeProps) {
   const [limit, setLimit] = useState(DEFAULT_CHILDREN);
   const { folder, error } = useFolder({ ...tree.query, limit }, tree.revision);

@@ -26,8 +26,8 @@ const SEARCH_DEBOUNCE_MS = 200;
 type WatchState = "live" | "paused" | "flooded";
 
 /**
- * Shows the key browser. The user searches one permitted range at a time, because the cluster refuses a range with any
- * key that the user may not read.
+ * Shows the key browser. A user with several readable key ranges browses one at a time, because the cluster refuses a
+ * request whose range extends beyond the user's permissions.
  */
 export function KeysView({ rights: { permissions, user } }: { readonly rights: ViewerRights }) {
   const scopes = permissions.filter(({ access }) => access !== "write").map(({ range }) => range);
@@ -94,7 +94,8 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
   const [byName, setByName] = useState(true);
   const [watch, setWatch] = useState<WatchState>("live");
   const [reloads, setReloads] = useState(0);
-  // A hidden tab stops its watch, because browsers allow only six HTTP/1 connections per port.
+  // A hidden tab stops its watch to free the connection. Browsers allow only six HTTP/1 connections to a server, shared
+  // by all tabs.
   useRerenderOnEvent(document, "visibilitychange");
   const isLive = watch === "live" && !document.hidden;
   const range = intersection(readableRange, keysWithPrefix(prefix));

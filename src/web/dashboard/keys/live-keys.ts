@@ -10,8 +10,8 @@ const RETRY_MS = 2000;
 const RENDER_DELAY_MS = 50;
 
 /**
- * Above this rate the watch pauses, because the list would be too fast to read, and the frontend would encode every
- * write as JSON.
+ * The dashboard pauses its watch above this rate. Nobody could read the list of changes, and the server would waste
+ * time encoding each one as JSON.
  */
 export const MAX_CHANGES_PER_SECOND = 500;
 

@@ -129,7 +129,7 @@ function versionFromJson({
   };
 }
 
-/** Reads a range linearizably, or serializably if the cluster is a standby, which serves no other reads. */
+/** Reads a range linearizably. A standby cluster refuses linearizable reads, so it is asked again with a serializable one. */
 function readRange(request: object): Promise<RangeJson> {
   return call<RangeJson>("kv/range", request).catch((error: unknown) => {
     if (!hasErrorName(error, "standby")) throw error;

@@ -7,7 +7,7 @@
 export type KubernetesFieldType =
   "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | FieldSchema;
 
-/** The fields of a message, by number. A field without a shape is a string or a number. */
+/** Maps protobuf field numbers to names and types. A field that is given only by name holds a string or a number. */
 export interface FieldSchema {
   readonly [number: number]: string | readonly [name: string, shape: KubernetesFieldType];
 }
@@ -28,7 +28,7 @@ const METADATA: FieldSchema = {
   17: ["managedFields", "omitted"],
 };
 
-/** All kinds have their metadata in the first field. */
+/** The fields shared by all Kubernetes kinds. */
 export const COMMON_FIELDS: FieldSchema = { 1: ["metadata", METADATA] };
 
 const CONTAINER: FieldSchema = {

@@ -5,7 +5,7 @@ import { formatObjectFields, parseKubernetesValue } from "./stored-object.ts";
 
 interface ObjectViewProps {
   readonly value: ByteString;
-  /** A second value that `children` display, as in a diff. If this value is a Kubernetes Secret, `children` are hidden too. */
+  /** The other value, if `children` show a diff. `children` are hidden at first if either value is a Kubernetes Secret. */
   readonly comparedValue?: ByteString;
   /** The view of the raw value. For a Secret, it is hidden until the user reveals the data. */
   readonly children: ComponentChildren;

@@ -4,7 +4,10 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText } from "../format.ts";
 import type { FieldSchema, KubernetesFieldType } from "./field-names.ts";
 
-/** A decoded field, with text or nested fields. Nested fields are decoded lazily, so the display limits also bound the work. */
+/**
+ * A decoded field, with text or nested fields. Nested fields are decoded lazily, so fields that are never displayed
+ * cost no work.
+ */
 export interface DisplayField {
   readonly name: string;
   readonly content: string | (() => readonly DisplayField[]);
@@ -46,7 +49,7 @@ export function parseWireMessage(bytes: ByteString): WireMessage {
   return { fields, isWellFormed: at === bytes.length };
 }
 
-/** Returns the bytes at a path of field numbers, or "". */
+/** Follows a path of field numbers through nested messages, and returns the last field's bytes, or "" if it is missing. */
 export function bytesAtFieldPath(message: ByteString, ...path: readonly number[]): ByteString {
   return path.reduce((bytes, wanted) => {
     const value = parseWireMessage(bytes).fields.findLast(([number]) => number === wanted)?.[1];
@@ -59,8 +62,8 @@ export function textOrSize(bytes: ByteString): string {
 }
 
 /**
- * Decodes a message for display. It omits empty fields and unnamed zeros, which Kubernetes writes for everything that
- * is unset.
+ * Decodes a message for display. Kubernetes encodes unset fields as empty or zero, so empty fields are omitted. A zero
+ * is shown only if its field is in `names`.
  */
 export function protobufFields(message: ByteString, names: FieldSchema): readonly DisplayField[] {
   const { fields, isWellFormed } = parseWireMessage(message);

@@ -21,7 +21,10 @@ const MAX_DEPTH = 16;
 const MAX_TEXT_CHARS = 1000;
 const MAX_TITLE_CHARS = 200;
 
-/** The fields of a Secret that are always visible. Annotations are not, because `kubectl apply` copies the data into one. */
+/**
+ * The fields of a Secret that are shown even while its data is hidden. Annotations are excluded, because `kubectl
+ * apply` stores a copy of the data in an annotation.
+ */
 const VISIBLE_SECRET_FIELDS =
   /^(type|immutable|metadata\.(name|namespace|uid|generation|creationTimestamp|labels\..*))$/;
 const HIDDEN_PLACEHOLDER = "(hidden)";
@@ -48,8 +51,8 @@ export function valueSummary(value: ByteString): string {
 }
 
 /**
- * Returns two protobuf objects as text for a diff, with secret data. Returns null if either is not protobuf, or the
- * texts are equal.
+ * Formats two Kubernetes protobuf objects as text, so that they can be diffed. The data of Secrets is included. Returns
+ * null if either value is not such an object, or if the texts are equal.
  */
 export function formatObjectsForDiff(
   before: ByteString,
@@ -151,7 +154,7 @@ function escapeAndTruncate(text: string, maxLength: number): string {
   return text.length > maxLength ? `${shown}…` : shown;
 }
 
-/** Returns the fields as indented lines. A Secret has only the names of its data, unless `isRevealed`. */
+/** Formats the fields as indented lines. The values in a Secret are replaced by a placeholder unless `isRevealed` is true. */
 export function formatObjectFields({ fields, isSecret }: KubernetesValue, isRevealed: boolean): string {
   const lines: string[] = [];
   let budget = MAX_LINES;

@@ -1,4 +1,4 @@
-/** Calls the service Limits of raft.proto. */
+/** Calls the `Limits` service of raft.proto, which manages quotas and rate limits. */
 import { formatSize, countLimitReader, sizeLimitReader } from "../../../base/config/amounts.ts";
 import {
   limitValidationError,
@@ -74,7 +74,7 @@ export function formatAmount(measure: LimitMeasure, amount: number): string {
   return isMeasuredInBytes(measure) ? formatSize(amount) : formatCount(amount);
 }
 
-/** Reads "200", or for bytes also "20 MB" and "1.5GiB". */
+/** Parses a number such as "200". A byte amount may have a unit, as in "20 MB" or "1.5GiB". */
 export function parseAmount(measure: LimitMeasure, text: string): number {
   const amount = (isMeasuredInBytes(measure) ? sizeLimitReader : countLimitReader).read(text.trim());
   if (amount === null) {

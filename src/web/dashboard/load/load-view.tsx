@@ -73,8 +73,8 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
 }
 
 /**
- * An input for choosing a minute. Its value is set only when `atMs` changes, because each poll would otherwise erase a
- * half-typed time.
+ * An input for choosing a minute. Its value is set only when `atMs` changes, and not on every render. Otherwise each
+ * background refresh of the page would erase a half-typed time.
  */
 function MinutePicker({ atMs }: Pick<Period, "atMs">) {
   const field = useRef<HTMLInputElement>(null);

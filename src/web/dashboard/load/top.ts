@@ -13,7 +13,10 @@ export interface LoadRow {
   readonly name: string;
   readonly detail: string;
   readonly load: LoadFigures;
-  /** The user or prefix that the row's "Limit" button applies to; null for a client without a user, and for "(other keys)". */
+  /**
+   * The user or prefix that the row's "Limit" button applies to. Null if the row has no such button, because it shows
+   * an anonymous client or the total of all unlisted keys.
+   */
   readonly limitSubject: LimitSubject | null;
 }
 
@@ -25,7 +28,7 @@ export interface TopLoadReport extends Pick<TopReply, "total" | "members"> {
   readonly prefixes: readonly LoadRow[];
 }
 
-/** Returns the load of the minute `atMs`, or of the last seconds. */
+/** Fetches the load during the minute that starts at `atMs`, or during the last `WINDOW_SECONDS` if `atMs` is null. */
 export async function fetchTop(atMs: number | null): Promise<TopLoadReport> {
   const when = atMs === null ? { seconds: WINDOW_SECONDS } : { atMs };
   const reply = await call<AsJson<TopReply>>("raftkv/Top", { ...when, limit: ROWS_PER_TABLE });
