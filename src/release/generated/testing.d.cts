@@ -7,8 +7,8 @@ interface ClusterOptions {
     /** Further flags of `raftkv etcd`, for every member. */
     readonly flags?: readonly string[] | undefined;
     /**
-     * The path of the raftkv executable. Default: $RAFTKV_EXECUTABLE, or else this package's command, which compiles on
-     * its first run.
+     * The path of the raftkv executable. Default: $RAFTKV_EXECUTABLE, or else this package's launcher script, which
+     * compiles the executable on its first run.
      */
     readonly executable?: string | undefined;
 }
@@ -16,16 +16,19 @@ interface ClusterOptions {
 interface TestCluster extends AsyncDisposable {
     /** "127.0.0.1:PORT" of each member. A restart does not change it. */
     readonly endpoints: readonly string[];
-    /** Waits until a member leads, and returns it. Rejects if no majority is running. */
+    /** Waits for a leader, and resolves to its index. Rejects unless a majority of the members is running. */
     leader(): Promise<number>;
-    /** Kills the leader and returns it. Does not wait for the next one. */
+    /** Kills the leader, and resolves to its index. Does not wait for a new leader. */
     killLeader(): Promise<number>;
     /** Sends SIGKILL, and resolves when the process has ended. The member keeps its data. */
     kill(member: number): Promise<void>;
-    /** Sends SIGSTOP: connections stay open, and nothing answers. */
+    /** Freezes the member with SIGSTOP. Its connections stay open, but it does not respond. */
     pause(member: number): Promise<void>;
     resume(member: number): Promise<void>;
-    /** Kills the member if it runs, and starts it. Resolves when it serves or, without a majority, when it responds. */
+    /**
+     * Starts the member, after killing it if it is running. Resolves when the member is ready for requests. If no
+     * majority is running, it waits only for the member's liveness probe.
+     */
     restart(member: number): Promise<void>;
     /** Ends all members and removes their data. */
     stop(): Promise<void>;
