@@ -45,7 +45,7 @@ export const membershipMutants: readonly Mutant[] = [
     file: "src/engine/raft/leader.ts",
     find: QUORUM,
     replace:
-      "const { voters, latestRound } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latestRound.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = reachedByMajority(counted, (voter) =>",
+      "const { voters, latest } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latest.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = reachedByMajority(counted, (voter) =>",
     // A non-voter that gets only committed entries has nothing that could be counted.
     also: [
       {
