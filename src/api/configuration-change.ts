@@ -17,7 +17,7 @@ interface ChangeContext {
 const RETRY_DELAY_MS = 20;
 
 /** Commits a membership change. Retries until the deadline while a newly elected leader is not ready for changes. */
-export async function commitChange(
+export async function commitMembershipChange(
   context: ChangeContext,
   wanted: ConfigurationChange,
   deadlineMs: number,

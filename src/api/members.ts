@@ -39,7 +39,7 @@ export class Members {
   readonly #addresses: Addresses;
   readonly #peerTlsSettings: PeerTlsSettings;
   readonly #configuredAttributes: Partial<PublishedAttributes>;
-  #lastChange: Promise<unknown> = Promise.resolve();
+  #membershipChangeQueue: Promise<unknown> = Promise.resolve();
 
   /**
    * `own` holds this member's configured name and client URLs. The name defaults to "server-<id>", and the client URL
@@ -129,8 +129,8 @@ export class Members {
 
   /** Runs membership changes one at a time. Otherwise, two concurrently added members could get the same id. */
   runExclusive<T>(change: () => Promise<T>): Promise<T> {
-    const result = this.#lastChange.then(change);
-    this.#lastChange = result.catch(() => {});
+    const result = this.#membershipChangeQueue.then(change);
+    this.#membershipChangeQueue = result.catch(() => {});
     return result;
   }
 

@@ -62,10 +62,10 @@ const HEALTH_CHECK_PATHS = methodPathsWhere(
 const MAX_OPEN_CALLS = 65_536;
 
 /** The number of concurrent calls per connection that servers of every release accept. */
-export const MAX_CALLS_PER_CONNECTION = 1000;
+export const GUARANTEED_CALLS_PER_CONNECTION = 1000;
 
 /** As in etcd, a request that exceeds its size limit by more than this is rejected by the transport with RESOURCE_EXHAUSTED. */
-const MESSAGE_SLACK_BYTES = 512 * 1024;
+const GRPC_OVERHEAD_BYTES = 512 * 1024;
 
 /** How long calls in flight may take to end when the server closes. */
 const CLOSE_GRACE_MS = 500;
@@ -160,9 +160,9 @@ export class RpcServer {
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
       // The HTTP body limit must fit the largest request after base64 encoding.
-      maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
+      maxBodyBytes: 2 * (maxRequestBytes + GRPC_OVERHEAD_BYTES),
       maxMessageBytes: (path) => {
-        if (!NATIVE_PATHS.has(path)) return maxRequestBytes + MESSAGE_SLACK_BYTES;
+        if (!NATIVE_PATHS.has(path)) return maxRequestBytes + GRPC_OVERHEAD_BYTES;
         return METHODS.get(path)?.peer === "commands"
           ? MAX_CONFIGURABLE_REQUEST_BYTES + MAX_MESSAGE_BYTES
           : MAX_MESSAGE_BYTES;

@@ -30,6 +30,6 @@ export const REQUIRED_PRIVILEGES = {
 >;
 
 /** Maps each gRPC method path to the method's privilege class. */
-export const CALL_KIND_BY_PATH: ReadonlyMap<string, PrivilegeClass> = new Map(
+export const PRIVILEGE_CLASS_BY_PATH: ReadonlyMap<string, PrivilegeClass> = new Map(
   Array.from(METHODS, ([path, { rights }]) => [path, rights]),
 );

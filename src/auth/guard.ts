@@ -10,7 +10,7 @@ import {
   type CallerIdentity,
   type Authenticator,
 } from "./identity.ts";
-import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "./call-rights.ts";
+import { PRIVILEGE_CLASS_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "./call-rights.ts";
 
 /** The authentication state that the guard checks callers against. */
 export interface UserAuthView {
@@ -35,7 +35,7 @@ export interface GuardOptions {
   /** Whether all peers share the cluster secret. Ignored with TLS, where certificates authenticate peers. */
   readonly arePeersProven?: boolean;
   readonly authenticator: Authenticator;
-  readonly authority: () => UserAuthView;
+  readonly getAuthState: () => UserAuthView;
   /**
    * The methods that `check` skips, because `authorize` is called for them later. A forwarded call is authorized by the
    * server that receives it. A local call is authorized once this member has applied the latest permissions.
@@ -76,7 +76,7 @@ export class AuthGuard {
   #isUnrestricted(call: CallOrigin): boolean {
     // A frontend may be exposed to a network even if this server is not, so calls that the frontend marks as untrusted
     // stay restricted.
-    return !this.#options.isEncrypted && !this.#options.authority().isEnabled && !isUntrustedClient(call);
+    return !this.#options.isEncrypted && !this.#options.getAuthState().isEnabled && !isUntrustedClient(call);
   }
 
   /** Returns the caller's identity, which stays anonymous if `path` needs none. Throws GrpcError if the call is not allowed. */
@@ -101,7 +101,7 @@ export class AuthGuard {
 
   /** Returns the caller's identity even if the method needs none. A caller with invalid credentials is anonymous. */
   identityOf(call: CallOrigin): CallerIdentity {
-    if (!this.#options.authority().isEnabled) return this.authenticator.identityIgnoringToken(call);
+    if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);
     if (identityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
     return identityOf(call);
   }
@@ -117,11 +117,13 @@ export class AuthGuard {
 
   #identify(call: CallOrigin, path: string): CallerIdentity {
     const { isEncrypted, arePeersProven = false } = this.#options;
-    const authority = this.#options.authority();
+    const authority = this.#options.getAuthState();
     const { isEnabled } = authority;
     if (this.#isUnrestricted(call)) return identityOf(call);
     const { authenticated, otherwise } =
-      REQUIRED_PRIVILEGES[defined(CALL_KIND_BY_PATH.get(path), `net/methods.ts has no row for ${path}`)];
+      REQUIRED_PRIVILEGES[
+        defined(PRIVILEGE_CLASS_BY_PATH.get(path), `net/methods.ts has no row for ${path}`)
+      ];
     const needed = isEnabled ? authenticated : otherwise;
     if (!isEnabled && authenticated !== "anybody" && isUntrustedClient(call)) {
       const what = "clients without a certificate need a user, but authentication is not enabled";

@@ -128,7 +128,7 @@ export class Authenticator {
     secret: SecretProofs = new ClusterSecret(secretPath),
   ) {
     this.dialer = dialer;
-    this.privilegedDialer = dialer.with((address) => this.#actAsMetadata(address, "server"));
+    this.privilegedDialer = dialer.with((address) => this.#identityClaimHeaders(address, "server"));
     this.secret = secret;
     this.#ownCertificate = ownCertificate;
     this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? UNTRUSTED_CLIENT : "anonymous"]];
@@ -166,7 +166,7 @@ export class Authenticator {
       const named = credentials(address);
       const proof = named.some(([name]) => name === PROOF_HEADER)
         ? NO_METADATA
-        : this.#proofMetadata(address);
+        : this.#secretProofHeaders(address);
       return [...named, [CLIENT_ADDRESS_HEADER, from], [CLIENT_PORT_HEADER, port], ...proof];
     };
   }
@@ -201,18 +201,21 @@ export class Authenticator {
     const token = tokenOf(call);
     const tokens: Metadata = token === null ? NO_METADATA : [["token", token]];
     if (named.kind === "user")
-      return (address) => [...this.#actAsMetadata(address, `${ACT_AS_USER_PREFIX}${named.name}`), ...tokens];
+      return (address) => [
+        ...this.#identityClaimHeaders(address, `${ACT_AS_USER_PREFIX}${named.name}`),
+        ...tokens,
+      ];
     if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT], ...tokens];
     // With TLS, explicitly mark the forwarded call as anonymous. The receiver could otherwise mistake this process's
     // certificate for the client's.
     return this.dialer.tls !== null ? () => [...this.#anonymousMetadata, ...tokens] : () => tokens;
   }
 
-  #actAsMetadata(address: string, who: string): Metadata {
-    return [[ACT_AS_HEADER, who], ...this.#proofMetadata(address)];
+  #identityClaimHeaders(address: string, who: string): Metadata {
+    return [[ACT_AS_HEADER, who], ...this.#secretProofHeaders(address)];
   }
 
-  #proofMetadata(address: string): Metadata {
+  #secretProofHeaders(address: string): Metadata {
     const proof = this.secret.proofFor(address);
     return proof === null ? NO_METADATA : [[PROOF_HEADER, proof]];
   }
@@ -266,7 +269,7 @@ export class Authenticator {
     let client = this.#credentialsByConnection.get(connection);
     if (client === undefined) {
       client = {
-        ...readCertificate(connection.certificate ?? null, this.#ownCertificate),
+        ...identityFromCertificate(connection.certificate ?? null, this.#ownCertificate),
         verifiedSecretProof: null,
         address: connection.remoteAddress ?? "",
         port: connection.remotePort ?? 0,
@@ -294,7 +297,7 @@ export function isPeerCertificate(certificate: X509Certificate, own: X509Certifi
   );
 }
 
-function readCertificate(
+function identityFromCertificate(
   certificate: X509Certificate | null,
   own: X509Certificate | null,
 ): Pick<ConnectionCredentials, "isServer" | "user"> {

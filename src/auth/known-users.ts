@@ -11,7 +11,7 @@ export class KnownUsers {
   readonly #save: (auth: AuthState) => Promise<void>;
   #savedAuth: AuthState;
   #pendingSave = Promise.resolve();
-  #peerUsers: AuthState | null = null;
+  #authStateFromPeer: AuthState | null = null;
   #fallbackAuth: AuthState | null = null;
 
   /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
@@ -24,7 +24,8 @@ export class KnownUsers {
   /** The users and roles that are used to authorize calls. */
   get auth(): AuthState {
     const { localAuth } = this;
-    if (this.#peerUsers !== null && this.#peerUsers.revision > localAuth.revision) return this.#peerUsers;
+    if (this.#authStateFromPeer !== null && this.#authStateFromPeer.revision > localAuth.revision)
+      return this.#authStateFromPeer;
     return this.#fallbackAuth === null || localAuth.isEnabled ? localAuth : this.#fallbackAuth;
   }
 
@@ -47,7 +48,7 @@ export class KnownUsers {
    * - `fallback` is used while `users` is not, but only if authentication is disabled in the local state.
    */
   setTemporaryUsers(users: AuthState | null, fallback: AuthState | null): void {
-    this.#peerUsers = users;
+    this.#authStateFromPeer = users;
     this.#fallbackAuth = fallback;
   }
 

@@ -139,7 +139,7 @@ export class Passwords {
    * Verifies a password from the client at `address`. `hash` is null if the user is unknown or has no password. Rejects
    * with GrpcError if the queue is full, or if `login` ends while queued.
    */
-  async isCorrect(
+  async verifyPassword(
     user: ByteString,
     password: ByteString,
     hash: string | null,

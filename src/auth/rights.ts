@@ -13,7 +13,7 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { CommandContent } from "../engine/kv/commands/command.ts";
 import { authorOfClient } from "../engine/kv/history/author.ts";
-import { FULL_VISIBILITY, type Visibility } from "../engine/kv/history/changes-page.ts";
+import { FULL_VISIBILITY, type HistoryVisibility } from "../engine/kv/history/changes-page.ts";
 import { intersection, isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
@@ -75,7 +75,7 @@ export class Authorizer {
   readonly #users: AuthStateSource;
   /** The users and roles at the last notification of the listeners. */
   #lastNotifiedAuth: AuthState;
-  #wereReadsRootOnly = false;
+  #lastNotifiedRootOnlyReads = false;
   readonly #listeners = new Set<() => void>();
   #isCatchingUp: boolean;
 
@@ -154,7 +154,7 @@ export class Authorizer {
   }
 
   /** Returns the parts of a range's history that an already authenticated caller may read. Throws GrpcError if there are none. */
-  historyVisibilityOf(call: CallOrigin, range: KeyRange): Visibility {
+  historyVisibilityOf(call: CallOrigin, range: KeyRange): HistoryVisibility {
     const { auth } = this.#users;
     const identity = identityOf(call);
     const user = identity.kind === "user" ? identity.name : ANONYMOUS_USER_NAME;
@@ -222,9 +222,12 @@ export class Authorizer {
    */
   onEntriesApplied(): void {
     this.#updateCatchingUp();
-    if (this.#lastNotifiedAuth === this.#users.auth && this.#wereReadsRootOnly === this.#areReadsRootOnly)
+    if (
+      this.#lastNotifiedAuth === this.#users.auth &&
+      this.#lastNotifiedRootOnlyReads === this.#areReadsRootOnly
+    )
       return;
-    this.#wereReadsRootOnly = this.#areReadsRootOnly;
+    this.#lastNotifiedRootOnlyReads = this.#areReadsRootOnly;
     this.#lastNotifiedAuth = this.#users.auth;
     for (const listener of this.#listeners) listener();
   }

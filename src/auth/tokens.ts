@@ -55,7 +55,7 @@ export interface TokenOptions {
 }
 
 export class Tokens {
-  readonly #machine: TokenState;
+  readonly #authAndStore: TokenState;
   readonly #nowMs: () => number;
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
@@ -68,7 +68,7 @@ export class Tokens {
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
   constructor(machine: TokenState, nowMs: () => number, lifetimeMs: number, options: TokenOptions = {}) {
     this.#options = options;
-    this.#machine = machine;
+    this.#authAndStore = machine;
     this.#nowMs = nowMs;
     this.#lifetimeMs = lifetimeMs;
   }
@@ -80,9 +80,9 @@ export class Tokens {
   issue(user: ByteString, passwordRevision: number): string {
     const issuedMs = Math.round(this.#nowMs());
     const expiresMs = Math.round(issuedMs + this.#lifetimeMs);
-    const key = this.#machine.auth.tokenKey ?? "";
+    const key = this.#authAndStore.auth.tokenKey ?? "";
     const { jwt } = this.#options;
-    const login: LoginRevisionAndTime = [this.#machine.store?.revision ?? 0, issuedMs];
+    const login: LoginRevisionAndTime = [this.#authAndStore.store?.revision ?? 0, issuedMs];
     if (jwt !== undefined)
       return signedJwt(jwt, { user, revision: passwordRevision, expiresMs, issuedMs, login }, key);
     const claim = encodeMessage([
@@ -97,7 +97,7 @@ export class Tokens {
 
   /** Returns the user to whom the token was issued. Throws GrpcError if the token is invalid or has expired. */
   userForToken(token: string): ByteString {
-    const { tokenKey, users } = this.#machine.auth;
+    const { tokenKey, users } = this.#authAndStore.auth;
     const hasNoKey = tokenKey === NO_TOKEN_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
     if (tokenKey !== this.#cachedSigningKey) {
@@ -110,7 +110,7 @@ export class Tokens {
     if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
       throw etcdError("invalid auth token");
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
-    if (aheadMs > MAX_CLOCK_SKEW_MS || wasClockSetBack(claim, this.#machine))
+    if (aheadMs > MAX_CLOCK_SKEW_MS || wasClockSetBack(claim, this.#authAndStore))
       claim.isRejectedForClockSkew = true;
     if (claim.isRejectedForClockSkew === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
@@ -179,7 +179,7 @@ function verifyNativeToken(token: string, key: string): TokenClaims | null {
   const expected = Buffer.from(signatureOf(content, key));
   const given = Buffer.from(signature);
   if (more.length > 0 || given.length !== expected.length || !timingSafeEqual(given, expected)) return null;
-  return decodeClaim(Buffer.from(content, "base64url"));
+  return decodeTokenClaims(Buffer.from(content, "base64url"));
 }
 
 function signedJwt(
@@ -230,7 +230,7 @@ function signatureOf(content: string, key: string): string {
   return createHmac("sha256", key).update(content).digest("base64url");
 }
 
-function decodeClaim(bytes: Buffer): TokenClaims {
+function decodeTokenClaims(bytes: Buffer): TokenClaims {
   const cursor = new MessageCursor(bytes);
   let [user, revision, expiresMs] = ["", 0, 0];
   let issuedMs: number | null = null;

@@ -34,7 +34,9 @@ export async function* readImportFile(
   const { head, chunks } = await peekStreamStart(transcodeToUtf8(file));
   const isLines = ![ETCD_RESPONSE, ARRAY_OR_INDENTED].some((form) => form.test(head.toString()));
   const counts = { lease: 0, flags: 0 };
-  for await (const lines of isLines ? readJsonLines(chunks) : readValues(new JsonCursor(chunks), warn)) {
+  for await (const lines of isLines
+    ? readJsonLines(chunks)
+    : readTopLevelValues(new JsonCursor(chunks), warn)) {
     for (const { dropped } of lines) if (dropped !== undefined) counts[dropped] += 1;
     yield lines;
   }
@@ -42,7 +44,7 @@ export async function* readImportFile(
     if (counts[what] > 0) warn(`${DROPPED_FIELD_WARNINGS[what]}: ${counts[what]}`);
 }
 
-async function* readValues(
+async function* readTopLevelValues(
   cursor: JsonCursor,
   warn: (warning: string) => void,
 ): AsyncGenerator<readonly ImportLine[]> {

@@ -50,7 +50,7 @@ export class JsonCursor {
     const parts: Buffer[] = [];
     for (let length = 0; ;) {
       const start = this.#offset;
-      const hasEnded = this.#scan();
+      const hasEnded = this.#scanToValueEnd();
       parts.push(this.#bytes.subarray(start, this.#offset));
       length += this.#offset - start;
       if (hasEnded) break;
@@ -63,7 +63,7 @@ export class JsonCursor {
   }
 
   /** Advances to the end of the value, or else of the chunk. Returns whether the value has ended. */
-  #scan(): boolean {
+  #scanToValueEnd(): boolean {
     while (this.#offset < this.#bytes.length) {
       const byte = this.#bytes[this.#offset];
       const closes = byte === CLOSE_ARRAY || byte === CLOSE_OBJECT;

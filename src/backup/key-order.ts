@@ -16,7 +16,7 @@ const PAGE_BYTES = 16 * 1024;
 const ITEM_OVERHEAD_BYTES = 128;
 
 /** Yields the last item of each key, in the order of the keys. Sorted runs are written to `file`, and then merged. */
-export async function* lastOfEachKey<Item extends Keyed>(
+export async function* sortKeepingLastDuplicate<Item extends Keyed>(
   pages: Pages<Item>,
   file: BatchFile<Item>,
   runBytes: number = SORT_RUN_BYTES,
@@ -74,8 +74,8 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
     if (later.needsPage) await later.load();
     const next = peekLowerKey(later, earlier);
     if (next === undefined) break;
-    earlier.take(next.key);
-    later.take(next.key);
+    earlier.takeIfKey(next.key);
+    later.takeIfKey(next.key);
     page.push(next);
     bytes += estimateItemBytes(next);
     if (bytes < PAGE_BYTES) continue;
@@ -122,7 +122,7 @@ export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
   }
 
   /** Consumes and returns the cursor's current item if it has this key. Otherwise returns null. */
-  take(key: ByteString): Item | null {
+  takeIfKey(key: ByteString): Item | null {
     const { head } = this;
     if (head?.key !== key) return null;
     this.#indexInPage += 1;

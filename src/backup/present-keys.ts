@@ -20,7 +20,7 @@ import {
 import { readBackupCheckpoint, readBackupFile } from "./backup-file.ts";
 import { BatchFile } from "./batch-file.ts";
 import { countGarbage } from "./garbage.ts";
-import { lastOfEachKey } from "./key-order.ts";
+import { sortKeepingLastDuplicate } from "./key-order.ts";
 import { isDeadRecord, keyRecords } from "./key-records.ts";
 
 export interface LiveSnapshotKey {
@@ -69,7 +69,7 @@ export async function openLiveKeyReader(
       let isSorted = false;
       try {
         await using file = await BatchFile.create<ValueLocation>(directory);
-        for await (const page of lastOfEachKey(all, file)) {
+        for await (const page of sortKeepingLastDuplicate(all, file)) {
           isSorted = true;
           yield liveKeysAtLocations(whole, page);
         }

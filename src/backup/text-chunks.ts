@@ -10,7 +10,7 @@ export type TextParts = AsyncIterable<string> | Iterable<string>;
  * Joins small strings into chunks, to avoid a system call for each line. If `parts` throws, the buffered text is
  * yielded first.
  */
-export async function* inChunks(parts: TextParts): AsyncGenerator<string> {
+export async function* joinIntoTextChunks(parts: TextParts): AsyncGenerator<string> {
   let chunk = "";
   try {
     for await (const part of parts) {

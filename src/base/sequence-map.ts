@@ -1,6 +1,6 @@
 const INITIAL_SLOTS = 8;
-const NO_KEYS = Array.from({ length: INITIAL_SLOTS }, () => 0);
-const NO_VALUES = Array.from({ length: INITIAL_SLOTS }, () => undefined);
+const EMPTY_KEY_SLOTS = Array.from({ length: INITIAL_SLOTS }, () => 0);
+const EMPTY_VALUE_SLOTS = Array.from({ length: INITIAL_SLOTS }, () => undefined);
 
 /**
  * A map for nearly consecutive integer keys, such as the ids of in-flight calls. Unlike a Map, it does not retain
@@ -10,8 +10,8 @@ const NO_VALUES = Array.from({ length: INITIAL_SLOTS }, () => undefined);
  */
 export class SequenceMap<V> {
   /** A key's low bits select its slot. Colliding keys go to `#overflow`. */
-  #keys: number[] = NO_KEYS.slice();
-  #values: (V | undefined)[] = NO_VALUES.slice();
+  #keys: number[] = EMPTY_KEY_SLOTS.slice();
+  #values: (V | undefined)[] = EMPTY_VALUE_SLOTS.slice();
   #overflow: Map<number, V> | null = null;
   #size = 0;
 

@@ -12,7 +12,7 @@ import { FrontendConnection } from "./frontend-connection.ts";
 import { protoLoader } from "./grpc-libraries.ts";
 
 /** The result fields that all replies of a frontend and most replies of a member have. */
-interface CodedReply {
+interface ReplyWithResultCode {
   readonly code: WireCode;
   readonly error: string;
 }
@@ -60,7 +60,7 @@ export class FrontendClient implements Disposable {
       request,
       timeoutMs,
     );
-    throwIfErrorReply(reply as CodedReply);
+    throwIfErrorReply(reply as ReplyWithResultCode);
     return reply as ResponseOf<"FrontEnd", M>;
   }
 
@@ -76,7 +76,7 @@ export async function fetchLoggedInUser(connection: FrontendConnection): Promise
 }
 
 /** Throws a RaftKvError, with the reply as its cause, unless the reply's code is "OK". */
-export function throwIfErrorReply(reply: CodedReply): void {
+export function throwIfErrorReply(reply: ReplyWithResultCode): void {
   const { code, error } = reply;
   if (code !== "OK") throw new RaftKvError(codeOfReply(code), error, { cause: reply });
 }

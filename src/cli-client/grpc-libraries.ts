@@ -33,7 +33,7 @@ export function openChannel(
   maxResponseBytes: number = MAX_MESSAGE_BYTES,
 ): Channel {
   return new SocketChannel(grpcJs(), localhostToIpv4(address), {
-    lookUp,
+    lookUp: resolveHostName,
     dialRound: round,
     tlsHandshake: tls === null ? null : (plain) => startTls(plain, hostOf(address), tls),
     options: {
@@ -44,7 +44,7 @@ export function openChannel(
 }
 
 /** Resolves a host name with RaftKV's own resolver, as all other connections of this process do. */
-async function lookUp(host: string): Promise<readonly string[]> {
+async function resolveHostName(host: string): Promise<readonly string[]> {
   const { resolver } = OS_NETWORK;
   const ips = await resolver.resolve(host);
   if (ips.length === 0) throw new Error(resolver.lookupErrorFor(host) ?? `${host} has no address`);

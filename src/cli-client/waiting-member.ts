@@ -1,5 +1,5 @@
 import type { TlsFiles } from "../net/grpc/tls/tls-credentials.ts";
-import { fetchFrom } from "../net/dialing/http-fetch.ts";
+import { fetchBodyOrEmpty } from "../net/dialing/http-fetch.ts";
 
 /**
  * Resolves to the reason why the member at `address` is not serving yet; null if it reports none. The request uses
@@ -9,7 +9,7 @@ export async function fetchNotServingReason(
   address: string,
   tlsFiles: TlsFiles | null,
 ): Promise<string | null> {
-  const { code, error } = await fetchFrom(address, "/v3/raftkv/Status", tlsFiles, "{}")
+  const { code, error } = await fetchBodyOrEmpty(address, "/v3/raftkv/Status", tlsFiles, "{}")
     .then((text) => Object(JSON.parse(text)))
     .catch(() => ({}));
   return code === "UNAVAILABLE" && typeof error === "string" ? error : null;

@@ -11,10 +11,10 @@ const isInvokedViaEtcdLink = basename(process.argv0) === "etcd";
 const isEtcdCommand = isInvokedViaEtcdLink || process.argv[2] === "etcd";
 const isInfoOnlyInvocation = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
 if (isEtcdCommand && !isInfoOnlyInvocation) ensureRuntimeSettings(MEMBER_RUNTIME_SETTINGS);
-else if (forbidsOvercommit()) ensureRuntimeSettings(SMALL_ADDRESS_SPACE_SETTINGS);
+else if (isMemoryOvercommitDisabled()) ensureRuntimeSettings(SMALL_ADDRESS_SPACE_SETTINGS);
 if (isInvokedViaEtcdLink) setProcessNameToEtcd();
 
-function forbidsOvercommit(): boolean {
+function isMemoryOvercommitDisabled(): boolean {
   try {
     return readFileSync("/proc/sys/vm/overcommit_memory", "latin1").trim() === "2";
   } catch {

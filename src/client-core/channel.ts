@@ -11,7 +11,7 @@ import { STATUS } from "../net/grpc/status.ts";
 
 const RESOLVER_SCHEME = "raftkv";
 /** The name of the channel option that passes the DNS lookup function to ChannelResolver. */
-const RESOLVE_OPTION = "raftkv.resolve";
+const DNS_LOOKUP_CHANNEL_OPTION = "raftkv.resolve";
 
 const DEFAULT_CHANNEL_OPTIONS: Grpc.ChannelOptions = {
   // The default flow-control window of 64 KiB allows only 1 MB/s at a round-trip time of 50 ms. The window must not be
@@ -85,7 +85,7 @@ export class SocketChannel implements Channel {
         if (!this.#mayConnect) throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
-        socket: withByteCount(await this.#trackAndSecure(plain)),
+        socket: withByteCount(await this.#registerSocketAndHandshake(plain)),
         secure: settings.tlsHandshake !== null,
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
@@ -94,7 +94,7 @@ export class SocketChannel implements Channel {
     this.client = new grpc.Client(`${RESOLVER_SCHEME}:${address}`, credentials, {
       ...DEFAULT_CHANNEL_OPTIONS,
       ...settings.options,
-      [RESOLVE_OPTION]: () =>
+      [DNS_LOOKUP_CHANNEL_OPTION]: () =>
         this.#resolve(address).catch((error: unknown) =>
           grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }),
         ),
@@ -140,7 +140,7 @@ export class SocketChannel implements Channel {
     return { ok: true, value: endpoints };
   }
 
-  async #trackAndSecure(plain: Socket): Promise<Socket> {
+  async #registerSocketAndHandshake(plain: Socket): Promise<Socket> {
     // Socket errors can be ignored here, because grpc-js gets them through its HTTP/2 session.
     this.#sockets.add(plain.on("error", () => {}));
     if (this.#settings.tlsHandshake === null) return plain;
@@ -203,7 +203,7 @@ class ChannelResolver implements Grpc.experimental.Resolver {
   #isStarted = false;
 
   constructor(_: unknown, listener: Grpc.experimental.ResolverListener, options: Grpc.ChannelOptions) {
-    this.#resolve = options[RESOLVE_OPTION];
+    this.#resolve = options[DNS_LOOKUP_CHANNEL_OPTION];
     this.#listener = listener;
   }
 

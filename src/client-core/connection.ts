@@ -42,7 +42,7 @@ const OVERLOAD_RETRY_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 /** The backoff for polling whether the original cluster is back, after another cluster has replaced it. */
 const OLD_CLUSTER_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
-const OLD_CLUSTER_TIMEOUT_MS = 5000;
+const CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 export interface FailoverSettings extends DialSettings {
   readonly addresses: readonly string[];
@@ -439,7 +439,7 @@ export class FailoverConnection {
       // Unlike `sleep`, this timer lets the program exit.
       await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_BACKOFF, polls)).unref());
       if (signal.aborted) return;
-      await this.read(RPCS.members, {}, newTimeBudget({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
     }
   }
 

@@ -228,7 +228,7 @@ export class Endpoint {
    * open when the member is paused or the network drops all packets.
    */
   #checkLiveness(): void {
-    this.#silenceDetector.check(this.#channel.receivedBytes);
+    this.#silenceDetector.updateSilentTime(this.#channel.receivedBytes);
     if (this.#isProbing && this.#silenceDetector.hasTimedOut) return this.abandon();
     const nowMs = performance.now();
     const silentMs = nowMs - this.#lastAnswerAtMs;

@@ -36,7 +36,7 @@ type RpcOf<Types> = Types extends { request: infer Request; response: infer Resp
   ? Rpc<RequestFields<Request>, Response>
   : never;
 
-let raftSchema: protobuf.Namespace | null = null;
+let cachedNativeSchema: protobuf.Namespace | null = null;
 
 /** Returns the descriptor of a method, with the types of its messages. */
 export function typedRpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
@@ -53,7 +53,7 @@ export function typedRpc<Service extends keyof Services, Name extends keyof Serv
 export function rpcByName(service: string, name: string, options: CodecOptions): Rpc<object, object> {
   const isNative = service.startsWith("raft.");
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
-    const schema = isNative ? (raftSchema ??= schemaFromJson(RAFT_SCHEMA)) : etcdSchema();
+    const schema = isNative ? (cachedNativeSchema ??= schemaFromJson(RAFT_SCHEMA)) : etcdSchema();
     const type = resolveSchemaMethod(schema, service, name)[side];
     return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
   };

@@ -77,7 +77,7 @@ export class SilenceDetector {
   }
 
   /** Updates the length of the silence. Call it every LIVENESS_CHECK_INTERVAL_MS, with the total bytes that the socket has received. */
-  check(receivedBytes: number): void {
+  updateSilentTime(receivedBytes: number): void {
     const newBytes = receivedBytes - this.#receivedBytes;
     const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#endedUploadBytes > 0;
     const isDownloading =

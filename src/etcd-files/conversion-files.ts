@@ -23,7 +23,7 @@ import type { EtcdDirectory } from "./data-directory.ts";
 import { ETCD_MEMBER_DIRECTORY, hasEtcdFiles } from "./member-directory.ts";
 import { removeFile, moveFile, renameOver } from "../engine/storage/fs/removal.ts";
 
-const MARKER_FILE = "converting";
+const CONVERSION_MARKER_FILE = "converting";
 const SET_ASIDE_DIRECTORY = `${ETCD_MEMBER_DIRECTORY}.before-raftkv`;
 const MARKER_TEXT = `RaftKV has converted this directory. This file keeps etcd from starting here with an empty store.
 To go back to etcd, use "etcdctl snapshot save" and "etcdutl snapshot restore".
@@ -35,7 +35,7 @@ ${SET_ASIDE_DIRECTORY} has etcd's files as they were before the conversion, with
  * lacks only its last step. Rejects with RaftKvError.
  */
 export async function needsConversion(fs: FileSystem, directory: string): Promise<boolean> {
-  const isMarked = fs.exists(`${directory}/${MARKER_FILE}`);
+  const isMarked = fs.exists(`${directory}/${CONVERSION_MARKER_FILE}`);
   if (!(await hasEtcdFiles(fs, directory))) {
     // Sync first: the previous process may have crashed between a rename and its directory sync.
     if (isMarked) await fs.syncDirectory(directory).then(() => lockEtcdOut(fs, directory));
@@ -67,9 +67,9 @@ export async function replaceEtcdFiles(
   let aside = SET_ASIDE_DIRECTORY;
   for (let number = 2; names.includes(aside); number++) aside = `${SET_ASIDE_DIRECTORY}-${number}`;
   try {
-    await eraseServers(fs, path);
-    await fs.writeFile(`${path}/${MARKER_FILE}`, Buffer.from(MARKER_TEXT));
-    await fs.syncFile(`${path}/${MARKER_FILE}`);
+    await eraseRaftkvFiles(fs, path);
+    await fs.writeFile(`${path}/${CONVERSION_MARKER_FILE}`, Buffer.from(MARKER_TEXT));
+    await fs.syncFile(`${path}/${CONVERSION_MARKER_FILE}`);
     await fs.syncDirectory(path);
     await create();
     await etcd.requireUnchanged();
@@ -86,12 +86,12 @@ export async function replaceEtcdFiles(
 /** Deletes the output of a failed conversion, so that etcd has the disk space to run again. */
 async function rollBackConversion(fs: FileSystem, directory: string): Promise<void> {
   if (!(await hasEtcdFiles(fs, directory))) return;
-  await eraseServers(fs, directory);
-  await removeFile(fs, `${directory}/${MARKER_FILE}`, "noData");
+  await eraseRaftkvFiles(fs, directory);
+  await removeFile(fs, `${directory}/${CONVERSION_MARKER_FILE}`, "noData");
   await fs.syncDirectory(directory);
 }
 
-async function eraseServers(fs: FileSystem, directory: string): Promise<void> {
+async function eraseRaftkvFiles(fs: FileSystem, directory: string): Promise<void> {
   for (const id of await listServers(fs, directory)) {
     await eraseServer(fs, directory, id);
     await removeFile(fs, usersPath(directory, id), "neverUsed");
@@ -99,6 +99,11 @@ async function eraseServers(fs: FileSystem, directory: string): Promise<void> {
 }
 
 async function lockEtcdOut(fs: FileSystem, directory: string): Promise<void> {
-  await renameOver(fs, `${directory}/${MARKER_FILE}`, `${directory}/${ETCD_MEMBER_DIRECTORY}`, "noData");
+  await renameOver(
+    fs,
+    `${directory}/${CONVERSION_MARKER_FILE}`,
+    `${directory}/${ETCD_MEMBER_DIRECTORY}`,
+    "noData",
+  );
   await fs.syncDirectory(directory);
 }

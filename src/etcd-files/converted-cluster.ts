@@ -5,7 +5,7 @@ import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
-import { StateHash } from "../engine/kv/state/state-hash.ts";
+import { IncrementalStateHash } from "../engine/kv/state/state-hash.ts";
 import { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import { MAX_MEMBERS, type Configuration } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
@@ -135,7 +135,7 @@ function hashWithoutPasswords(
     users,
     tokenKey: own.tokenKey && "some",
   });
-  const hash = new StateHash({
+  const hash = new IncrementalStateHash({
     store: new FrozenStore(store, "keys"),
     auth,
     clusterInfo,

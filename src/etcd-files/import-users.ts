@@ -5,7 +5,7 @@ import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/messa
 import { AuthLoader, authSectionItems } from "../engine/kv/auth/auth-sections.ts";
 import { AuthState, NO_TOKEN_KEY, type User } from "../engine/kv/auth/auth-state.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
-import { ACCESS_TYPES, byRange, type Permission } from "../engine/kv/auth/permission.ts";
+import { ACCESS_TYPES, comparePermissionRanges, type Permission } from "../engine/kv/auth/permission.ts";
 import { singleKey } from "../engine/kv/key-range.ts";
 import { ROOT } from "../engine/kv/log-rules.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
@@ -107,9 +107,9 @@ function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permi
   }
   // Merge duplicate ranges: etcd can list a range twice, and then grants both kinds of access.
   const permissions: Permission[] = [];
-  for (const next of granted.toSorted(byRange)) {
+  for (const next of granted.toSorted(comparePermissionRanges)) {
     const last = permissions.at(-1);
-    if (last === undefined || byRange(last, next) !== 0) permissions.push(next);
+    if (last === undefined || comparePermissionRanges(last, next) !== 0) permissions.push(next);
     else if (last.access !== next.access) permissions.splice(-1, 1, { ...next, access: "readWrite" });
   }
   return [name, permissions];

@@ -3,7 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
-import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
+import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE_SUFFIX_BYTE } from "./schema.ts";
 
 export interface RevisionKey {
   readonly revision: Revision;
@@ -43,7 +43,7 @@ export function compactedRevisionIn(bolt: BoltReader): Revision {
 
 /** Decodes a revision in etcd's format. `offset` is its position in the file, for error messages. */
 export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): RevisionKey {
-  const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE;
+  const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE_SUFFIX_BYTE;
   const isWellFormed = (isDeletion || bytes.length === REVISION_BYTES) && bytes[8] === REVISION_SEPARATOR;
   const revision = isWellFormed ? readSafeUint64(bytes, 0) : null;
   const number = isWellFormed ? readSafeUint64(bytes, 9) : null;

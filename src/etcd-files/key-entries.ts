@@ -10,7 +10,7 @@ import { keyValueBytes, writeKeyValue } from "../engine/kv/txn/result-codec.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { VersionId, VersionView } from "../engine/kv/store/store-reader.ts";
 import type { BoltEntry } from "./bbolt/tree-layout.ts";
-import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
+import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE_SUFFIX_BYTE } from "./schema.ts";
 
 const VERSIONS_PER_PREFETCH = 32;
 
@@ -98,7 +98,7 @@ function deletionEntry(key: ByteString, revision: Revision, sub: number): KeyEnt
     valueBytes: value.length,
     writeKey(target, at) {
       writeRevision(target, at, revision, sub);
-      target[at + REVISION_BYTES] = TOMBSTONE;
+      target[at + REVISION_BYTES] = TOMBSTONE_SUFFIX_BYTE;
     },
     writeValue: (target, at) => target.set(value, at),
   };

@@ -88,13 +88,13 @@ function classifyRaftRequest(data: Buffer): LoggedChange | null {
       case REQUEST_FIELD_NUMBERS.v2:
         // A v2 request is either nested in field 2, or is the entry itself. In the latter case, field 2 is its method
         // and field 3 its path.
-        return v2Change(findProtoField(data, bytesTag(3)) === null ? request : data);
+        return classifyV2Request(findProtoField(data, bytesTag(3)) === null ? request : data);
       case REQUEST_FIELD_NUMBERS.put:
       case REQUEST_FIELD_NUMBERS.deleteRange:
       case REQUEST_FIELD_NUMBERS.transaction:
         return { kind: "keys" };
       case REQUEST_FIELD_NUMBERS.alarm:
-        return alarmChange(request);
+        return classifyAlarmRequest(request);
       case REQUEST_FIELD_NUMBERS.compaction:
         return { kind: "compaction", revision: protoIntegerField(request, 1) };
       case REQUEST_FIELD_NUMBERS.leaseGrant:
@@ -117,7 +117,7 @@ function classifyRaftRequest(data: Buffer): LoggedChange | null {
   return null;
 }
 
-function alarmChange(request: Buffer): LoggedChange | null {
+function classifyAlarmRequest(request: Buffer): LoggedChange | null {
   const action = protoIntegerField(request, 1);
   if (action === ALARM_ACTION.list) return null;
   const isRaised = action === ALARM_ACTION.raise;
@@ -137,7 +137,7 @@ function decodePublishRequest(request: Buffer): LoggedChange {
 }
 
 /** Classifies a v2 request. Client keys are under /1. Up to etcd 3.5, members publish their attributes under /0. */
-function v2Change(request: Buffer): LoggedChange | null {
+function classifyV2Request(request: Buffer): LoggedChange | null {
   const [method, path] = [2, 3].map((field) => findProtoField(request, bytesTag(field))?.byteString() ?? "");
   const id = /^\/0\/members\/(\w+)\/attributes$/.exec(path ?? "")?.[1];
   if (method === "PUT" && id !== undefined) {

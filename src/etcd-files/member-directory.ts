@@ -120,7 +120,7 @@ export async function reconcileWithPlaceholderDb(
     if (own !== idInPlaceholder) await refuseOlderCopy(fs, directory, former);
     const setAside = own === idInPlaceholder ? null : await setFilesAside(fs, directory, own ?? newId);
     const idFirst = formerNames.toSorted((a, b) => Number(b === ID_FILE) - Number(a === ID_FILE));
-    await move(fs, idFirst, former, directory);
+    await moveFilesDurably(fs, idFirst, former, directory);
     await fs.removeDirectory(former);
     await fs.syncDirectory(directory);
     return { setAside, broughtBack: former };
@@ -176,14 +176,19 @@ async function setFilesAside(fs: FileSystem, directory: string, id: string): Pro
       if ((await fs.listDirectory(files.directory)) !== null) locks.push(await takeLock(fs, files, serverId));
     }
     await makeDirectoryDurably(fs, aside);
-    await move(fs, names, directory, aside);
+    await moveFilesDurably(fs, names, directory, aside);
   } finally {
     await Promise.all(locks.map((lock) => lock.release()));
   }
   return aside;
 }
 
-async function move(fs: FileSystem, names: readonly string[], from: string, to: string): Promise<void> {
+async function moveFilesDurably(
+  fs: FileSystem,
+  names: readonly string[],
+  from: string,
+  to: string,
+): Promise<void> {
   for (const name of names) {
     await renameOver(fs, `${from}/${name}`, `${to}/${name}`, "requested");
     // Sync the target directory before the source directory, so that a crash cannot leave the file in neither.

@@ -57,6 +57,6 @@ export const REVISION_BYTES = 17;
 /** The "_" between the main revision and the sub-revision. */
 export const REVISION_SEPARATOR = 0x5f;
 /** The "t" that etcd appends to the revision key of a deletion. */
-export const TOMBSTONE = 0x74;
+export const TOMBSTONE_SUFFIX_BYTE = 0x74;
 
 export const SNAPSHOT_HASH_BYTES = 32;

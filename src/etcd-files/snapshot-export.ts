@@ -73,7 +73,7 @@ function leaseEntry({ leases, remainingSeconds }: FrozenStore, at: number): Bolt
     [2, ttlSeconds],
     [3, remainingSeconds[at] ?? 0],
   ]);
-  return boltEntryOf(uint64(id).toString("latin1"), lease);
+  return boltEntryOf(encodeUint64(id).toString("latin1"), lease);
 }
 
 function metaEntries({ index, term }: SnapshotPosition, compactedRevision: Revision): readonly BoltEntry[] {
@@ -84,16 +84,16 @@ function metaEntries({ index, term }: SnapshotPosition, compactedRevision: Revis
   return [
     // Without this key, etcd 3.6 cannot tell the storage version.
     boltEntryOf(META_KEYS.configuration, Buffer.from('{"auto_leave":false}')),
-    boltEntryOf(META_KEYS.index, uint64(index)),
+    boltEntryOf(META_KEYS.index, encodeUint64(index)),
     ...compactions.map((key) => boltEntryOf(key, compacted)),
-    boltEntryOf(META_KEYS.term, uint64(term)),
+    boltEntryOf(META_KEYS.term, encodeUint64(term)),
   ];
 }
 
 function authEntries({ isEnabled, revision }: AuthState): readonly BoltEntry[] {
   return [
     boltEntryOf(AUTH_KEYS.isEnabled, Buffer.of(Number(isEnabled))),
-    boltEntryOf(AUTH_KEYS.revision, uint64(revision)),
+    boltEntryOf(AUTH_KEYS.revision, encodeUint64(revision)),
   ];
 }
 
@@ -121,7 +121,7 @@ function unsigned(value: number | bigint): bigint {
   return BigInt.asUintN(64, BigInt(value));
 }
 
-function uint64(value: number | bigint): Buffer {
+function encodeUint64(value: number | bigint): Buffer {
   const bytes = Buffer.alloc(8);
   bytes.writeBigUInt64BE(unsigned(value));
   return bytes;

@@ -57,7 +57,7 @@ export async function readEtcdWal(
   );
   // Do not verify the checksums of files whose entries are all in the database already. That would take seconds.
   const firstChecked = nameParts.findLastIndex(([, firstIndex = 0]) => firstIndex <= appliedIndex);
-  const reader = new LogReader(appliedIndex);
+  const reader = new EtcdWalReader(appliedIndex);
   let end = { path: "", offset: 0 };
   for (const [at, path] of paths.entries()) {
     const file = await fs.openRead(path);
@@ -86,7 +86,7 @@ function corruptionError(path: string, offset: number, what: string): RaftKvErro
   return new RaftKvError("corruption", `${path}: byte ${offset}: ${what}`);
 }
 
-class LogReader {
+class EtcdWalReader {
   metadata: Buffer | null = null;
   snapshot: Buffer | null = null;
   readonly changes: (LoggedChange & { readonly index: number })[] = [];

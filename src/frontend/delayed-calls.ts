@@ -14,7 +14,7 @@ export class DelayedCalls {
   readonly #maxCalls: number;
   readonly #maxBytes: number;
   /** The delayed calls, each with the size of its request. */
-  readonly #calls = new Map<DelayedCaller, number>();
+  readonly #requestBytesByCall = new Map<DelayedCaller, number>();
   #bytes = 0;
 
   /**
@@ -28,28 +28,28 @@ export class DelayedCalls {
 
   /** Returns `metadata`, with `BACKLOG_FULL_HEADER` added if too many calls are delayed. */
   withBacklogFlag(metadata: Metadata): Metadata {
-    const isCrowded = this.#calls.size >= this.#maxCalls || this.#bytes >= this.#maxBytes;
+    const isCrowded = this.#requestBytesByCall.size >= this.#maxCalls || this.#bytes >= this.#maxBytes;
     return isCrowded ? [...metadata, [BACKLOG_FULL_HEADER, "1"]] : metadata;
   }
 
   add(caller: DelayedCaller, bytes: number): void {
-    if (this.#calls.has(caller)) return;
-    this.#calls.set(caller, bytes);
+    if (this.#requestBytesByCall.has(caller)) return;
+    this.#requestBytesByCall.set(caller, bytes);
     this.#bytes += bytes;
 
     // Members of release 0.3 ignore BACKLOG_FULL_HEADER and keep delaying calls. To bound memory, calls far beyond the
     // limits keep their memory reservation.
-    if (this.#calls.size > 1.5 * this.#maxCalls || this.#bytes > 1.5 * this.#maxBytes) return;
+    if (this.#requestBytesByCall.size > 1.5 * this.#maxCalls || this.#bytes > 1.5 * this.#maxBytes) return;
     caller.memory.releaseHandlerMemory();
     announceDelay(caller);
   }
 
   /** Stops tracking a call, and returns whether it had been delayed. */
   remove(caller: DelayedCaller): boolean {
-    const bytes = this.#calls.size === 0 ? undefined : this.#calls.get(caller);
+    const bytes = this.#requestBytesByCall.size === 0 ? undefined : this.#requestBytesByCall.get(caller);
     if (bytes === undefined) return false;
     this.#bytes -= bytes;
-    return this.#calls.delete(caller);
+    return this.#requestBytesByCall.delete(caller);
   }
 }
 

@@ -9,13 +9,13 @@ import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import { findCluster, seedAddresses, type Seed } from "./seed-search.ts";
 import type { Config } from "../base/config/config.ts";
 import { listenHosts } from "../base/config/peers.ts";
-import { connectionLog } from "../base/observability/connection-log.ts";
+import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import { withoutPeerPrivileges, AuthGuard } from "../auth/guard.ts";
 import { etcdRequestSizeLimit } from "../net/wire/arguments.ts";
 import { RpcServer, type CallContext } from "../api/rpc-server.ts";
-import { CertificateWatch } from "../net/certificate-watch.ts";
+import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
 import { acceptsOnlyTls } from "../net/tls.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
@@ -114,7 +114,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     timings: options.timings ?? {},
     sharesMachine: options.sharesMachine,
   });
-  const serving = await serve(options, current, supervisor);
+  const serving = await startFrontendServices(options, current, supervisor);
   const logger = createLogger("frontend");
   const cancel = (): void => {
     supervisor.stopAll().catch((error: unknown) => logger.error("not every server was stopped", { error }));
@@ -170,7 +170,7 @@ export async function startRoutingFrontend(options: RoutingFrontendOptions): Pro
   const { seeds, authenticator } = options;
   const logger = createLogger("frontend");
   const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds) });
-  const serving = await serve(options, current, refusingServerManager("frontend"));
+  const serving = await startFrontendServices(options, current, refusingServerManager("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
     const cluster = await findCluster(authenticator.dialer, seeds, logger, stop.signal);
@@ -190,7 +190,7 @@ export async function startRoutingFrontend(options: RoutingFrontendOptions): Pro
 }
 
 /** Starts the frontend's gRPC and HTTP services, and refreshes the cluster's member list periodically. */
-async function serve(
+async function startFrontendServices(
   {
     config,
     tls,
@@ -205,7 +205,7 @@ async function serve(
   const membership = new Membership(current);
   const calls = new CallMetrics();
   const log = createLogger("frontend");
-  const certificates = new CertificateWatch([{ tls }, authenticator.dialer], log);
+  const certificates = new CertificateExpiryMonitor([{ tls }, authenticator.dialer], log);
   const hosts = listenHosts(config.baseAddress);
   const isEncrypted = acceptsOnlyTls({ tls });
   const http = httpService({
@@ -225,9 +225,9 @@ async function serve(
   const guard = new AuthGuard({
     isEncrypted,
     authenticator,
-    authority: () => authority,
+    getAuthState: () => authority,
     checkedLater: methodPathsWhere(({ frontend }) => frontend !== undefined),
-    onRefused: connectionLog(log, "call refused"),
+    onRefused: throttledConnectionLogger(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
     users.auth = await latestUsers(new OsFileSystem(), config.stateDirectory);
@@ -242,8 +242,8 @@ async function serve(
     tls,
     maxRequestBytes: etcdRequestSizeLimit(config.limits),
     observe: (path, call) => calls.begin(path, call),
-    onRefused: connectionLog(log, "connection refused"),
-    onDropped: connectionLog(log, "connection closed"),
+    onRefused: throttledConnectionLogger(log, "connection refused"),
+    onDropped: throttledConnectionLogger(log, "connection closed"),
     guard: config.tls.clients?.ca === config.tls.servers?.ca ? guard : withoutPeerPrivileges(guard),
   });
   const service = frontEndService({

@@ -6,7 +6,7 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 import type { ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
+import { GUARANTEED_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import { WILL_RETRY_HEADER } from "../api/etcd/locks/queue.ts";
 import { shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
@@ -28,7 +28,7 @@ const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
  * The maximum number of streams per connection. It is half the server's limit, because the server keeps counting a
  * cancelled call for a short time.
  */
-const MAX_STREAMS = MAX_CALLS_PER_CONNECTION / 2;
+const MAX_STREAMS_PER_CONNECTION = GUARANTEED_CALLS_PER_CONNECTION / 2;
 /** After this long without data, the frontend sends the server a PING. It then waits equally long for the reply. */
 const PING_AFTER_IDLE_MS = 1000;
 /** The flow-control window, which bounds the unread response bytes that the frontend buffers per stream. */
@@ -39,7 +39,7 @@ const WINDOW_BYTES = 64 * 1024;
  */
 const MAX_SHARED_STREAMS_PER_CLIENT = 16;
 
-interface Connection {
+interface UpstreamConnection {
   readonly member: ServerClient;
   readonly client: GrpcClient;
   /** The client connection to which this upstream connection is dedicated, or null if it is shared. */
@@ -47,7 +47,7 @@ interface Connection {
   openStreamCount: number;
 }
 
-type Client = Pick<ServerStream, "call" | "signal">;
+type DownstreamCall = Pick<ServerStream, "call" | "signal">;
 
 /** Relays a client's call over one upstream call. Rejects with GrpcError, for example if `upstream` fails. */
 export type Relay = (upstream: ClientStream) => Promise<void>;
@@ -60,7 +60,7 @@ export type Relay = (upstream: ClientStream) => Promise<void>;
  */
 export class LeaderStreams {
   readonly #currentCluster: CurrentCluster;
-  readonly #connections = new Set<Connection>();
+  readonly #connections = new Set<UpstreamConnection>();
   /** For each client connection, the number of its streams on shared upstream connections. */
   readonly #sharedStreamCounts = new WeakMap<ByteStream, number>();
 
@@ -72,7 +72,7 @@ export class LeaderStreams {
    * Relays a client's call to the leader until `relay` resolves, and retries at the next leader if the upstream call
    * breaks. Rejects with GrpcError, but resolves if the client cancels while there is no leader.
    */
-  async relayToLeader({ call, signal }: Client, path: string, relay: Relay): Promise<void> {
+  async relayToLeader({ call, signal }: DownstreamCall, path: string, relay: Relay): Promise<void> {
     const cluster = await this.#currentCluster.connect(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = call.header("hasleader") === "true";
@@ -98,7 +98,7 @@ export class LeaderStreams {
    * Relays a call that any member can serve. Prefers the leader, but after a short wait falls back to the member with
    * the highest applied index. Rejects with GrpcError if a few attempts all fail.
    */
-  async relayToAnyMember(client: Client, path: string, relay: Relay): Promise<void> {
+  async relayToAnyMember(client: DownstreamCall, path: string, relay: Relay): Promise<void> {
     const cluster = await this.#currentCluster.connect(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = client.call.header("hasleader") === "true";
@@ -114,7 +114,7 @@ export class LeaderStreams {
 
   /** Relays the call to one member. Resolves to false if the upstream call broke off and should be retried. */
   async #relayOnce(
-    { call, signal }: Client,
+    { call, signal }: DownstreamCall,
     member: ServerClient,
     path: string,
     relay: Relay,
@@ -154,10 +154,10 @@ export class LeaderStreams {
     this.#sharedStreamCounts.set(client, (this.#sharedStreamCounts.get(client) ?? 0) + streams);
   }
 
-  #connectionTo(member: ServerClient, owner: ByteStream | null): Connection {
+  #connectionTo(member: ServerClient, owner: ByteStream | null): UpstreamConnection {
     for (const connection of this.#connections) {
       const isSuitable = connection.dedicatedToClient === owner && connection.member === member;
-      if (isSuitable && connection.openStreamCount < MAX_STREAMS) return connection;
+      if (isSuitable && connection.openStreamCount < MAX_STREAMS_PER_CONNECTION) return connection;
     }
     const client = member.dialer.newClient(member.address, {
       maxMessageBytes: Infinity,
@@ -173,7 +173,7 @@ export class LeaderStreams {
    * Closes a connection when its last stream ends. One shared connection per member stays open, because most Lock calls
    * are short and would otherwise each open a new one.
    */
-  #release(connection: Connection): void {
+  #release(connection: UpstreamConnection): void {
     connection.openStreamCount -= 1;
     if (connection.openStreamCount > 0) return;
     if (connection.dedicatedToClient === null && this.#connectionTo(connection.member, null) === connection)

@@ -38,7 +38,7 @@ export function pagedRange(read: ReadRange): Method {
 
 async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
   const operation = requireStreamable(decodeWithinLimits(request, decodeRange));
-  if (operation.sortBy !== "key") return sendSorted(read, stream, request);
+  if (operation.sortBy !== "key") return sendFromSingleRead(read, stream, request);
   let left = operation.limit > 0 ? operation.limit : Infinity;
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
@@ -69,7 +69,7 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
   }
 }
 
-async function sendSorted(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
+async function sendFromSingleRead(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
   await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
   const page = parseRangePage(await read(request, stream.call));
   const fields: Buffer[] = [];

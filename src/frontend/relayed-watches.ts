@@ -194,7 +194,7 @@ function advanceAndDropDuplicates(
   if (watch.duplicateEventsToSkip === 0) return response;
   const repeated = Math.min(watch.duplicateEventsToSkip, eventCount);
   watch.duplicateEventsToSkip -= repeated;
-  return repeated === eventCount && isFragment ? null : withoutEvents(response, repeated);
+  return repeated === eventCount && isFragment ? null : dropLeadingEvents(response, repeated);
 }
 
 interface WatchResponseSummary {
@@ -252,7 +252,7 @@ function readRevisionField(message: MessageCursor): Revision {
 }
 
 /** Returns the response without its first `count` events. */
-function withoutEvents(response: Buffer, count: number): Buffer {
+function dropLeadingEvents(response: Buffer, count: number): Buffer {
   const kept: Buffer[] = [];
   const cursor = new MessageCursor(response);
   let [start, left] = [0, count];

@@ -11,7 +11,7 @@ import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { ServerCall } from "../net/grpc/server/server-call.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
-import { CallIds, formatCallIds, ROUTED_CALL_HEADER } from "../routing/call-ids.ts";
+import { CallIdAllocator, formatCallIds, ROUTED_CALL_HEADER } from "../routing/call-ids.ts";
 import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
 import { checkPut, checkPutMany, parseKey, type KeyValueSizeLimits } from "../net/wire/arguments.ts";
 import type { Authenticator } from "../auth/identity.ts";
@@ -37,7 +37,7 @@ import { DelayedCalls, shouldRetryDelayed, type DelayedCaller } from "./delayed-
 import { LocalReads } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
-import { isDelayed } from "../api/limits/delay-notice.ts";
+import { hasDelayHeader } from "../api/limits/delay-notice.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 
 export interface RouterLimits extends KeyValueSizeLimits {
@@ -56,7 +56,7 @@ export interface RouterOptions {
 export const MAX_CALLS = 10_000;
 
 /** How long a serializable read waits for a leader before it is sent to another server. */
-const LEADER_WAIT_MS = 500;
+const SERIALIZABLE_LEADER_WAIT_MS = 500;
 
 /** How an etcd client's call is routed. A "localRead" may go to any member and return stale data. */
 export type ForwardedCallKind = "write" | "writeWithoutIds" | "read" | "localRead";
@@ -111,7 +111,7 @@ interface ClientCall {
   readonly run: (cluster: ClusterConnection, budget: CallBudget) => Promise<CallResult>;
 }
 
-interface NativeCall {
+interface RaftProtoCall {
   readonly credentials: typeof NO_CREDENTIALS;
   readonly caller: CallContext | undefined;
   readonly bytes: number;
@@ -158,7 +158,7 @@ async function getWithinMemoryBudget(
 export class Router {
   readonly authenticator: Authenticator;
   readonly #options: RouterOptions;
-  readonly #retryIds = new CallIds(newRouterId());
+  readonly #retryIds = new CallIdAllocator(newRouterId());
   readonly #localReads = new LocalReads();
   readonly #delayedCalls: DelayedCalls;
   #inFlightCount = 0;
@@ -191,7 +191,7 @@ export class Router {
     const request = { key, value, clientId, requestId };
     const call = { credentials, caller, bytes: key.length + value.length };
     return this.#write(call.bytes, callerMs, (ids) =>
-      this.#createNativeSender("Put", { ...request, ...ids }, call, classifyPutReply),
+      this.#createRaftProtoSender("Put", { ...request, ...ids }, call, classifyPutReply),
     );
   }
 
@@ -213,7 +213,7 @@ export class Router {
     const request = { writes, clientId, requestId };
     const call = { credentials, caller, bytes };
     return this.#write(bytes, callerMs, (ids) =>
-      this.#createNativeSender("PutMany", { ...request, ...ids }, call, classifyPutReply),
+      this.#createRaftProtoSender("PutMany", { ...request, ...ids }, call, classifyPutReply),
     );
   }
 
@@ -233,7 +233,7 @@ export class Router {
       throw error;
     }
     const request = { arg: key, consistency: consistency === "LOCAL" ? "LOCAL" : "LINEARIZABLE" } as const;
-    const send = this.#createNativeSender(
+    const send = this.#createRaftProtoSender(
       "Get",
       request,
       { credentials, caller, bytes: key.length },
@@ -315,10 +315,10 @@ export class Router {
   }
 
   /** Returns a function that makes one attempt at a Get, Put or PutMany of raft.proto. */
-  #createNativeSender<M extends "Get" | "Put" | "PutMany">(
+  #createRaftProtoSender<M extends "Get" | "Put" | "PutMany">(
     method: M,
     request: RequestOf<"KeyValueStore", M>,
-    { credentials, caller, bytes }: NativeCall,
+    { credentials, caller, bytes }: RaftProtoCall,
     outcomeOf: (result: ResponseOf<"KeyValueStore", M> | RaftKvError) => AttemptOutcome,
   ): SendAttempt {
     const delayed = this.#delayedCalls;
@@ -334,7 +334,7 @@ export class Router {
         settle,
         delayed.withBacklogFlag(credentials(client.address)),
         (headers) => {
-          if (caller instanceof ServerCall && isDelayed(headers)) delayed.add(caller, bytes);
+          if (caller instanceof ServerCall && hasDelayHeader(headers)) delayed.add(caller, bytes);
         },
       );
     };
@@ -374,7 +374,9 @@ export class Router {
     };
     const call = { send: sendOnce, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
     const run: ClientCall["run"] = async (cluster, budget) => {
-      const leader = await cluster.waitForLeader(Math.min(budget.deadline, deadlineIn(LEADER_WAIT_MS)));
+      const leader = await cluster.waitForLeader(
+        Math.min(budget.deadline, deadlineIn(SERIALIZABLE_LEADER_WAIT_MS)),
+      );
       const result = leader === null ? null : await callLeader(cluster, call, budget);
       return result?.kind === "answered" ? result : this.#localReads.read(cluster, send, budget);
     };

@@ -6,7 +6,7 @@ import type {
 } from "../net/grpc/client/client-call.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
 import type { HeaderField } from "../net/grpc/http2/hpack/header-table.ts";
-import { isDelayed } from "../api/limits/delay-notice.ts";
+import { hasDelayHeader } from "../api/limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
@@ -81,7 +81,7 @@ export class StreamedResponse implements ResponseHandler {
   }
 
   began(headers: readonly HeaderField[]): void {
-    if (isDelayed(headers)) this.onDelayed?.();
+    if (hasDelayHeader(headers)) this.onDelayed?.();
   }
 
   bytes(bytes: Buffer): void {

@@ -13,7 +13,7 @@ import { isAgentSilent } from "./archive-choice.ts";
 const LAG_WARNING_MS = 10_000;
 const OUTDATED_AGENT_MESSAGE = "is not proven until its agent is upgraded from release 0.3";
 
-type Warning = readonly [
+type ArchiveWarning = readonly [
   kind: "backupAmbiguous" | "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
   text: string,
 ];
@@ -59,7 +59,7 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
 export function archiveWarnings(
   archive: ArchiveStatus,
   flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
-): readonly Warning[] {
+): readonly ArchiveWarning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
   // The advice does not spell out the backup agent's command line. Members do not know the agent's encryption keys or
@@ -67,7 +67,7 @@ export function archiveWarnings(
   const advice = isAgentSilent(archive)
     ? "Read the log of its agent, and start that with its usual command if it has ended."
     : "Read the log of its agent.";
-  const warnings: Warning[] = [];
+  const warnings: ArchiveWarning[] = [];
   if (isAgentSilent(archive)) {
     const since = reportAgeMs === undefined ? "since the members started" : `for ${secondsText(reportAgeMs)}`;
     const end =

@@ -18,12 +18,15 @@ const DATA_LOSS_NOTES: Readonly<Record<string, string>> = {
     "has started from files that look like a copy within the last day. Any writes after the copy are missing, unless other members had them.",
 };
 
-type Warning = readonly [
+type IncidentWarning = readonly [
   kind: "crashing" | "restoreUndone" | "otherCluster" | "writesLost" | "writesSetAside",
   text: string,
 ];
 
-export function incidentWarnings(server: ServerStatus, flags: SuggestedConnectionFlags): readonly Warning[] {
+export function incidentWarnings(
+  server: ServerStatus,
+  flags: SuggestedConnectionFlags,
+): readonly IncidentWarning[] {
   const {
     ignoresRestore,
     claimedBy,
@@ -32,7 +35,7 @@ export function incidentWarnings(server: ServerStatus, flags: SuggestedConnectio
     setAsideWrites,
     lostEnds,
   } = server.vitals ?? {};
-  const warnings: Warning[] = [];
+  const warnings: IncidentWarning[] = [];
   if (isCrashLooping(server))
     warnings.push([
       "crashing",

@@ -37,7 +37,7 @@ export function replicationHaltReason(state: StandbyState): string | null {
   return phase.name === "held" ? phase.reason || DEFAULT_HALT_REASON : null;
 }
 
-export function sourceLoadText({ calls, bytes, snapshots, logEntries }: SourceCost): string {
+export function formatSourceCost({ calls, bytes, snapshots, logEntries }: SourceCost): string {
   return `calls ${calls}, data ${formatSize(bytes)}, snapshots ${snapshots}, log entries ${logEntries}`;
 }
 
@@ -109,7 +109,7 @@ export function standbySummaryLines(members: readonly MemberStatus[]): readonly 
   const lag = lagMs === null ? "" : ` Its lag is ${(lagMs / 1000).toFixed(1)} s.`;
   const proof = equalMs === 0 ? "" : ` Both were last proven equal at ${new Date(equalMs).toISOString()}.`;
   const phase = ` Its phase is "${standbyPhaseOf(latest.standby).name}".`;
-  const asked = cost ? ` Asked of the source: ${sourceLoadText(cost)}.` : "";
+  const asked = cost ? ` Asked of the source: ${formatSourceCost(cost)}.` : "";
   return [
     `This cluster is a standby of ${source.join(", ")}, and takes no writes.${phase}${lag}${proof}${asked}`,
   ];

@@ -33,7 +33,7 @@ export interface ClusterConnectionOptions {
 
 const STATUS_TIMEOUT_MS = 500;
 /** The pause between two rounds of the search for a leader. */
-const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
+const LEADER_POLL_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
 interface LeaderWaiter {
   readonly excludedLeader: TermLeader | null;
@@ -172,7 +172,7 @@ export class ClusterConnection {
     if (this.#closed || this.#leaderWaiters.size === 0) return;
     for (const connection of this.#clients.connections) this.#pollStatus(connection);
     this.#pollCount += 1;
-    this.#pollTimer = setTimeout(() => this.#pollRound(), backoffMs(BACKOFF, this.#pollCount));
+    this.#pollTimer = setTimeout(() => this.#pollRound(), backoffMs(LEADER_POLL_BACKOFF, this.#pollCount));
   }
 
   #pollStatus({ id, client }: ServerConnection): void {

@@ -1,6 +1,6 @@
 import { describeError, type RaftKvError } from "../base/errors.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
-import { ERRORS } from "../net/wire/error-codes.ts";
+import { ERROR_WIRE_MAPPINGS } from "../net/wire/error-codes.ts";
 import type { WireCode, WireReply } from "../net/wire/wire.ts";
 
 export type FrontendReply = Partial<WireReply> & {
@@ -25,13 +25,13 @@ export function failedReply(code: WireCode, error: string): FrontendReply {
 
 /** Returns the reply to a call that was refused before it was sent to any server. */
 export function refusedReply(error: RaftKvError): FrontendReply {
-  return failedReply(ERRORS[error.code].wire, describeError(error));
+  return failedReply(ERROR_WIRE_MAPPINGS[error.code].wire, describeError(error));
 }
 
 /**
  * Returns the error reply for a call that starts or stops servers. `wrongLeader` is false, because such a call does not
  * involve the leader.
  */
-export function failedStartReply(error: RaftKvError): FrontendReply {
-  return { wrongLeader: false, error: describeError(error), code: ERRORS[error.code].wire };
+export function failedStartOrStopReply(error: RaftKvError): FrontendReply {
+  return { wrongLeader: false, error: describeError(error), code: ERROR_WIRE_MAPPINGS[error.code].wire };
 }

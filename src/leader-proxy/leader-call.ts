@@ -43,7 +43,7 @@ export interface UnservedCall {
 /** How long to wait for the known leader's reply before searching for a new leader. */
 const LEADER_RECHECK_MS = 250;
 /** The pause between failed attempts. */
-const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
+const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
 export async function callLeader(
   cluster: ClusterConnection,
@@ -57,7 +57,7 @@ export async function callLeader(
   while (remainingMs(deadline) > 0) {
     const leader = await cluster.waitForLeader(deadline);
     if (leader === null || remainingMs(deadline) === 0) break;
-    const outcome = await attempt(cluster, leader, call, deadline);
+    const outcome = await sendToLeaderOnce(cluster, leader, call, deadline);
     if (outcome.kind === "answered") {
       if (!mayHaveTakenEffect || outcome.reply.code === "OK") return outcome;
       // The leader refuses this attempt, but an earlier one may still take effect.
@@ -68,7 +68,7 @@ export async function callLeader(
     reason = outcome.reason ?? reason;
     cluster.forgetLeader(leader);
     if (mayHaveTakenEffect && !call.isSafeToRetry) break;
-    await Bun.sleep(Math.min(backoffMs(BACKOFF, retries), remainingMs(deadline)));
+    await Bun.sleep(Math.min(backoffMs(RETRY_BACKOFF, retries), remainingMs(deadline)));
     retries += 1;
   }
   return {
@@ -95,7 +95,7 @@ function stripNoEffectSuffix(refusal: string): string {
 }
 
 /** Sends the call once. Ends with an answer, a broken connection, the deadline, or the election of another leader. */
-function attempt(
+function sendToLeaderOnce(
   cluster: ClusterConnection,
   leader: TermLeader,
   call: LeaderCall,

@@ -71,7 +71,7 @@ export class Membership {
   ): Promise<FrontendReply> {
     const args = to === null ? {} : { to };
     const transfer: SendAttempt = (client, timeoutMs, done) => {
-      const settle = (result: GenericResponse | RaftKvError): void => done(transferOutcome(result));
+      const settle = (result: GenericResponse | RaftKvError): void => done(classifyTransferReply(result));
       client.send("TransferLeadership", args, timeoutMs, settle, credentials(client.address));
     };
     const reply = await this.#sendMembershipChange(transfer, callerMs);
@@ -151,7 +151,7 @@ function membershipChangeSender(
   credentials: Credentials,
 ): SendAttempt {
   return (client, timeoutMs, done) => {
-    const settle = (result: GenericResponse | RaftKvError): void => done(changeOutcome(result));
+    const settle = (result: GenericResponse | RaftKvError): void => done(classifyMembershipReply(result));
     client.send(method, args, timeoutMs, settle, credentials(client.address));
   };
 }
@@ -170,19 +170,19 @@ async function changeMembers(
 }
 
 /** Classifies a reply like classifyPutReply, but treats the leader's UNKNOWN_OUTCOME as final, to keep its explanation. */
-function changeOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
+function classifyMembershipReply(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError || result.code !== "UNKNOWN_OUTCOME") return classifyPutReply(result);
   return { kind: "answered", reply: failedReply(result.code, result.error) };
 }
 
 /** Classifies the reply to a leadership transfer. A failed transfer is not retried, because each attempt blocks writes. */
-function transferOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
+function classifyTransferReply(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError) return classifyPutReply(result);
   if (result.success) {
     const value = encodeText(String(result.leaderId ?? ""));
     return { kind: "answered", reply: { ...OK_REPLY, value } };
   }
-  if (result.code !== "UNAVAILABLE") return changeOutcome(result);
+  if (result.code !== "UNAVAILABLE") return classifyMembershipReply(result);
   return { kind: "answered", reply: failedReply(result.code, result.error) };
 }
 

@@ -12,7 +12,7 @@ interface TlsEndpoint {
   readonly tls: { readonly credentials: Pick<TlsCredentials, "expiries"> } | null;
 }
 
-export class CertificateWatch {
+export class CertificateExpiryMonitor {
   readonly #tlsEndpoints: readonly TlsEndpoint[];
   readonly #log: Pick<Logger, "info" | "warn" | "error">;
   readonly #nowMs: () => number;

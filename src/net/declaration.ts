@@ -79,7 +79,7 @@ interface MethodTraits {
   readonly isSafeToRetry?: true;
 }
 
-interface MethodRow<Request> extends Omit<MethodTraits, "check"> {
+interface MethodSpec<Request> extends Omit<MethodTraits, "check"> {
   readonly rights: PrivilegeClass;
   readonly format: RequestFormat<Request>;
   readonly check: PermissionCheckTiming;
@@ -92,7 +92,7 @@ interface MethodRow<Request> extends Omit<MethodTraits, "check"> {
   readonly json: readonly string[];
 }
 
-export interface Declaration<Request = unknown> extends MethodRow<Request> {
+export interface Declaration<Request = unknown> extends MethodSpec<Request> {
   /** The gRPC path: "/package.Service/Method". */
   readonly path: string;
   /** The service name, without its package. */
@@ -108,7 +108,7 @@ export function declareRpc<Request>(
   frontend: FrontendRoute | null,
   json: readonly string[],
   traits: MethodTraits = {},
-): MethodRow<Request> {
+): MethodSpec<Request> {
   const check = traits.check ?? (format.keys === undefined ? "atStart" : "linearizable");
   return { ...traits, rights, format, check, json, ...(frontend !== null && { frontend }) };
 }
@@ -120,12 +120,12 @@ export const etcdRpc: typeof declareRpc = (rights, format, frontend, json, trait
 export function peerRpc(
   peer: NonNullable<MethodTraits["peer"]>,
   traits: MethodTraits = {},
-): MethodRow<SchemaDecodedRequest> {
+): MethodSpec<SchemaDecodedRequest> {
   return declareRpc("raft", NO_KEYS, null, [], { ...traits, peer });
 }
 
 type DeclaredMethods<Name, Rows> = {
-  readonly [M in keyof Rows]: Rows[M] extends MethodRow<infer Request>
+  readonly [M in keyof Rows]: Rows[M] extends MethodSpec<infer Request>
     ? Declaration<[Request] extends [SchemaDecodedRequest] ? GeneratedRequest<Name, M> : Request>
     : never;
 };
@@ -148,10 +148,10 @@ type MethodNamesByService = MethodNames & { readonly "grpc.health.v1.Health": "C
 /** Declares a service. The compiler checks that `rows` has an entry for every method in the service's .proto file. */
 export function service<
   Name extends keyof MethodNamesByService,
-  Rows extends Readonly<Record<MethodNamesByService[Name], MethodRow<unknown>>>,
+  Rows extends Readonly<Record<MethodNamesByService[Name], MethodSpec<unknown>>>,
 >(fullName: Name, rows: Rows): DeclaredMethods<Name, Rows> {
   const common = { service: fullName.split(".").at(-1), isNative: fullName.startsWith("raft.") };
-  const methods = Object.entries<MethodRow<unknown>>(rows).map(([name, row]) => [
+  const methods = Object.entries<MethodSpec<unknown>>(rows).map(([name, row]) => [
     name,
     { ...row, ...common, name, path: `/${fullName}/${name}` },
   ]);

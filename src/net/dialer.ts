@@ -135,7 +135,7 @@ export class Dialer {
         const { connection, processId } = outcome;
         if (wanted !== null) choice.reportDialResult(processId !== null);
         done(connection);
-        if (wanted !== null) peer?.addConnection(outcome, () => client.replace(connection));
+        if (wanted !== null) peer?.addConnection(outcome, () => client.replaceConnection(connection));
       },
     });
     return () => dial.cancel();

@@ -6,8 +6,8 @@
 import {
   CAMPAIGN,
   DELETE,
-  ELECTION,
-  LEASE_CHANGE,
+  ELECTION_QUERY_FORMAT,
+  LEASE_CHANGE_FORMAT,
   LOCK,
   PROCLAIM,
   PUT,
@@ -22,8 +22,8 @@ import {
   MEMBER_GET_FORMAT,
   FRONTEND_GET_FORMAT,
   HISTORY_CHANGES_FORMAT,
-  PUT_MANY,
-  PUT_ONE,
+  PUT_MANY_FORMAT,
+  NATIVE_PUT_FORMAT,
   withCodec,
 } from "./requests/native-requests.ts";
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "./wire/limit-codec.ts";
@@ -43,8 +43,8 @@ export const RPC = {
       isSafeToRetry: true,
       check: "inHandler",
     }),
-    Put: declareRpc("keys", PUT_ONE, "own", [], { check: "inHandler" }),
-    PutMany: declareRpc("keys", PUT_MANY, "own", [], { check: "inHandler" }),
+    Put: declareRpc("keys", NATIVE_PUT_FORMAT, "own", [], { check: "inHandler" }),
+    PutMany: declareRpc("keys", PUT_MANY_FORMAT, "own", [], { check: "inHandler" }),
     Status: declareRpc("open", NO_KEYS, "own", ["raftkv/Status"], { isSafeToRetry: true }),
     CompareMembers: declareRpc("open", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
     ExpiringClients: declareRpc("cluster", NO_KEYS, "own", [], { isSafeToRetry: true }),
@@ -62,8 +62,8 @@ export const RPC = {
     // CheckPeer is open to all, because a joining member calls it before it has credentials.
     CheckPeer: declareRpc("open", NO_KEYS, null, [], { peer: "queued" }),
     Get: declareRpc("keys", MEMBER_GET_FORMAT, null, [], { check: "inHandler" }),
-    Put: declareRpc("keys", PUT_ONE, null, [], { check: "inHandler" }),
-    PutMany: declareRpc("keys", PUT_MANY, null, [], { check: "inHandler" }),
+    Put: declareRpc("keys", NATIVE_PUT_FORMAT, null, [], { check: "inHandler" }),
+    PutMany: declareRpc("keys", PUT_MANY_FORMAT, null, [], { check: "inHandler" }),
     TakeSnapshot: declareRpc("cluster", NO_KEYS, null, [], { untimed: true }),
     ReadSnapshot: declareRpc("cluster", NO_KEYS, null, []),
     AddMember: declareRpc("cluster", NO_KEYS, null, [], { untimed: true }),
@@ -156,8 +156,8 @@ export const RPC = {
     Watch: etcdRpc("keys", NO_KEYS, "own", ["watch"], { stream: "bidi", endless: true, isSafeToRetry: true }),
   }),
   Lease: service("etcdserverpb.Lease", {
-    LeaseGrant: etcdRpc("keys", LEASE_CHANGE, "write", ["lease/grant"]),
-    LeaseRevoke: etcdRpc("keys", LEASE_CHANGE, "write", ["lease/revoke", "kv/lease/revoke"]),
+    LeaseGrant: etcdRpc("keys", LEASE_CHANGE_FORMAT, "write", ["lease/grant"]),
+    LeaseRevoke: etcdRpc("keys", LEASE_CHANGE_FORMAT, "write", ["lease/revoke", "kv/lease/revoke"]),
     LeaseKeepAlive: etcdRpc("keys", NO_KEYS, "own", ["lease/keepalive"], {
       stream: "bidi",
       isSafeToRetry: true,
@@ -209,8 +209,8 @@ export const RPC = {
   Election: service("v3electionpb.Election", {
     Campaign: etcdRpc("keys", CAMPAIGN, "queued", ["election/campaign"], { endless: true, untimed: true }),
     Proclaim: etcdRpc("keys", PROCLAIM, "write", ["election/proclaim"]),
-    Leader: etcdRpc("keys", ELECTION, "read", ["election/leader"], { check: "linearizable" }),
-    Observe: etcdRpc("keys", ELECTION, "own", ["election/observe"], {
+    Leader: etcdRpc("keys", ELECTION_QUERY_FORMAT, "read", ["election/leader"], { check: "linearizable" }),
+    Observe: etcdRpc("keys", ELECTION_QUERY_FORMAT, "own", ["election/observe"], {
       stream: "server",
       endless: true,
       unrated: true,

@@ -27,7 +27,7 @@ const APPEND_ENTRIES_TIMEOUT_MS = 1000;
  * The assumed write speed of a follower's disk, about 2 MiB/s. The AppendEntries timeout grows with the request's size
  * at this rate, because a single entry can be far larger than a normal batch.
  */
-const ENTRY_BYTES_PER_MS = 2048;
+const ASSUMED_DISK_BYTES_PER_MS = 2048;
 /** The bandwidth assumed for the timeout of FetchValues, which repairs corrupt values: 0.5 Mbit/s. */
 const FETCH_VALUES_BYTES_PER_MS = 64;
 /** The ReadIndex timeout can be short, because a leader either confirms its leadership within a round trip or soon loses it. */
@@ -133,7 +133,8 @@ export class PeerTransport implements Transport {
         connection.send(
           "AppendEntries",
           args,
-          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / ENTRY_BYTES_PER_MS),
+          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
+            Math.floor(bytes / ASSUMED_DISK_BYTES_PER_MS),
           settleWith(appendEntriesReplyFromWire),
         );
         return;

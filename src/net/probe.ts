@@ -5,7 +5,7 @@ import type { Dialer } from "./dialer.ts";
 import { RpcClient, type RequestOf, type ResponseOf } from "./rpc-client.ts";
 import type { ServerStatus, ServiceRpcs } from "./wire/wire.ts";
 
-export type Probe =
+export type MemberProbeResult =
   | { readonly kind: "answered"; readonly status: ServerStatus }
   /** The server that answered has the wrong member id or cluster id. `server` describes it for an error message. */
   | { readonly kind: "other"; readonly server: string }
@@ -18,7 +18,7 @@ export async function probe(
   id: MemberId,
   clusterId: string,
   timeoutMs: number,
-): Promise<Probe> {
+): Promise<MemberProbeResult> {
   const status = await askStatus(dialer, address, timeoutMs);
   if (status instanceof RaftKvError) return { kind: "silent", error: status };
   if (status.id === id && status.clusterId === clusterId) return { kind: "answered", status };
@@ -27,7 +27,7 @@ export async function probe(
 }
 
 /** The dialer and the address lookup that a member needs to call other members. */
-interface Caller {
+interface PeerDialContext {
   readonly authenticator: { readonly dialer: Dialer };
   readonly addresses: { dialAddress(member: Member): string };
 }
@@ -37,7 +37,7 @@ interface Caller {
  * answers at its address.
  */
 export async function probeAll(
-  { authenticator, addresses }: Caller,
+  { authenticator, addresses }: PeerDialContext,
   members: readonly Member[],
   clusterId: string,
   timeoutMs: number,

@@ -13,7 +13,7 @@ import { parseFrontendCall } from "../engine/kv/commands/write-ids.ts";
 export const ROUTED_CALL_HEADER = "raftkv-call";
 
 /** Numbers the writes of one process. */
-export class CallIds {
+export class CallIdAllocator {
   readonly #routerId: number;
   #lastCallId = 0;
   #oldestPendingCallId = 1;

@@ -46,7 +46,7 @@ export function newRouterId(): number {
   return 1 + randomBytes(6).readUIntBE(0, 6);
 }
 
-export class GrpcLink implements LeaderLink {
+export class GrpcLeaderLink implements LeaderLink {
   readonly #clusterId: string;
   readonly #addressOf: (id: MemberId) => string | null;
   readonly #connect: (address: string, id: MemberId) => LeaderConnections;
@@ -89,7 +89,9 @@ export class GrpcLink implements LeaderLink {
       { commands, checkedIndex, from, clusterId: this.#clusterId, to },
       FORWARD_TIMEOUT_MS,
       (reply) => {
-        settle(reply instanceof RaftKvError ? this.#classifySendError(client, reply) : fromWire(reply));
+        settle(
+          reply instanceof RaftKvError ? this.#classifySendError(client, reply) : leaderReplyFromWire(reply),
+        );
       },
     );
   }
@@ -111,7 +113,9 @@ export class GrpcLink implements LeaderLink {
       to,
     };
     client.send("AskLeader", args, timeoutMs, (reply) => {
-      settle(reply instanceof RaftKvError ? this.#classifySendError(client, reply) : fromWire(reply));
+      settle(
+        reply instanceof RaftKvError ? this.#classifySendError(client, reply) : leaderReplyFromWire(reply),
+      );
     });
   }
 
@@ -161,7 +165,7 @@ export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<Wi
     : { ...common, answer };
 }
 
-function fromWire(reply: WireLeaderReply): ForwardReply & LeaderReply {
+function leaderReplyFromWire(reply: WireLeaderReply): ForwardReply & LeaderReply {
   const { accepted, rightsIndex, committedIndex: index, committedTerm: term, status, error } = reply;
   const committed: SnapshotPosition | null = index === 0 ? null : { index, term };
   // Treat an unknown refusal from a later release as "overloaded", which is retried.

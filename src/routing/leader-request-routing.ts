@@ -4,8 +4,8 @@ import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
 import type { LeaderRequest, LeaderReply, NoReplyCause } from "./leader-link.ts";
-import type { Writer } from "./pending-writes.ts";
-import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
+import type { WriteCaller } from "./pending-writes.ts";
+import { RETRY_MS, type RoutingDependencies } from "./write-routing.ts";
 
 /**
  * How long to wait for this member to apply a membership or similar change that the leader has confirmed. The wait is
@@ -13,7 +13,7 @@ import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
  */
 const LOCAL_APPLY_TIMEOUT_MS = 250;
 
-export interface LeaderRequestCaller extends Omit<Writer, "needsLeadership"> {
+export interface LeaderRequestCaller extends Omit<WriteCaller, "needsLeadership"> {
   /**
    * Whether the request changes state. If so, it is not retried after an unknown outcome: the retry could fail because
    * the first attempt succeeded.
@@ -25,14 +25,14 @@ export interface LeaderRequestCaller extends Omit<Writer, "needsLeadership"> {
 export type LeaderRequestOutcome = Buffer | GrpcError | "denied" | "timedOut";
 
 export class LeaderRequestRouting {
-  readonly #parts: RoutingParts;
+  readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
   /** Callbacks that abort the attempts waiting for the leader of `#term`. */
   readonly #abortCallbacks = new Set<(reply: NoReplyCause) => void>();
   #term: Term = 0;
 
-  constructor(parts: RoutingParts, forwardHandler: ForwardHandler) {
-    this.#parts = parts;
+  constructor(parts: RoutingDependencies, forwardHandler: ForwardHandler) {
+    this.#dependencies = parts;
     this.#forwardHandler = forwardHandler;
     parts.node.observe({
       afterTurn: () => {
@@ -42,7 +42,7 @@ export class LeaderRequestRouting {
   }
 
   async ask(topic: string, body: Buffer, asker: LeaderRequestCaller): Promise<LeaderRequestOutcome> {
-    const { node, clock } = this.#parts;
+    const { node, clock } = this.#dependencies;
     for (; clock.nowMs() < asker.deadlineMs; await pause(clock, RETRY_MS)) {
       const { id, leaderId, currentTerm: term } = node.status();
       if (leaderId === null) continue;
@@ -73,7 +73,7 @@ export class LeaderRequestRouting {
       // Keep waiting for a state-changing request even if the term changes. The request, such as MoveLeader, may cause
       // the new term, and only the former leader knows its outcome.
       if (!changesState) this.#abortCallbacks.add(settle);
-      this.#parts.link.ask(leaderId, leaderRequest, settle);
+      this.#dependencies.link.ask(leaderId, leaderRequest, settle);
     });
   }
 
@@ -82,7 +82,7 @@ export class LeaderRequestRouting {
     { changesState }: LeaderRequestCaller,
   ): Promise<Buffer | GrpcError | NoReplyCause> {
     if (typeof reply === "string") return reply;
-    const { node, clock } = this.#parts;
+    const { node, clock } = this.#dependencies;
     const { committed, refusal, answer } = reply;
     if (committed !== null && committed.index > node.appliedIndex) node.learnCommitted(committed);
     if (refusal !== null) return "unseen";
@@ -92,7 +92,7 @@ export class LeaderRequestRouting {
   }
 
   #abortOnNewTerm(): void {
-    const { currentTerm } = this.#parts.node.status();
+    const { currentTerm } = this.#dependencies.node.status();
     if (currentTerm !== this.#term) for (const end of this.#abortCallbacks) end("lost");
     this.#term = currentTerm;
   }

@@ -24,7 +24,7 @@ export type WriteOutcome =
   | { readonly kind: "stopping" };
 
 /** The caller of a write: its identity, its deadline and its permission check. */
-export interface Writer {
+export interface WriteCaller {
   /** The user and client address to record with the write (engine/kv/history/author.ts). */
   readonly author?: string | undefined;
   readonly deadlineMs: number;
@@ -38,7 +38,7 @@ export interface Writer {
 
 export interface PendingWrite extends Proposal {
   readonly retryIds: RoutedCall;
-  readonly writer: Writer;
+  readonly writer: WriteCaller;
   readonly settle: (outcome: WriteOutcome) => void;
   /** The number of attempts that may have taken effect: those sent and not refused. */
   possiblyAppliedAttempts: number;

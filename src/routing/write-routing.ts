@@ -25,7 +25,7 @@ import type { Node } from "../engine/node/node.ts";
 import { Pipeline } from "../engine/node/pipeline.ts";
 import type { LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
 import { LARGE_BATCH_FACTOR } from "../engine/raft/options.ts";
-import { CallIds } from "./call-ids.ts";
+import { CallIdAllocator } from "./call-ids.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
 import {
   RETRY_LATER,
@@ -34,7 +34,7 @@ import {
   type NoReplyCause,
   type QuotaBlockedCommand,
 } from "./leader-link.ts";
-import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from "./pending-writes.ts";
+import { PendingWrites, type PendingWrite, type WriteOutcome, type WriteCaller } from "./pending-writes.ts";
 import { needsSpace } from "../engine/kv/commands/declarations.ts";
 import { encodeProposal } from "../engine/kv/commands/proposal.ts";
 
@@ -56,7 +56,7 @@ const MIN_PIPELINED_WRITES = 6;
  */
 const PENDING_BYTES_LIMIT_FACTOR = 8;
 
-export interface RoutingParts {
+export interface RoutingDependencies {
   readonly node: Node;
   readonly clock: Clock;
   readonly link: LeaderLink;
@@ -68,9 +68,9 @@ export interface RoutingParts {
 type Batch = readonly PendingWrite[];
 
 export class WriteRouting {
-  readonly #parts: RoutingParts;
+  readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
-  readonly #retryIds: CallIds;
+  readonly #retryIds: CallIdAllocator;
   readonly #pipeline: Pipeline;
   readonly #writes = new PendingWrites((ids) => this.#retryIds.markFinished(ids));
   /** Writes to be sent, oldest first. */
@@ -93,10 +93,10 @@ export class WriteRouting {
   #isStopped = false;
   #timer: Timer | null = null;
 
-  constructor(parts: RoutingParts, forwardHandler: ForwardHandler) {
-    this.#parts = parts;
+  constructor(parts: RoutingDependencies, forwardHandler: ForwardHandler) {
+    this.#dependencies = parts;
     this.#forwardHandler = forwardHandler;
-    this.#retryIds = new CallIds(parts.routerId);
+    this.#retryIds = new CallIdAllocator(parts.routerId);
     this.#pipeline = new Pipeline(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
     parts.node.observe({
       beforeTurn: () => this.#send(),
@@ -107,8 +107,8 @@ export class WriteRouting {
   }
 
   /** Resolves when the command is applied on this member, or by the writer's deadline. */
-  write(command: Command, writer: Writer): Promise<WriteOutcome> {
-    const { node, limits } = this.#parts;
+  write(command: Command, writer: WriteCaller): Promise<WriteOutcome> {
+    const { node, limits } = this.#dependencies;
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
     const { count, bytes: waitingBytes } = this.#writes;
     if (
@@ -146,7 +146,7 @@ export class WriteRouting {
 
   #send(): void {
     if (this.#writes.count === 0) return;
-    const { node } = this.#parts;
+    const { node } = this.#dependencies;
     const { id, currentTerm, leaderId, diskFull } = node.status();
     if (currentTerm !== this.#term) this.#enterTerm(currentTerm);
     // With a full disk, this member could not store and apply the entry, so it could never respond.
@@ -165,7 +165,7 @@ export class WriteRouting {
   }
 
   #forward(from: MemberId, leaderId: MemberId, batch: Batch): void {
-    const { node, link } = this.#parts;
+    const { node, link } = this.#dependencies;
     const commands = batch.map(({ bytes }) => bytes);
     const ended = this.#pipeline.recordSend(commands.reduce((sum, { length }) => sum + length, 0));
     link.forward(leaderId, { commands, checkedIndex: node.appliedIndex, from }, (reply) => {
@@ -197,7 +197,7 @@ export class WriteRouting {
   }
 
   #takeBatch(): Batch {
-    const nowMs = this.#parts.clock.nowMs();
+    const nowMs = this.#dependencies.clock.nowMs();
     const batch: PendingWrite[] = [];
     const maxBytes = this.#maxBatchBytes;
     let taken = 0;
@@ -227,7 +227,7 @@ export class WriteRouting {
       for (const { at } of withheld)
         defined(batch[at], "a withheld write was sent").possiblyAppliedAttempts -= 1;
     if (!remove(this.#inFlightBatches, batch)) return;
-    const { node } = this.#parts;
+    const { node } = this.#dependencies;
     if (typeof reply === "string") {
       this.#isPaused = true;
       this.#requeue(batch);
@@ -267,7 +267,7 @@ export class WriteRouting {
   }
 
   #afterTurn(): void {
-    const { node } = this.#parts;
+    const { node } = this.#dependencies;
     const { appliedIndex } = node;
     if (this.#batchesAwaitingApply.some(([index]) => index <= appliedIndex)) {
       // A write that is still pending after its index was applied was covered by an installed snapshot, so this member
@@ -289,11 +289,11 @@ export class WriteRouting {
   }
 
   #setTimer(): void {
-    this.#timer ??= this.#parts.clock.setTimer(RETRY_MS, () => this.#tick());
+    this.#timer ??= this.#dependencies.clock.setTimer(RETRY_MS, () => this.#tick());
   }
 
   #tick(): void {
-    const { node, clock } = this.#parts;
+    const { node, clock } = this.#dependencies;
     const nowMs = clock.nowMs();
     this.#timer = null;
     this.#isPaused = false;
@@ -313,13 +313,13 @@ export class WriteRouting {
     if (this.#queue.length > 0) node.wake();
   }
 
-  #scheduleExpiryCheck({ deadlineMs, needsLeadership }: Writer): void {
+  #scheduleExpiryCheck({ deadlineMs, needsLeadership }: WriteCaller): void {
     this.#nextExpiryMs = needsLeadership === true ? -Infinity : Math.min(this.#nextExpiryMs, deadlineMs);
   }
 
   #expireIfLate(write: PendingWrite, nowMs: number): boolean {
     const { deadlineMs, needsLeadership } = write.writer;
-    const isDeposed = needsLeadership === true && this.#parts.node.status().role !== "leader";
+    const isDeposed = needsLeadership === true && this.#dependencies.node.status().role !== "leader";
     if (nowMs < deadlineMs && !isDeposed) return false;
     this.#writes.failWrite(write, { kind: "timedOut", refusal: write.lastRefusal });
     return true;
@@ -329,6 +329,6 @@ export class WriteRouting {
     this.#isStopped = true;
     this.#timer?.cancel();
     for (const write of this.#writes.all()) this.#writes.failWrite(write, { kind: "stopping" });
-    this.#parts.link.close();
+    this.#dependencies.link.close();
   }
 }

@@ -5,12 +5,12 @@ import { abortableGenerator } from "./abortable-generator.ts";
 import { KvError } from "../client-core/errors.ts";
 import { DEFAULT_CLOSE_TIMEOUT_MS, ClientResources } from "./client-resources.ts";
 import {
-  acquire,
+  acquireQueuedLock,
   acquireIfFree,
   readQueueHead,
   electionLeaderOf,
   observe,
-  requireName,
+  requireLockName,
   type LockContender,
   type HeldLock,
 } from "./locks.ts";
@@ -27,7 +27,7 @@ export function newClient(connection: FailoverConnection): Client {
   const updateQueues = new UpdateQueues();
 
   const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): LockContender => {
-    requireName(name);
+    requireLockName(name);
     return { connection, name, value, newLease: (budget) => resources.newLease(ttl, budget) };
   };
 
@@ -54,7 +54,7 @@ export function newClient(connection: FailoverConnection): Client {
   const waitForLock = async (name: string, value: string, options: LeaseOptions): Promise<HeldLock> => {
     const contender = contenderOf(name, value, options);
     const lock = await resources.runUntilClose(newTimeBudget(options, Infinity), (budget) =>
-      acquire(contender, budget),
+      acquireQueuedLock(contender, budget),
     );
     return forwardAborts(lock, options);
   };

@@ -21,7 +21,7 @@ export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grp
     grpc,
     dial: (address, round) =>
       new SocketChannel(grpc, address, {
-        lookUp,
+        lookUp: resolveHostAddresses,
         dialRound: round,
         tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
       }),
@@ -34,7 +34,7 @@ export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grp
  */
 const pendingDnsLookups = new Map<string, Promise<readonly string[]>>();
 
-async function lookUp(host: string): Promise<readonly string[]> {
+async function resolveHostAddresses(host: string): Promise<readonly string[]> {
   if (isIP(host) !== 0) return [host];
   const ips =
     pendingDnsLookups.get(host) ??

@@ -47,8 +47,8 @@ export interface HeldLock extends Lock {
 type GuardAndRevision = readonly [Guard, number];
 
 /** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
-export function acquire(contender: LockContender, budget: TimeBudget): Promise<HeldLock> {
-  return acquireWithStrategy(waitForTurn, contender, budget);
+export function acquireQueuedLock(contender: LockContender, budget: TimeBudget): Promise<HeldLock> {
+  return acquireWithStrategy(joinQueueAndWait, contender, budget);
 }
 
 /** Acquires the lock without waiting. Resolves to undefined if another contender holds it. Rejects with KvError. */
@@ -72,7 +72,7 @@ export async function acquireIfFree(
 }
 
 async function acquireWithStrategy(
-  takeTurn: typeof waitForTurn,
+  takeTurn: typeof joinQueueAndWait,
   contender: LockContender,
   budget: TimeBudget,
 ): Promise<HeldLock> {
@@ -134,7 +134,7 @@ async function joinEmptyQueue(
   return [{ key, fencingToken: Number(created) }, responseRevision(response)];
 }
 
-async function waitForTurn(
+async function joinQueueAndWait(
   { connection, name, value }: LockContender,
   queue: Range,
   lease: HeldLease,
@@ -225,7 +225,7 @@ export async function readQueueHead(
   name: string,
   options: CallOptions,
 ): Promise<readonly [KeyValue | undefined, number]> {
-  requireName(name);
+  requireLockName(name);
   requireKnownOptions(options);
   const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 } as const;
   const response = await connection.read(RPCS.range, request, connection.newBudget(options));
@@ -276,7 +276,7 @@ export async function waitForNextChange(
   }
 }
 
-export function requireName(name: string): void {
+export function requireLockName(name: string): void {
   if (typeof name !== "string" || name === "")
     throw invalidArgument("the name of a lock or an election must be a string that is not empty");
 }

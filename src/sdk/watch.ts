@@ -32,7 +32,7 @@ const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
 /** If the server cancels a watch with one of these errors, the client logs in again and resumes the watch. */
 const ERRORS_FIXED_BY_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
 
-export interface RawEvent {
+export interface RawWatchEvent {
   readonly kv: KeyValue;
   readonly prev_kv: KeyValue | null;
 }
@@ -43,7 +43,7 @@ export interface RawEvent {
  */
 export interface RevisionEvents {
   readonly revision: number;
-  readonly events: readonly RawEvent[];
+  readonly events: readonly RawWatchEvent[];
 }
 
 interface WatchOptions extends ChangesOptions {
@@ -169,7 +169,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
       stream.cancel();
       state.wake?.();
     };
-    const unfinished: RawEvent[] = [];
+    const unfinished: RawWatchEvent[] = [];
     stream.on("data", (response: WatchResponse) => {
       if (state.end !== undefined) return;
       if (response.canceled || response.compact_revision > 0n)
@@ -218,7 +218,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
    * Queues the complete revisions of a response. `unfinished` holds the events of a revision that the next fragment may
    * continue.
    */
-  #queueResponse(response: WatchResponse, unfinished: RawEvent[]): void {
+  #queueResponse(response: WatchResponse, unfinished: RawWatchEvent[]): void {
     const { events, fragment } = response;
     if (events.length === 0 && unfinished.length === 0)
       return this.#queueRevision(responseRevision(response), []);
@@ -230,13 +230,13 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     if (!fragment && events.length > 0) this.#enqueue(unfinished.splice(0));
   }
 
-  #enqueue(events: readonly RawEvent[]): void {
+  #enqueue(events: readonly RawWatchEvent[]): void {
     for (const { kv, prev_kv } of events)
       this.#queuedBytes += estimatedMemoryBytes(kv) + estimatedMemoryBytes(prev_kv);
     if (events[0] !== undefined) this.#queueRevision(Number(events[0].kv.mod_revision), events);
   }
 
-  #queueRevision(revision: number, events: readonly RawEvent[]): void {
+  #queueRevision(revision: number, events: readonly RawWatchEvent[]): void {
     this.#highestRevision = Math.max(this.#highestRevision, revision);
     if (revision < this.#nextRevision) return;
     this.#nextRevision = revision + 1;

@@ -19,7 +19,7 @@ type PortKind = "peer" | "client";
 interface ClientRefusal {
   readonly ports: PortKind | "all";
   readonly why: string;
-  readonly lifted: Promise<void>;
+  readonly untilLifted: Promise<void>;
 }
 
 const rejectWithNoLeader: Method = () => {
@@ -39,7 +39,7 @@ export class ClientGate {
   /** Refuses client calls until the returned function is called. Health checks fail with the message `why`. */
   close(why: string, ports: ClientRefusal["ports"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
-    const closure = { ports, why, lifted: ended };
+    const closure = { ports, why, untilLifted: ended };
     this.#closeReasons.add(closure);
     return () => {
       this.#closeReasons.delete(closure);
@@ -48,7 +48,7 @@ export class ClientGate {
   }
 
   async untilOpen(): Promise<void> {
-    for (const { lifted } of this.#closeReasons) await lifted;
+    for (const { untilLifted } of this.#closeReasons) await untilLifted;
   }
 
   /**

@@ -16,7 +16,7 @@ import type { Addresses } from "../net/member-addresses.ts";
 import type { EngineParts } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { MemberProcess } from "./options.ts";
-import { GrpcLink } from "../routing/grpc-link.ts";
+import { GrpcLeaderLink } from "../routing/grpc-link.ts";
 import type { System } from "./system.ts";
 
 /**
@@ -29,7 +29,7 @@ const MAX_BATCH_ENTRIES = 1024;
  * Mbit/s, which is within a client's 7 s timeout.
  */
 const MAX_BATCH_BYTES = 256 * 1024;
-const MAX_INFLIGHT = 8;
+const MAX_INFLIGHT_APPENDS = 8;
 /**
  * The most committed entries to apply at once. Responding to each entry's client takes about 50 µs, so a batch blocks
  * other work for up to 13 ms.
@@ -84,15 +84,18 @@ export function engineParts(
     machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: () => clock.nowMs() }),
     meter: metrics.work,
     createLeaderLink: (node) =>
-      new GrpcLink(
+      new GrpcLeaderLink(
         identity.clusterId,
-        memberAddresses(node, addresses),
+        createAddressLookup(node, addresses),
         authenticator.privilegedDialer,
         links,
       ),
     routerId: system.newRouterId(),
     routingOf: (parts) =>
-      routingWithOldLeaders(parts, oldLeaderConnector(authenticator, memberAddresses(parts.node, addresses))),
+      routingWithOldLeaders(
+        parts,
+        oldLeaderConnector(authenticator, createAddressLookup(parts.node, addresses)),
+      ),
     onEvent: (event) => {
       metrics.recordNodeEvent(event);
       logEvent(log, event);
@@ -103,7 +106,7 @@ export function engineParts(
 }
 
 /** Returns a function that maps a member id to the "host:port" to dial, or to null for an unknown id. */
-function memberAddresses(node: Node, addresses: Addresses): (id: MemberId) => string | null {
+function createAddressLookup(node: Node, addresses: Addresses): (id: MemberId) => string | null {
   return (id) => {
     const member = memberOf(node.status().configuration, id);
     return member === null ? null : addresses.dialAddress(member);
@@ -135,7 +138,7 @@ function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftO
     heartbeatTicks: heartbeatMs / tickMs,
     maxBatchEntries: MAX_BATCH_ENTRIES,
     maxBatchBytes: MAX_BATCH_BYTES,
-    maxInflight: MAX_INFLIGHT,
+    maxInflight: MAX_INFLIGHT_APPENDS,
     pipelinesOnlyFullBatches: true,
     maxCommittedPerBatch: MAX_COMMITTED_PER_BATCH,
     windowBytes: IN_MEMORY_LOG_BYTES,

@@ -8,7 +8,7 @@ import type { NodeParts } from "../engine/node/node-parts.ts";
 import { Capacity } from "../engine/node/maintenance/capacity.ts";
 import { Compactor } from "../engine/node/maintenance/compactor.ts";
 import { Node } from "../engine/node/node.ts";
-import type { RoutingParts } from "../routing/write-routing.ts";
+import type { RoutingDependencies } from "../routing/write-routing.ts";
 import { createRouting, type Routing } from "../routing/routing.ts";
 
 /** How long a write that exceeds the storage quota waits for the NOSPACE alarm to be committed. */
@@ -17,10 +17,10 @@ const ALARM_COMMIT_TIMEOUT_MS = 2000;
 export interface EngineParts extends Omit<NodeParts, "history" | "onApplied"> {
   readonly config: Pick<Config, "history" | "retention" | "space">;
   /** Returns the connection to whichever member leads. */
-  readonly createLeaderLink: (node: Node) => RoutingParts["link"];
+  readonly createLeaderLink: (node: Node) => RoutingDependencies["link"];
   readonly routerId: number;
   /** Creates the layer that forwards requests to the leader. Default: `createRouting`. */
-  readonly routingOf?: (parts: RoutingParts) => Routing;
+  readonly routingOf?: (parts: RoutingDependencies) => Routing;
 }
 
 export interface Engine {

@@ -9,7 +9,7 @@ import { serverFiles, LISTED_BY_OTHER_CLUSTER_FILE, END_MARK_FILE } from "../eng
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { RecoveredStorage } from "../engine/storage/storage.ts";
 import { ForcedStartMarker } from "./lifecycle/facts/force-mark.ts";
-import { usersAtStart } from "./lifecycle/steps/saved-users.ts";
+import { loadStartupAuthState } from "./lifecycle/steps/saved-users.ts";
 import type { MemberProcess } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
 import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
@@ -29,7 +29,7 @@ export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "
   readonly unmeteredFs: FileSystem;
   readonly identity: ServerIdentity;
   /** The latest users and roles in the state directory. */
-  readonly savedUsers: AuthState;
+  readonly savedAuthState: AuthState;
 }
 
 /**
@@ -95,12 +95,12 @@ async function open(server: MemberProcess, fs: PinnedFileSystem, reserve: DiskRe
   const claimed = `${serverFiles(stateDirectory, id).directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`;
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
-  const saved = await usersAtStart(server, reserve.wrapFileSystem(fs), recovered);
+  const saved = await loadStartupAuthState(server, reserve.wrapFileSystem(fs), recovered);
   createSecret(server);
   const pinned = [stateDirectory, serverFiles(stateDirectory, id).directory];
   const unmeteredFs = pinnedFileSystem(system.fileSystem(), pinned);
   unmeteredFs.throwIfDirectoryReplaced();
-  return { fs, unmeteredFs, storage, recovered, diskSpace, reserve, identity, savedUsers: saved };
+  return { fs, unmeteredFs, storage, recovered, diskSpace, reserve, identity, savedAuthState: saved };
 }
 
 /** Creates the shared secret. A failure, as on a full disk, is only logged, because the server can serve without it. */

@@ -21,7 +21,7 @@ const CONNECTION_REFILL_INTERVAL_MS = 100;
  */
 const IDLE_REVERSE_CONNECTION_TTL_MS = 3000;
 
-interface Member {
+interface LocalMemberContext {
   readonly clock: Clock;
   readonly id: MemberId;
   readonly clusterId: string;
@@ -39,7 +39,7 @@ interface Member {
  * Makes peer calls use the members' listed URLs, until `stop` is aborted. In a cluster with both schemes, https members
  * open connections on which http members can call back. Does nothing without etcd's flags.
  */
-export function useListedPeerUrls(member: Member, stop: AbortSignal): void {
+export function useListedPeerUrls(member: LocalMemberContext, stop: AbortSignal): void {
   const { urls } = member.authenticator.dialer;
   if (urls === null) return;
   urls.members = () => member.members.listWithPeerUrls();
@@ -51,7 +51,12 @@ export function useListedPeerUrls(member: Member, stop: AbortSignal): void {
   else maintainReverseConnections(urls, member, stop);
 }
 
-function acceptReverseConnection(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
+function acceptReverseConnection(
+  urls: PeerUrls,
+  member: LocalMemberContext,
+  offer: ByteStream,
+  text: string,
+): void {
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
     !member.requiresClusterSecret() ||
@@ -60,7 +65,7 @@ function acceptReverseConnection(urls: PeerUrls, member: Member, offer: ByteStre
   else offer.destroy();
 }
 
-function maintainReverseConnections(urls: PeerUrls, member: Member, stop: AbortSignal): void {
+function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, stop: AbortSignal): void {
   /** The connections offered to http peers and not yet used, with each peer's address. */
   const open = new Map<ByteStream, string>();
   /**

@@ -39,7 +39,7 @@ const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, service, name }) =>
   isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
 );
 
-type Stage = "waiting" | "starting" | "ready";
+type StartupStage = "waiting" | "starting" | "ready";
 
 interface ListenAddress {
   readonly hosts: readonly string[];
@@ -91,8 +91,8 @@ export class ListeningPort {
   /** The calls that are queued until the member is ready, each as a function that resumes it. */
   readonly #queuedCalls = new Set<() => void>();
   readonly #servicesReady = Promise.withResolvers<void>();
-  #stage: Stage = "ready";
-  #current: { readonly server: RpcServer; readonly options: GrpcServerOptions } | null = null;
+  #stage: StartupStage = "ready";
+  #currentServer: { readonly server: RpcServer; readonly options: GrpcServerOptions } | null = null;
   #transport: GrpcPort | null = null;
   #boundPort: Promise<number> | null = null;
 
@@ -128,9 +128,13 @@ export class ListeningPort {
    * Routes all further calls to `server`, and opens the port if necessary. Resolves to the bound port number, or
    * rejects if the port cannot be opened.
    */
-  serve(server: RpcServer, { hosts, port }: ListenAddress, stage: Exclude<Stage, "ready">): Promise<number> {
+  serve(
+    server: RpcServer,
+    { hosts, port }: ListenAddress,
+    stage: Exclude<StartupStage, "ready">,
+  ): Promise<number> {
     const options = defined(this.#optionsByServer.get(server), "the server was made for this port");
-    this.#current = { server, options };
+    this.#currentServer = { server, options };
     if (stage === "waiting" || this.isQueueingCalls) this.#stage = stage;
     if (stage === "starting") this.#servicesReady.resolve();
     this.#transport ??= this.#system.newGrpcServer(
@@ -147,11 +151,11 @@ export class ListeningPort {
 
   async close(): Promise<void> {
     this.releaseQueuedCalls();
-    await this.#current?.server.close();
+    await this.#currentServer?.server.close();
   }
 
   get #options(): GrpcServerOptions {
-    return defined(this.#current, "the port has a server").options;
+    return defined(this.#currentServer, "the port has a server").options;
   }
 
   /** Returns options that pass each request to the current server. */

@@ -5,7 +5,7 @@
  */
 import type { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import type { FsyncMonitor } from "../api/metrics/sync-watch.ts";
-import type { CertificateWatch } from "../net/certificate-watch.ts";
+import type { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
 import type { X509Certificate } from "node:crypto";
 import type { Authenticator } from "../auth/identity.ts";
 import type { ByteString } from "../base/byte-string.ts";
@@ -34,7 +34,7 @@ import type { Incidents } from "./recording/incidents.ts";
 import type { IncomingClusterCalls } from "./lifecycle/facts/callers.ts";
 import { type Intent, EXISTING_FILES_ONLY_INTENT } from "./lifecycle/model/intent.ts";
 
-export interface Conversion extends ConvertedMembers {
+export interface PendingEtcdConversion extends ConvertedMembers {
   /** etcd's open data directory, which `convert` closes. */
   readonly etcd: EtcdDirectory;
 }
@@ -60,7 +60,7 @@ interface DefaultedOptions extends PortPolicy {
   /** Whether the flags allow the member to bootstrap, join, rejoin or force a cluster. */
   readonly intent: Intent;
   /** etcd's files in the data directory, which are converted before the member starts. null if there are none. */
-  readonly conversion: Conversion | null;
+  readonly conversion: PendingEtcdConversion | null;
   /** Whether --restore was given, even if the member ends up not restoring anything. */
   readonly asksForRestore: boolean;
   /** Whether the server was started with etcd's flags. This only affects which flags its messages suggest. */
@@ -120,14 +120,14 @@ export interface MemberProcess {
   /** A random id that distinguishes this process from another one running as the same member. */
   readonly processId: string;
   /** Ends the process with an error. */
-  readonly end: (error: unknown) => void;
+  readonly exitWithError: (error: unknown) => void;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly journal: Journal;
   readonly audit: Audit;
   readonly incidents: Incidents;
   readonly fsyncWatch: FsyncMonitor;
-  readonly certificates: CertificateWatch;
+  readonly certificates: CertificateExpiryMonitor;
   readonly addresses: Addresses;
   readonly authenticator: Authenticator;
   /** The absolute path of the shared secret's file. */

@@ -1,8 +1,8 @@
 /** Opens the ports and assigns the services to them, as the last stage of a start. */
-import { connectionLog } from "../base/observability/connection-log.ts";
+import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import type { RpcServer, RpcServerOptions } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
-import { memberHealth, serverHealth } from "../api/http/member-health.ts";
+import { memberHealthSource, serverHealth } from "../api/http/member-health.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../api/http/other-sites.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
@@ -19,11 +19,12 @@ import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 
 const GRPC_ONLY_MESSAGE = "this port serves only gRPC: see --listen-client-http-urls\n";
 
-type Port = Required<Pick<RpcServerOptions, "guard" | "tls">> & Pick<ClientPort, "hosts" | "port" | "serves">;
+type ServedPortOptions = Required<Pick<RpcServerOptions, "guard" | "tls">> &
+  Pick<ClientPort, "hosts" | "port" | "serves">;
 
 interface ServedPort {
   readonly server: RpcServer;
-  readonly portOptions: Port;
+  readonly portOptions: ServedPortOptions;
   readonly listener: ListeningPort;
   readonly isForClients: boolean;
 }
@@ -39,9 +40,9 @@ export class Ports {
   constructor(process: MemberProcess, files: MemberFiles, engine: Engine, services: Services) {
     const { listening, clientPorts } = process.options;
     const { guard, queue, keyValueStore, frontEnd, etcd } = services;
-    const onRefused = connectionLog(process.log, "connection refused");
+    const onRefused = throttledConnectionLogger(process.log, "connection refused");
     this.#openPorts = process.openPorts;
-    const add = (at: Port, kind: "peer" | "client", position: number): RpcServer => {
+    const add = (at: ServedPortOptions, kind: "peer" | "client", position: number): RpcServer => {
       const isForClients = kind === "client";
       const open = this.#openPorts.portAt(kind, position);
       const options: RpcServerOptions = {
@@ -59,7 +60,7 @@ export class Ports {
         access: etcd.access,
         isForClients,
         onRefused,
-        onDropped: connectionLog(process.log, "connection closed"),
+        onDropped: throttledConnectionLogger(process.log, "connection closed"),
         observe: (path, call) => process.metrics.calls.begin(path, call),
       };
       const server: RpcServer = open.newServer(options, process.gate);
@@ -132,7 +133,7 @@ function httpOptions(
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
-  { hosts, tls, serves }: Port,
+  { hosts, tls, serves }: ServedPortOptions,
 ): Omit<Parameters<typeof httpService>[0], "serve"> {
   return {
     version: options.version,
@@ -140,7 +141,7 @@ function httpOptions(
     isEncrypted: tls?.allowsPlain === false,
     // As in etcd, the host whitelist does not apply to a metrics port.
     sites: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.sites,
-    ...gate.wrapHealth(memberHealth(node, () => serverHealth(node, machine, capacity), system.clock)),
+    ...gate.wrapHealth(memberHealthSource(node, () => serverHealth(node, machine, capacity), system.clock)),
     metrics: () => [
       ...metrics.read(node, machine, capacity, etcd, identity),
       ...certificates.metrics(),

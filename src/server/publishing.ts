@@ -13,7 +13,7 @@ const RETRY_MS = 50;
 const REMOVAL_POLL_MS = 500;
 const TIMEOUT_MS = 1000;
 
-interface Membership {
+interface PublishingDependencies {
   readonly clock: Clock;
   readonly node: Node;
   readonly members: Members;
@@ -28,7 +28,7 @@ interface Membership {
  * shows them. Returns early if `stop` is aborted.
  */
 export async function publishMemberAttributes(
-  membership: Membership,
+  membership: PublishingDependencies,
   stop: AbortSignal,
   onReady: () => void,
 ): Promise<void> {
@@ -45,7 +45,10 @@ export async function publishMemberAttributes(
  * treats the message as proof that this member has not been removed. This function therefore first waits for a leader,
  * because no leader contacts a removed member.
  */
-export async function logFirstPeerConnections(membership: Membership, stop: AbortSignal): Promise<void> {
+export async function logFirstPeerConnections(
+  membership: PublishingDependencies,
+  stop: AbortSignal,
+): Promise<void> {
   const { node, members, clock, clusterId, log } = membership;
   for (; !stop.aborted; await pause(clock, REMOVAL_POLL_MS)) {
     const { id, leaderId, configuration } = node.status();
@@ -63,7 +66,10 @@ export async function logFirstPeerConnections(membership: Membership, stop: Abor
 }
 
 /** Resolves when this server has caught up with a leader, or `stop` is aborted. */
-export async function waitUntilCaughtUp({ node, clock }: Membership, stop: AbortSignal): Promise<void> {
+export async function waitUntilCaughtUp(
+  { node, clock }: PublishingDependencies,
+  stop: AbortSignal,
+): Promise<void> {
   while (!stop.aborted && (await node.read()).kind !== "ready") await pause(clock, RETRY_MS);
 }
 
@@ -74,7 +80,7 @@ async function publishOnce({
   addresses,
   clusterId,
   authenticator,
-}: Membership): Promise<boolean> {
+}: PublishingDependencies): Promise<boolean> {
   if (node.status().leaderId === null || (await node.read()).kind !== "ready") return false;
   const { id, leaderId, configuration } = node.status();
   const self = memberOf(configuration, id);
@@ -99,7 +105,7 @@ async function publishOnce({
 }
 
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
-export async function waitUntilRemoved(membership: Membership, stop: AbortSignal): Promise<void> {
+export async function waitUntilRemoved(membership: PublishingDependencies, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership)))
     await waitForNextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
@@ -116,7 +122,12 @@ export async function waitUntilRemoved(membership: Membership, stop: AbortSignal
  * Asks the peers whether this server was removed, if it has no leader. The server cannot tell from its own log, because
  * the leader does not send it the entry that removes it.
  */
-async function isRemoved({ node, addresses, clusterId, authenticator }: Membership): Promise<boolean> {
+async function isRemoved({
+  node,
+  addresses,
+  clusterId,
+  authenticator,
+}: PublishingDependencies): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();
   if (leaderId !== null) return false;
   const statuses = await probeAll({ authenticator, addresses }, configuration, clusterId, TIMEOUT_MS);

@@ -1,7 +1,7 @@
 /** Wires up a member's rate limiting (api/limits/). */
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { RateGate } from "../api/limits/rate-gate.ts";
-import { RateReports, type ReportsParts } from "../api/limits/rate-reports.ts";
+import { RateUsageExchange, type RateUsageExchangeOptions } from "../api/limits/rate-reports.ts";
 import { MemberRateLimiter } from "../api/limits/rates.ts";
 import type { Authorizer } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
@@ -15,20 +15,20 @@ export interface RateLimits {
   readonly stop: () => void;
 }
 
-export function rateLimits(
+export function startRateLimiting(
   { options: { id, requestLimits }, addresses, authenticator, system }: MemberProcess,
   { node, machine, onApplied }: Engine,
   clusterId: string,
   rights: Authorizer,
   tally: LimitTally,
 ): RateLimits {
-  const others: ReportsParts["otherMembers"] = () =>
+  const others: RateUsageExchangeOptions["otherMembers"] = () =>
     node
       .status()
       .configuration.flatMap((member) =>
         member.id === id ? [] : [{ id: member.id, address: addresses.dialAddress(member) }],
       );
-  const reports = new RateReports({
+  const reports = new RateUsageExchange({
     clusterId,
     id,
     dialer: authenticator.privilegedDialer,

@@ -31,7 +31,7 @@ import {
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { FsyncMonitor } from "../api/metrics/sync-watch.ts";
-import { CertificateWatch } from "../net/certificate-watch.ts";
+import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
 import { Addresses } from "../net/member-addresses.ts";
 import { engineParts } from "./engine-parts.ts";
 import type { MemberFiles } from "./files.ts";
@@ -54,7 +54,7 @@ import { classifyReadError } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
 import { maintainPeerAddressFile } from "./peer-hint.ts";
 import { PeerWatch } from "./peer-watch.ts";
-import { UsersWatch } from "./membership/users-watch.ts";
+import { PeerAuthPoller } from "./membership/users-watch.ts";
 import { Audit } from "../api/journal/audit.ts";
 import { Journal } from "../api/journal/journal.ts";
 import { JournalRecorder } from "./recording/recorder.ts";
@@ -63,7 +63,7 @@ import { Incidents } from "./recording/incidents.ts";
 import { ClientGate } from "./client-gate.ts";
 import { refuseClientsUntilStandby } from "./membership/awaited-standby.ts";
 import {
-  addRoot,
+  setUpRootAuth,
   refuseClientsUntilRootExists,
   refuseClientsWhileAuthDisabled,
 } from "./membership/root-user.ts";
@@ -139,14 +139,14 @@ export async function startServer(
     ? new PlaceholderDb(files.fs, stateDirectory, machine, log)
     : null;
   if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
-  checkAddress(server, node);
-  const usersWatch = new UsersWatch(server, engine, services, files.identity.clusterId);
+  warnOnAddressMismatch(server, node);
+  const usersWatch = new PeerAuthPoller(server, engine, services, files.identity.clusterId);
   server.gate.delayCallsUntil(usersWatch.firstPollDone);
   const supervision = supervise({ files, node, members: services.members });
   const keeper = new SetAsideFileCleaner(server, files, engine);
   try {
     await supervision.prepare();
-    await keeper.list().catch(nullIfExpected);
+    await keeper.scanDirectories().catch(nullIfExpected);
     await Promise.race([ended.promise, node.replay()]);
     await placeholderDb?.update();
     refuseClientsUntilRootExists(server, engine);
@@ -177,7 +177,7 @@ export async function startServer(
   );
   const shutDown = async (): Promise<void> => {
     log.info("stopping");
-    recorder.end(null);
+    recorder.recordStop(null);
     stopping.abort();
     unwatchCertificates();
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
@@ -218,14 +218,15 @@ export async function startServer(
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   supervision.run(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
-  watchDirectory(files, clock, stopping.signal).catch(ended.reject);
+  watchForReplacedDirectory(files, clock, stopping.signal).catch(ended.reject);
   maintainPeerAddressFile(server, files, node, stopping.signal).catch(ended.reject);
   const askForUsers = (): void => usersWatch.pollPeersUntilCaughtUp(stopping.signal);
   askForUsers();
   new PeerWatch(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
   keeper.run(stopping.signal).catch(ended.reject);
   const becomeReady = async (): Promise<void> => {
-    if (options.rootPassword !== null) await addRoot(server, engine, services.checkPeers, stopping.signal);
+    if (options.rootPassword !== null)
+      await setUpRootAuth(server, engine, services.checkPeers, stopping.signal);
     await publishMemberAttributes(membership, stopping.signal, () => ports.logAddresses(log));
   };
   const published = Object.keys(options.description).length > 0 || mayDiffer ? becomeReady() : null;
@@ -254,7 +255,7 @@ export async function startServer(
 
   return {
     stopped: ended.promise.catch(async (error: unknown) => {
-      recorder.end(error);
+      recorder.recordStop(error);
       await recorder.close();
       // Append the advice to the error's message instead of wrapping the error, because callers test its class.
       if (error instanceof RaftKvError)
@@ -302,7 +303,7 @@ export function createMemberComponents(
     journal,
     incidents: new Incidents(journal, system),
     audit: new Audit(journal, clock),
-    end: ended.reject,
+    exitWithError: ended.reject,
     system,
     authenticator,
     secretPath,
@@ -310,7 +311,7 @@ export function createMemberComponents(
     log,
     metrics: new ServerMetrics(new Repairs(log, clock), () => clock.nowMs()),
     fsyncWatch: new FsyncMonitor(log, clock),
-    certificates: new CertificateWatch(
+    certificates: new CertificateExpiryMonitor(
       [listening, ...(listening.further ?? []), ...options.clientPorts, options.dialer],
       log,
     ),
@@ -319,7 +320,11 @@ export function createMemberComponents(
 }
 
 /** Polls the member's directory, and rejects if it was replaced. Without polling, an idle member would not notice. */
-async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSignal): Promise<void> {
+async function watchForReplacedDirectory(
+  { fs }: MemberFiles,
+  clock: Clock,
+  stop: AbortSignal,
+): Promise<void> {
   for (; !stop.aborted; await waitForNextPoll(clock, DIRECTORY_CHECK_MS)) {
     try {
       fs.throwIfDirectoryReplaced();
@@ -387,7 +392,7 @@ function handleNodeFailure(
  * Warns if this server's address in the member list differs from its listen address. This is only a warning, because a
  * machine can have several addresses.
  */
-function checkAddress({ options, log, addresses }: MemberProcess, node: Node): void {
+function warnOnAddressMismatch({ options, log, addresses }: MemberProcess, node: Node): void {
   const own = memberOf(node.status().configuration, options.id);
   if (own === null || !options.listening.isDefaultAddress) return;
   const [address, listening] = [addresses.advertised(own), serverAddress(options.config, options.id)];

@@ -1,6 +1,6 @@
 /** Builds the access control and all RPC handlers, as the third stage of a start. */
 import { Passwords } from "../auth/passwords.ts";
-import { connectionLog } from "../base/observability/connection-log.ts";
+import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { AuthGuard } from "../auth/guard.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
@@ -20,14 +20,14 @@ import { OpenSnapshots } from "../api/native/open-snapshots.ts";
 import { KnownUsers } from "../auth/known-users.ts";
 import { createSlowApplyLogger, createCallLogger } from "../api/load/call-log.ts";
 import { Members } from "../api/members.ts";
-import { checkPeers } from "../api/peer/peer-check.ts";
+import { requirePeersCanAuthenticate } from "../api/peer/peer-check.ts";
 import { createUserAuthView, Authorizer } from "../auth/rights.ts";
 import { readFileHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./lifecycle/steps/first-users.ts";
 import type { MemberProcess } from "./options.ts";
-import { rateLimits, type RateLimits } from "./rate-limits.ts";
+import { startRateLimiting, type RateLimits } from "./rate-limits.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { peerFailures } from "./peer-watch.ts";
 import { collectVitals } from "./vitals.ts";
@@ -68,7 +68,7 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
   const { options, log, addresses, authenticator, system } = server;
   const { clock, timeOfDay, randomInt, newSecret } = system;
   const { node, machine } = engine;
-  const access = buildAccess(server, files, engine);
+  const access = buildAuthComponents(server, files, engine);
   const { guard, users, rights, tokens, requiresClusterSecret } = access;
   const members = new Members(node, machine, addresses, options.description, files.identity, {
     urls: authenticator.dialer.urls,
@@ -86,7 +86,7 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     const { configuration } = node.status();
     // This server's own address is checked too, because authentication with the shared secret works only on localhost.
     if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
-      await checkPeers(
+      await requirePeersCanAuthenticate(
         authenticator,
         configuration,
         addresses,
@@ -128,7 +128,7 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     usesPeerPorts: (call) =>
       options.intent.kind === "automatic" && call.connection.localPort === options.listening.port,
   });
-  const rates = rateLimits(server, engine, files.identity.clusterId, rights, etcd.limitTally);
+  const rates = startRateLimiting(server, engine, files.identity.clusterId, rights, etcd.limitTally);
   const stop = (): void => {
     rates.stop();
     etcd.stop();
@@ -176,13 +176,13 @@ function seriesRecorder(
   });
 }
 
-function buildAccess(
+function buildAuthComponents(
   { options, log, authenticator, system }: MemberProcess,
-  { fs, identity, savedUsers, storage }: MemberFiles,
+  { fs, identity, savedAuthState, storage }: MemberFiles,
   { node, machine, onApplied }: Engine,
 ): AuthComponents {
   const { config, stateDirectory } = options;
-  const users = new KnownUsers(machine, savedUsers, (auth) =>
+  const users = new KnownUsers(machine, savedAuthState, (auth) =>
     saveUsers(fs, stateDirectory, identity, auth).catch((error: unknown) =>
       log.error("users and roles were not saved: after StartRaft they may be old", { error }),
     ),
@@ -203,9 +203,9 @@ function buildAccess(
   const guard = new AuthGuard({
     ...rules,
     authenticator,
-    authority: () => authority,
+    getAuthState: () => authority,
     checkedLater: methodPathsWhere(({ check }) => check !== "atStart"),
-    onRefused: connectionLog(log, "call refused", null),
+    onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const rights = new Authorizer(guard, node, machine, users);
   if (!rules.arePeersProven) warnOfUnauthenticatedPeers(log, rights, users);
@@ -225,7 +225,7 @@ function nativeApiContext(
   const { clock } = system;
   const { config, id, stateDirectory, version } = options;
   const startMs = clock.nowMs();
-  const onServerRefused = connectionLog(log, "server refused");
+  const onServerRefused = throttledConnectionLogger(log, "server refused");
   return {
     node,
     access: etcd.access,

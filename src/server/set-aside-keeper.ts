@@ -52,9 +52,9 @@ interface SetAsideDirectory extends DirectoryNeedingReview {
 
 export class SetAsideFileCleaner {
   readonly #process: MemberProcess;
-  readonly #member: MemberFiles;
+  readonly #memberFiles: MemberFiles;
   readonly #engine: Pick<Engine, "node" | "machine">;
-  readonly #files: ServerFiles;
+  readonly #filePaths: ServerFiles;
   /** When this process first saw each set-aside directory, by path. */
   readonly #firstSeenAtMs = new Map<string, number>();
   /** The segments already verified in the current pass over the checkpoint. */
@@ -66,9 +66,9 @@ export class SetAsideFileCleaner {
 
   constructor(process: MemberProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
     this.#process = process;
-    this.#member = member;
+    this.#memberFiles = member;
     this.#engine = engine;
-    this.#files = serverFiles(process.options.stateDirectory, process.options.id);
+    this.#filePaths = serverFiles(process.options.stateDirectory, process.options.id);
     process.incidents.directoriesNeedingReview = () =>
       [...this.#directories.values()].filter((each) => this.#needsOperatorReview(each));
   }
@@ -77,9 +77,9 @@ export class SetAsideFileCleaner {
    * Lists the set-aside directories without reading them. Called before the member serves, so that an early `raftkv
    * check` cannot miss them.
    */
-  async list(): Promise<void> {
-    const { fs, identity } = this.#member;
-    const { stateDir, serverId } = this.#files;
+  async scanDirectories(): Promise<void> {
+    const { fs, identity } = this.#memberFiles;
+    const { stateDir, serverId } = this.#filePaths;
     const { configuration } = this.#engine.node.status();
     const found = new Map<string, SetAsideDirectory>();
     const add = (path: string, kind: DirectoryNeedingReview["kind"], clusterId: string | null): void => {
@@ -94,7 +94,7 @@ export class SetAsideFileCleaner {
       if (match === null || (owner !== serverId && memberOf(configuration, owner) !== null)) continue;
       add(`${stateDir}/${name}`, "writes", name.startsWith("raftkv-replaced-") ? null : identity.clusterId);
     }
-    for (const aside of await listSetAside(fs, this.#files)) {
+    for (const aside of await listSetAside(fs, this.#filePaths)) {
       if (hasLostLogTailRecord(fs, aside)) add(aside.stateDir, "lostEnd", null);
       else if (fs.exists(aside.stateFile)) add(aside.stateDir, "writes", identity.clusterId);
     }
@@ -102,7 +102,7 @@ export class SetAsideFileCleaner {
   }
 
   #needsOperatorReview({ path, kind, histories }: SetAsideDirectory): boolean {
-    if (!this.#member.fs.exists(path)) return false;
+    if (!this.#memberFiles.fs.exists(path)) return false;
     if (kind === "lostEnd" || histories === null) return true;
     return histories.some((history) => mayHaveWritesClusterLacks(history, this.#engine.machine));
   }
@@ -118,16 +118,16 @@ export class SetAsideFileCleaner {
 
   /** Deletes the set-aside directories that are no longer needed. Resolves to the milliseconds to wait before the next call. */
   async #deleteRedundantDirectories(stop: AbortSignal): Promise<number> {
-    const { fs, diskSpace } = this.#member;
+    const { fs, diskSpace } = this.#memberFiles;
     const { log, system, incidents } = this.#process;
     const { intent, stateDirectory } = this.#process.options;
-    await this.list();
+    await this.scanDirectories();
     for (const each of this.#directories.values()) each.histories ??= await each.read().catch(nullIfExpected);
     const removed =
       intent.kind === "automatic"
-        ? await listRemovedMemberFiles({ fs, stateDirectory }, this.#member.identity.clusterId)
+        ? await listRemovedMemberFiles({ fs, stateDirectory }, this.#memberFiles.identity.clusterId)
         : [];
-    const all = [...removed, ...(await listSetAside(fs, this.#files))];
+    const all = [...removed, ...(await listSetAside(fs, this.#filePaths))];
     if (all.length === 0) return RETRY_MS;
     const nowMs = system.clock.nowMs();
     for (const { stateDir } of all.filter((each) => !this.#firstSeenAtMs.has(each.stateDir))) {
@@ -152,7 +152,7 @@ export class SetAsideFileCleaner {
     )
       return POLL_MS;
     const isProven = await (abstains
-      ? verifyLeaderCheckpoint(this.#process, this.#member, this.#engine.node, this.#verifiedSegments)
+      ? verifyLeaderCheckpoint(this.#process, this.#memberFiles, this.#engine.node, this.#verifiedSegments)
       : this.#isOwnStateIntact());
     if (!isProven || stop.aborted) return RETRY_MS;
     this.#areOwnValuesVerified = !abstains;
@@ -173,7 +173,7 @@ export class SetAsideFileCleaner {
   async #isOwnStateIntact(): Promise<boolean> {
     const { node, machine } = this.#engine;
     const damaged = await findDamagedValues(
-      localSource(this.#member.fs, this.#files),
+      localSource(this.#memberFiles.fs, this.#filePaths),
       this.#verifiedSegments,
     );
     // Read each damaged value through the store, which triggers its repair.

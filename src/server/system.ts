@@ -64,7 +64,7 @@ export { systemClock };
 
 /** How long the memory limit is cached, because finding it reads a dozen files. */
 const MEMORY_LIMIT_CACHE_TTL_MS = 10_000;
-let memoryLimit = { bytes: 0, untilMs: -Infinity };
+let cachedMemoryLimit = { bytes: 0, untilMs: -Infinity };
 
 export const OS_SYSTEM: System = {
   residentBytes,
@@ -93,12 +93,12 @@ export const OS_SYSTEM: System = {
   },
   memoryLimitBytes() {
     const nowMs = systemClock.nowMs();
-    if (nowMs >= memoryLimit.untilMs)
-      memoryLimit = {
+    if (nowMs >= cachedMemoryLimit.untilMs)
+      cachedMemoryLimit = {
         bytes: Math.min(totalmem(), cgroupMemoryBytes()),
         untilMs: nowMs + MEMORY_LIMIT_CACHE_TTL_MS,
       };
-    return memoryLimit.bytes;
+    return cachedMemoryLimit.bytes;
   },
   secretFile: {
     open: (path) => new ClusterSecret(path),

@@ -2,7 +2,7 @@ import type { Usage } from "../net/wire/wire.ts";
 import type { System } from "./system.ts";
 import type { Capacity } from "../engine/node/maintenance/capacity.ts";
 
-const MAX_AGE_MS = 5000;
+const USAGE_CACHE_TTL_MS = 5000;
 
 /**
  * Returns a function that reports the server's cached memory and disk usage, and refreshes it in the background. The
@@ -19,7 +19,7 @@ export function usageMeter(
     dueMs = Infinity;
     const diskBytes = await system.directoryBytes(directory);
     usage = { memoryBytes: system.residentBytes(), diskBytes };
-    dueMs = system.clock.nowMs() + MAX_AGE_MS;
+    dueMs = system.clock.nowMs() + USAGE_CACHE_TTL_MS;
   };
   return () => {
     if (system.clock.nowMs() >= dueMs) void update();

@@ -100,7 +100,7 @@ class Simulation {
   readonly #timeline = new Timeline();
   readonly #trace: SimTrace;
   readonly #onStep: SimulationOptions["onStep"];
-  readonly #history = new OperationHistory();
+  readonly #operationHistory = new OperationHistory();
   readonly #cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
   /** The server in which the last event ran. */
@@ -170,7 +170,7 @@ class Simulation {
   }
 
   result(violation: Violation | null): SimulationResult {
-    const { operations } = this.#history;
+    const { operations } = this.#operationHistory;
     const count = (...kinds: readonly string[]): number =>
       operations.filter(({ outcome }) => kinds.includes(outcome.kind)).length;
     return {
@@ -198,7 +198,7 @@ class Simulation {
     const kinds = retryWindow < UNLIMITED_RETRY_WINDOW ? SMALL_RETRY_WINDOW_CLIENT_KINDS : CLIENT_KINDS;
     return range(clients).map((id) => {
       const frontend = random.pick(frontends);
-      return new SimClient(id, random.pick(kinds), this.#cluster, this.#history, frontend);
+      return new SimClient(id, random.pick(kinds), this.#cluster, this.#operationHistory, frontend);
     });
   }
 
@@ -282,7 +282,7 @@ class Simulation {
       });
     }
     this.#checkWritesAppliedOnce();
-    const verdict = checkLinearizability(this.#history.operations);
+    const verdict = checkLinearizability(this.#operationHistory.operations);
     if (verdict.kind === "linearizable") return;
     const message =
       verdict.kind === "violation" ? verdict.explanation.join("\n") : `key ${verdict.key}: undecided`;
@@ -295,7 +295,7 @@ class Simulation {
    */
   #checkWritesAppliedOnce(): void {
     const { model } = this.#cluster.checks.stateMachine;
-    for (const operation of this.#history.operations) {
+    for (const operation of this.#operationHistory.operations) {
       if (operation.kind === "get" || operation.value === null) continue;
       const times = model.countPutsOfValue(operation.value);
       check("Applied once", times <= (operation.outcome.kind === "failed" ? 0 : 1), () => {

@@ -17,7 +17,7 @@ export function describeEventBody({ what, detail, message }: TraceEvent): string
 }
 
 /** Returns whether the event is routine: a heartbeat, a successful reply, or a chunk from the middle of a snapshot. */
-export function isRoutine({ message }: TraceEvent): boolean {
+export function isRoutineMessageEvent({ message }: TraceEvent): boolean {
   switch (message?.kind) {
     case "appendEntries":
       return message.entries.length === 0;

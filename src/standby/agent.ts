@@ -171,7 +171,7 @@ export class StandbyAgent {
       if (this.#fenceWatch.isFenceLifted) {
         this.#writer?.[Symbol.dispose]();
         this.#writer = await StandbyWriter.acquire(this.#dependencies, this.#standby, state);
-        await this.#writer.save({}, { kind: "changed" });
+        await this.#writer.saveNotes({}, { kind: "changed" });
         continue;
       }
       // An agent's first write (sequence 1) leaves the notes unchanged. Until its second write,
@@ -215,9 +215,9 @@ export class StandbyAgent {
         this.#condition,
       ));
       budget.recordConnection();
-      await writer.save();
-      const { start, prepare } = await planCatchUp({ parts, source, writer });
-      const session = new FollowSession({ parts, source, writer }, start);
+      await writer.saveNotes();
+      const { watchAfterRevision, prepare } = await planCatchUp({ parts, source, writer });
+      const session = new FollowSession({ parts, source, writer }, watchAfterRevision);
       await session.run(
         prepare,
         pollLeases,

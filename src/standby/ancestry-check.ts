@@ -20,9 +20,9 @@ import type { SourceSnapshot } from "./snapshot.ts";
 /** How many key versions are sampled on each side of the standby's current revision. */
 const SAMPLED_KEY_COUNT = 256;
 /** This many keys fit into one response even if all have values of the maximum size. */
-const PAGE_KEYS = 16;
+const KEYS_PER_PAGE = 16;
 
-interface Sample extends Pick<
+interface SampledKeyVersion extends Pick<
   KeyRecordHeader,
   "createRevision" | "modRevision" | "version" | "valueChecksum"
 > {
@@ -30,7 +30,7 @@ interface Sample extends Pick<
 }
 
 interface SnapshotSamples {
-  readonly samples: readonly Sample[];
+  readonly samples: readonly SampledKeyVersion[];
   /** The highest revision, up to the standby's, at which a key in the snapshot was created or modified. */
   readonly lastCommonRevision: number;
 }
@@ -67,7 +67,12 @@ async function keysChangedAfter(
   { standby }: StandbyWriter,
 ): Promise<{ readonly keys: ReadonlySet<string>; readonly hasNewKey: boolean }> {
   const found = { keys: new Set<string>(), hasNewKey: false };
-  const page = { ...ALL_KEYS_REQUEST, min_mod_revision: revision + 1, limit: PAGE_KEYS, serializable: true };
+  const page = {
+    ...ALL_KEYS_REQUEST,
+    min_mod_revision: revision + 1,
+    limit: KEYS_PER_PAGE,
+    serializable: true,
+  };
   for (;;) {
     const { kvs, more } = await standby.call(RPCS.range, page, LONG_CALL_TIMEOUT_MS);
     for (const { key, lease, create_revision: created } of kvs) {
@@ -80,7 +85,7 @@ async function keysChangedAfter(
 }
 
 async function samplesMatchStandby(
-  samples: readonly Sample[],
+  samples: readonly SampledKeyVersion[],
   snapshot: SourceSnapshot,
   { standby, state }: StandbyWriter,
 ): Promise<boolean> {
@@ -118,7 +123,7 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
 async function sampleSnapshotKeys(snapshot: SourceSnapshot, writer: StandbyWriter): Promise<SnapshotSamples> {
   const { revision } = writer.state;
   const changed = new Set((await lastChangedKeys(writer)).map(({ key }) => key.toString("latin1")));
-  const samples = new Map<string, Sample>();
+  const samples = new Map<string, SampledKeyVersion>();
   const nearest = new Set<string>();
   let [later, common] = [0, 1];
   for await (const [head] of snapshot.versions()) {

@@ -10,7 +10,7 @@ import { revisionSize, type RevisionChanges } from "./rpc/changes.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 
 const BATCHES_IN_MEMORY = 8;
-const MAX_FILE_BYTES = 1024 ** 3;
+const MAX_SPILL_FILE_BYTES = 1024 ** 3;
 const REVISION_FIELD = 1;
 const ITEM_FIELD = 2;
 
@@ -83,7 +83,7 @@ export class Backlog implements AsyncDisposable {
 
   async #spill(batch: Batch): Promise<void> {
     const file = (this.#file ??= await this.#dependencies.createScratch());
-    if (file.size > MAX_FILE_BYTES)
+    if (file.size > MAX_SPILL_FILE_BYTES)
       throw new RaftKvError(
         "unavailable",
         "the standby is too slow: 1 GiB of changes has had to wait for it",

@@ -18,11 +18,11 @@ import { invalidateAuthVersion, hasUsers } from "./users.ts";
 const DIVERGED_MESSAGE = "the source has another history than before, as after a restore";
 
 /**
- * How copying begins on a new connection: a watch delivers the revisions after `start`, and `prepare` brings the
- * standby up to `start`.
+ * How copying begins on a new connection: a watch delivers the revisions after `watchAfterRevision`, and `prepare` brings the
+ * standby up to `watchAfterRevision`.
  */
 interface CatchUpPlan {
-  readonly start: Revision;
+  readonly watchAfterRevision: Revision;
   readonly prepare: FollowTask;
 }
 
@@ -37,7 +37,7 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   const isListedWithMembers = !isMember(source.address) && parts.source.addresses.some(isMember);
   await requireSource(parts, source, writer.state, "elsewhere", isListedWithMembers ? "source" : "stranger");
   const latest = await latestRevision(source);
-  if (latest !== writer.state.revision) await writer.save({}, { kind: "changed" });
+  if (latest !== writer.state.revision) await writer.saveNotes({}, { kind: "changed" });
   const verdict = await compareHistories(source, writer);
   // Make sure that this is the real source. A copy, such as one restored for a drill, must not make the standby stop
   // following or reload its data.
@@ -81,12 +81,12 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
     return planWithSnapshot(context, catchUpFromSnapshot);
   // Copy the users first. Otherwise a user whose permission was revoked at the source could read the new revisions from
   // the standby.
-  return { start: own, prepare: (session) => session.copyUsers("quick") };
+  return { watchAfterRevision: own, prepare: (session) => session.copyUsers("quick") };
 }
 
 async function planWithSnapshot(context: FollowContext, prepare: FollowTask): Promise<CatchUpPlan> {
   const waitMs = await snapshotWaitMs(context, "keys");
-  if (waitMs <= 0) return { start: await latestRevision(context.source), prepare };
+  if (waitMs <= 0) return { watchAfterRevision: await latestRevision(context.source), prepare };
   const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s, unless you run "raftkv follow run --reload"`;
   const { lastConnectionError } = context.writer.notes.agent;
   throw new RaftKvError(

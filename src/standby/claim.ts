@@ -13,7 +13,11 @@ import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { hasErrorName } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { encodeLeaseItem } from "../engine/kv/standby/items.ts";
-import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
+import {
+  EMPTY_STANDBY_STEP,
+  encodeStandbyStep,
+  type StandbyStep,
+} from "../engine/kv/standby/standby-step.ts";
 import { raftCodecOf } from "../net/wire/definition.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
@@ -81,9 +85,9 @@ export class StandbyWriter implements Disposable {
     writer.#notes = readStandbyNotes(writer.state);
     const { rateLimiterState, reportedAtMs } = writer.notes.agent;
     if (rateLimiterState)
-      parts.source.budget.resume(rateLimiterState, Math.max(0, writer.standbyTimeMs - reportedAtMs));
+      parts.source.budget.restoreState(rateLimiterState, Math.max(0, writer.standbyTimeMs - reportedAtMs));
     writer.updateNotes({ agent: { hasReleasedWriteAccess: false } });
-    await writer.save(update, { kind: "loadGivenUp" });
+    await writer.saveNotes(update, { kind: "loadGivenUp" });
     void writer.#sendHeartbeats().catch(nullIfExpected);
     return writer;
   }
@@ -141,7 +145,7 @@ export class StandbyWriter implements Disposable {
     if (sourceRevision > this.state.revision) this.applyPhaseEvent({ kind: "changed" });
   }
 
-  save(update: NotesUpdate = {}, phaseEvent?: PhaseEvent): Promise<void> {
+  saveNotes(update: NotesUpdate = {}, phaseEvent?: PhaseEvent): Promise<void> {
     this.updateNotes(update);
     this.applyPhaseEvent(phaseEvent);
     return this.write({});
@@ -204,7 +208,7 @@ export class StandbyWriter implements Disposable {
   ): Promise<boolean> {
     this.#heartbeatWait.end();
     this.updateNotes(update);
-    const saving = this.save({ agent: { hasReleasedWriteAccess: true } }, phaseEvent);
+    const saving = this.saveNotes({ agent: { hasReleasedWriteAccess: true } }, phaseEvent);
     this.#lastWrite = this.#lastWrite.then(() => this[Symbol.dispose]());
     return (await saving.catch(nullIfExpected)) !== null;
   }
@@ -233,7 +237,7 @@ export class StandbyWriter implements Disposable {
     const sequence = (this.#state?.sequence ?? 0) + 1;
     const request = {
       clusterId: standby.clusterId,
-      step: encodeStep({ ...EMPTY_STEP, ...step, agent: agentId, sequence, notes }),
+      step: encodeStandbyStep({ ...EMPTY_STANDBY_STEP, ...step, agent: agentId, sequence, notes }),
     };
     const applyingMs = TIMEOUT_PER_CHUNK_MS * (step.parts ?? 0);
     const timeoutMs = applyingMs + (step.items === undefined ? LINK_CALL_TIMEOUT_MS : LONG_CALL_TIMEOUT_MS);
@@ -254,7 +258,7 @@ export class StandbyWriter implements Disposable {
       const { sequence } = this.state;
       await this.#heartbeatWait.pause(HEARTBEAT_MS);
       if (this.#heartbeatWait.hasEnded()) return;
-      if (sequence === this.state.sequence) await this.save();
+      if (sequence === this.state.sequence) await this.saveNotes();
     }
   }
 }

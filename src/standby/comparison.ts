@@ -68,7 +68,7 @@ export class KeyspaceComparison {
     let bytesLeft = Math.min(MAX_PAGE_BYTES, rate ?? Infinity);
     const own = found.filter((each, at) => (bytesLeft -= keyReadCost(each)) >= 0 || at === 0);
     const end = endAfter(own.length);
-    const theirs = await this.#source.read({ ...page, range_end: end, limit: own.length + 1 });
+    const theirs = await this.#source.readRangeThrottled({ ...page, range_end: end, limit: own.length + 1 });
     let same = 0;
     while (same < theirs.length && Bun.deepEquals(theirs[same], own[same])) same += 1;
     const unequal = [theirs[same], own[same]].flatMap((each) => (each === undefined ? [] : [each.key]));

@@ -107,7 +107,10 @@ async function isKeyEqualAtRevision(
 ): Promise<boolean | null> {
   const request = { ...changed, serializable: true };
   try {
-    const [theirs, own] = await Promise.all([source.read(request), standby.call(RPCS.range, request)]);
+    const [theirs, own] = await Promise.all([
+      source.readRangeThrottled(request),
+      standby.call(RPCS.range, request),
+    ]);
     return Bun.deepEquals(theirs, own.kvs);
   } catch (error) {
     if (isCompacted(error)) return null;

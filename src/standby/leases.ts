@@ -16,10 +16,13 @@ const TTL_REFRESH_MS = 10;
 const ID_HASH_PRIME = 2_654_435_761n;
 
 /** The TTL of each lease, in seconds. */
-export type Ttls = Map<LeaseId, number>;
+export type TtlSecondsByLease = Map<LeaseId, number>;
 
 /** Resolves to the source's leases, and fetches only the TTLs that are not in `known`. Rejects with ClusterCallError. */
-export async function sourceLeases(source: ClusterLink, known: Ttls): Promise<Ttls> {
+export async function fetchSourceLeases(
+  source: ClusterLink,
+  known: TtlSecondsByLease,
+): Promise<TtlSecondsByLease> {
   await latestRevision(source);
   const { leases } = await source.call(LIST_LEASES_RPC, {}, LONG_CALL_TIMEOUT_MS);
   return fetchLeaseTtls(
@@ -30,8 +33,8 @@ export async function sourceLeases(source: ClusterLink, known: Ttls): Promise<Tt
 }
 
 /** Resolves to the standby's leases with their TTLs. Rejects with RaftKvError. */
-export async function standbyLeases({ standby }: StandbyWriter): Promise<Ttls> {
-  const ttls: Ttls = new Map();
+export async function fetchStandbyLeases({ standby }: StandbyWriter): Promise<TtlSecondsByLease> {
+  const ttls: TtlSecondsByLease = new Map();
   for (const item of decodeStepItems((await standby.read(true)).leases))
     if ("id" in item) ttls.set(item.id, item.ttlSeconds);
   return ttls;
@@ -41,7 +44,12 @@ export async function standbyLeases({ standby }: StandbyWriter): Promise<Ttls> {
  * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period. The
  * time is derived from the lease id and the wall clock, so restarting the agent does not postpone the refresh.
  */
-export function expireCachedTtls(known: Ttls, fromMs: number, toMs: number, minPeriodMs: number): void {
+export function expireCachedTtls(
+  known: TtlSecondsByLease,
+  fromMs: number,
+  toMs: number,
+  minPeriodMs: number,
+): void {
   // The period grows only by doubling, because each change moves the refresh times of all leases.
   let periodMs = Math.max(TTL_REFRESH_MS, Math.ceil(minPeriodMs));
   while (periodMs < known.size * TTL_REFRESH_MS) periodMs *= 2;
@@ -72,7 +80,11 @@ export async function fetchLeasesOfKeys(
 }
 
 /** Resolves to the granted TTL of each lease, and omits leases that have expired or been revoked. */
-async function fetchLeaseTtls(source: ClusterLink, ids: readonly LeaseId[], known: Ttls): Promise<Ttls> {
+async function fetchLeaseTtls(
+  source: ClusterLink,
+  ids: readonly LeaseId[],
+  known: TtlSecondsByLease,
+): Promise<TtlSecondsByLease> {
   const listed = ids.values();
   const ttls = new Map<LeaseId, number>();
   const ask = async (): Promise<void> => {
@@ -92,10 +104,10 @@ async function fetchLeaseTtls(source: ClusterLink, ids: readonly LeaseId[], know
 export async function reconcileLeases(
   source: ClusterLink,
   writer: StandbyWriter,
-  wanted: Ttls,
+  wanted: TtlSecondsByLease,
 ): Promise<boolean> {
   const corrections = new Map(wanted);
-  for (const [id, ttlSeconds] of await standbyLeases(writer)) {
+  for (const [id, ttlSeconds] of await fetchStandbyLeases(writer)) {
     // The cached TTL may be stale, because a client can grant the same lease id again with a different TTL.
     if (wanted.has(id) && wanted.get(id) !== ttlSeconds)
       wanted.set(id, (await fetchLeaseTtls(source, [id], new Map())).get(id) ?? 0);

@@ -12,7 +12,7 @@ import type { FollowSession } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { mayBeUnsafelyFenced, copyUsersFrom, readAuthVersion } from "./users.ts";
+import { mayBeUnsafelyFenced, copyUsersFromSnapshot, readAuthVersion } from "./users.ts";
 
 const SNAPSHOT_LOAD_REASONS = {
   first: "the standby was empty",
@@ -43,10 +43,10 @@ export async function catchUpFromSnapshot(session: FollowSession): Promise<void>
   const position = await readSourcePosition(session.source);
   const usersMark = (await readAuthVersion(session)) ?? "";
   await using snapshot = await SourceSnapshot.download(session);
-  await copyUsersFrom(session, snapshot, usersMark);
+  await copyUsersFromSnapshot(session, snapshot, usersMark);
   if (snapshot.compactedRevision > writer.state.revision)
     throw session.source.unavailableError("it has just compacted revisions that the standby lacks");
-  for await (const batch of snapshot.changesAfter(writer.state.revision)) await session.copy(batch);
+  for await (const batch of snapshot.changesAfter(writer.state.revision)) await session.copyRevisions(batch);
   writer.updateNotes({ progress: { position, meanRevisionBytes: 0 } });
   parts.source.budget.recordSnapshotUsed();
 }
@@ -79,7 +79,7 @@ export async function loadSourceSnapshot(
   parts.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,
   });
-  await writer.save({ load: { reason: loadReason }, agent: { fault: "" } }, { kind: "loadBegun" });
+  await writer.saveNotes({ load: { reason: loadReason }, agent: { fault: "" } }, { kind: "loadBegun" });
   const { users, usersDigest } = await snapshot.users();
   const staged = await writer.uploadInChunks(snapshot.items());
   const { revision, compactedRevision } = snapshot;
@@ -108,7 +108,7 @@ export async function loadSourceSnapshot(
     { kind: "loaded" },
   );
   parts.source.budget.recordSnapshotUsed();
-  parts.source.budget.resetSessionBackoff();
+  parts.source.budget.resetReconnectBackoff();
   parts.log.info("the snapshot is loaded", { revision, formerRevision });
 }
 
@@ -116,7 +116,7 @@ export async function loadSourceSnapshot(
  * Implements --reload: replaces the standby's data, even if the source is an unrelated cluster. Resolves to the new
  * revision. Rejects with RaftKvError.
  */
-export async function reload(parts: FollowDependencies): Promise<number> {
+export async function reloadStandbyFromSource(parts: FollowDependencies): Promise<number> {
   using standby = new StandbyClient(parts);
   using source = await connectSource(parts.source, parts.clock);
   const state = await standby.requireState();

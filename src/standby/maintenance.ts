@@ -3,16 +3,16 @@ import { isCompacted } from "../client-core/classify.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { KeyspaceComparison } from "./comparison.ts";
 import { corruptAlarmIds, fenceAlarmMemberId } from "./rpc/fence.ts";
-import { reconcileLeases, expireCachedTtls, sourceLeases, standbyLeases } from "./leases.ts";
+import { reconcileLeases, expireCachedTtls, fetchSourceLeases, fetchStandbyLeases } from "./leases.ts";
 import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import type { FollowSession } from "./session.ts";
-import { readLimits } from "./source.ts";
+import { adoptSourceRateLimits } from "./source.ts";
 import { returnToFollowing } from "./users.ts";
 
 const LEASES_POLL_MS = 1000;
 /** Up to this many leases, every poll fetches all TTLs from the source instead of using cached ones. */
-const TTL_CACHE_THRESHOLD_LEASES = 100;
+const MAX_LEASES_WITHOUT_CACHING = 100;
 const FENCE_POLL_MS = 250;
 const USERS_POLL_MS = 2000;
 /** A periodic task pauses for this multiple of its running time, to limit the load on the source. */
@@ -45,21 +45,21 @@ async function runPeriodically(
 
 export async function pollLeases(session: FollowSession): Promise<void> {
   const { source, writer, parts } = session;
-  let known = await standbyLeases(writer);
+  let known = await fetchStandbyLeases(writer);
   for (const [id, ttlSeconds] of known) if (ttlSeconds === PLACEHOLDER_TTL_SECONDS) known.delete(id);
   let formerMs = writer.standbyTimeMs;
   let isLogged = false;
   return runPeriodically(session, LEASES_POLL_MS, async () => {
     // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
     const { standbyTimeMs } = writer;
-    if (known.size <= TTL_CACHE_THRESHOLD_LEASES) known.clear();
+    if (known.size <= MAX_LEASES_WITHOUT_CACHING) known.clear();
     else expireCachedTtls(known, formerMs, standbyTimeMs, parts.compareEveryMs);
     formerMs = standbyTimeMs;
-    known = await sourceLeases(source, known);
-    if (known.size > TTL_CACHE_THRESHOLD_LEASES && !isLogged) {
+    known = await fetchSourceLeases(source, known);
+    if (known.size > MAX_LEASES_WITHOUT_CACHING && !isLogged) {
       isLogged = true;
       parts.log.info(
-        `the source has more than ${TTL_CACHE_THRESHOLD_LEASES} leases, so a reused id without keys keeps its old TTL until its turn comes`,
+        `the source has more than ${MAX_LEASES_WITHOUT_CACHING} leases, so a reused id without keys keeps its old TTL until its turn comes`,
         { leases: known.size },
       );
     }
@@ -81,7 +81,7 @@ export function pollSourceMembers(session: FollowSession): Promise<void> {
   const { source, writer } = session;
   return runPeriodically(session, USERS_POLL_MS, async () => {
     writer.updateNotes({ source: { advertisedAddresses: await advertisedAddresses(source) } });
-    if (source.isRaftKv) await readLimits(session.parts.source, source);
+    if (source.isRaftKv) await adoptSourceRateLimits(session.parts.source, source);
   });
 }
 
@@ -149,14 +149,14 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
       key: key.toString(),
       member: source.address,
     });
-    return writer.save({ comparison: { differentRevision: revision, mismatchAddress: source.address } });
+    return writer.saveNotes({ comparison: { differentRevision: revision, mismatchAddress: source.address } });
   }
   const isFirst = writer.notes.comparison.lastMatchAtMs === 0;
   log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
   // Clear a recorded mismatch only if this comparison used the same source member. A match with another member does not
   // disprove it.
   const isResolved = writer.notes.comparison.mismatchAddress === source.address;
-  await writer.save({
+  await writer.saveNotes({
     comparison: {
       lastMatchAtMs: equalMs,
       lastMatchRevision: revision,

@@ -29,7 +29,7 @@ import {
   type UsersCheckDepth,
 } from "./users.ts";
 
-const LAG_INTERVAL_MS = 1000;
+const LAG_MEASUREMENT_INTERVAL_MS = 1000;
 /** The minimum pause between batches of writes to the standby, because fewer, larger writes are cheaper. */
 const BATCH_DELAY_MS = 20;
 
@@ -69,7 +69,7 @@ export class FollowSession implements FollowContext {
   async run(prepare: FollowTask, ...others: readonly FollowTask[]): Promise<void> {
     await using _ = this.#backlog;
     const prepared = prepare(this);
-    const later = [() => this.#apply(), () => this.#measureLag(), ...others];
+    const later = [() => this.#runCopyLoop(), () => this.#measureLag(), ...others];
     // If the watch fails, `prepare` still finishes, so that a snapshot download is not wasted.
     const watching = [this.#readWatch(), this.#monitorWatchLag()].map((task) => task.finally(() => prepared));
     const tasks = [...watching, ...later.map((task) => prepared.then(() => task(this)))];
@@ -83,7 +83,7 @@ export class FollowSession implements FollowContext {
       this.#condition.end();
       this.source[Symbol.dispose]();
       await Promise.all(tasks.map((task) => task.catch(nullIfExpected)));
-      await this.#drain().catch(nullIfExpected);
+      await this.#flushBacklog().catch(nullIfExpected);
     }
   }
 
@@ -122,7 +122,7 @@ export class FollowSession implements FollowContext {
    * Writes the batch to the standby, skipping revisions that the standby already has. The caller must first have
    * checked whether the source's users have changed.
    */
-  async copy(batch: readonly RevisionChanges[]): Promise<void> {
+  async copyRevisions(batch: readonly RevisionChanges[]): Promise<void> {
     const { writer } = this;
     const lacking = batch.filter(({ revision }) => revision > writer.state.revision);
     if (lacking.length === 0) return;
@@ -177,7 +177,7 @@ export class FollowSession implements FollowContext {
     );
   }
 
-  async #apply(): Promise<void> {
+  async #runCopyLoop(): Promise<void> {
     const { clock } = this.parts;
     this.#usersMayBeStale = false;
     for (;;) {
@@ -187,7 +187,7 @@ export class FollowSession implements FollowContext {
       this.#usersMayBeStale = !(await hasCurrentUsers(this));
       if (this.#usersMayBeStale) await this.copyUsers("quick");
       this.#usersMayBeStale = false;
-      for (let step = 0; step < steps; step++) await this.copy(this.#backlog.take());
+      for (let step = 0; step < steps; step++) await this.copyRevisions(this.#backlog.take());
       await this.pause(Math.max(BATCH_DELAY_MS, startMs + usersCheckPauseMs(this) - clock.nowMs()));
     }
   }
@@ -199,7 +199,7 @@ export class FollowSession implements FollowContext {
    * The source's users can no longer be checked. They are assumed to be unchanged unless there was a sign of a change.
    * A standby with outdated users lets only root read, and that must not happen whenever a busy source fails.
    */
-  async #drain(): Promise<void> {
+  async #flushBacklog(): Promise<void> {
     const { writer } = this;
     if (this.#backlog.batchCount === 0 || this.#receivedRevision <= writer.state.revision) return;
     if (this.#usersMayBeStale || writer.notes.users.isCopyPending) {
@@ -209,9 +209,9 @@ export class FollowSession implements FollowContext {
       invalidateAuthVersion(this);
       // `isCopyPending` restricts reads to root, and must take effect before the new revisions are readable. It needs its
       // own write, because members apply a write's revisions before its notes.
-      await writer.save({ users: { isCopyPending: true } });
+      await writer.saveNotes({ users: { isCopyPending: true } });
     }
-    while (this.#backlog.batchCount > 0) await this.copy(this.#backlog.take());
+    while (this.#backlog.batchCount > 0) await this.copyRevisions(this.#backlog.take());
   }
 
   /**
@@ -227,11 +227,11 @@ export class FollowSession implements FollowContext {
       if (now.revision < own) throw source.unavailableError("its revision has gone back");
       writer.recordSourceRevision(now.revision);
       seen.push({ currentMs: timeMs, position: now });
-      const isCurrent = await this.waitForRevision(now.revision, LAG_INTERVAL_MS);
+      const isCurrent = await this.waitForRevision(now.revision, LAG_MEASUREMENT_INTERVAL_MS);
       const count = seen.findLastIndex(({ position }) => position.revision <= writer.state.revision) + 1;
       writer.updateNotes({ progress: { ...seen.splice(0, count).at(-1) } });
-      if (isCurrent) this.parts.source.budget.resetSessionBackoff();
-      await writer.save({
+      if (isCurrent) this.parts.source.budget.resetReconnectBackoff();
+      await writer.saveNotes({
         progress: {
           lagMs: Math.max(0, writer.standbyTimeMs - writer.notes.progress.currentMs),
           indexMinusRevision: now.index - now.revision,
@@ -239,7 +239,7 @@ export class FollowSession implements FollowContext {
         },
         agent: { fault: "", lastConnectionError: "" },
       });
-      if (isCurrent) await this.pause(LAG_INTERVAL_MS);
+      if (isCurrent) await this.pause(LAG_MEASUREMENT_INTERVAL_MS);
     }
   }
 }

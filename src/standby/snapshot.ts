@@ -5,7 +5,7 @@ import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { encodeLeaseItem, encodeVersionItem } from "../engine/kv/standby/items.ts";
-import { encodeUsersJson } from "../engine/kv/standby/users.ts";
+import { encodeAuthStateJson } from "../engine/kv/standby/users.ts";
 import { KEY_VALUE } from "../engine/kv/txn/etcd-fields.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import { BoltReader } from "../etcd-files/bbolt/reader.ts";
@@ -32,7 +32,7 @@ const TIME_SLICE_MS = 20;
 const DOWNLOAD_BYTES_PER_MS = 40_000;
 const THROTTLE_TOLERANCE_MS = 2;
 
-type Version = ReturnType<typeof readKeyVersions> extends Iterable<infer Each> ? Each : never;
+type SnapshotKeyVersion = ReturnType<typeof readKeyVersions> extends Iterable<infer Each> ? Each : never;
 
 /** Resolves to how long the agent must wait before its rate limiter allows another snapshot download. */
 export async function snapshotWaitMs(
@@ -72,7 +72,7 @@ export class SourceSnapshot implements AsyncDisposable {
       parts.source.budget.chargeSnapshot(bytes);
       // Store the rate limiter's state in the standby first, so that this download counts even if the agent crashes
       // during it.
-      await writer.save();
+      await writer.saveNotes();
       await downloadInto(file, source, parts.clock).catch((error: unknown) => {
         parts.source.budget.refundUnsentBytes(bytes, file.size);
         throw error;
@@ -95,7 +95,7 @@ export class SourceSnapshot implements AsyncDisposable {
     const own = (await readRaftkvBucket(this.bolt))?.state.auth;
     const { revision, users, roles, isEnabled } = own?.revision === imported.revision ? own : imported;
     const textWith = (key: string): string =>
-      encodeUsersJson(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
+      encodeAuthStateJson(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
     return {
       users: textWith(this.#dependencies.newSecret()),
       usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),
@@ -111,7 +111,7 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 
   /** Yields all key versions in revision order. It regularly yields to the event loop, so that the watch keeps being read. */
-  async *versions(): AsyncGenerator<Version, void> {
+  async *versions(): AsyncGenerator<SnapshotKeyVersion, void> {
     const { clock } = this.#dependencies;
     let endMs = clock.nowMs() + TIME_SLICE_MS;
     for (const version of readKeyVersions(this.bolt)) {
@@ -147,7 +147,7 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 }
 
-function encodeKeyVersion([{ key, version, modRevision }, item]: Version): Buffer {
+function encodeKeyVersion([{ key, version, modRevision }, item]: SnapshotKeyVersion): Buffer {
   if (version > 0) return encodeVersionItem(item.value);
   return encodeVersionItem(
     encodeMessage([

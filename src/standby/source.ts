@@ -14,7 +14,7 @@ import { advertisedAddresses, identifyServerAt } from "./members.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 
-const LIST_LIMITS = typedRpc("raft.Limits", "ListLimits");
+const LIST_LIMITS_RPC = typedRpc("raft.Limits", "ListLimits");
 /** Once one address of the source has answered, how long to wait for the other addresses. */
 const SLOW_ADDRESS_WAIT_MS = 200;
 
@@ -63,7 +63,7 @@ async function connectToAny(
   const first = Promise.withResolvers<void>();
   const asking = askAll(links, async (link) => {
     await latestRevision(link);
-    await readLimits(cluster, link);
+    await adoptSourceRateLimits(cluster, link);
     ready.add(link);
     first.resolve();
     return link;
@@ -107,12 +107,12 @@ async function connectToAny(
  * Detects whether the source is RaftKV. If so, passes the source's rate limits to the agent's own limiter, which stays
  * well below them.
  */
-export async function readLimits(
+export async function adoptSourceRateLimits(
   { budget, logins, certificateName }: ClusterAccess,
   link: ClusterLink,
 ): Promise<void> {
   try {
-    const { limits } = await link.call(LIST_LIMITS, { local: true });
+    const { limits } = await link.call(LIST_LIMITS_RPC, { local: true });
     const users = new Set(["", "root", certificateName, ...(await logins()).map(({ name }) => name)]);
     link.isRaftKv = true;
     if (budget)

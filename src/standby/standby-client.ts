@@ -62,7 +62,7 @@ export class StandbyClient implements Disposable {
     const { clock, standby } = this.#dependencies;
     const endMs = clock.nowMs() + retryTimeoutMs;
     for (let attempts = 1; ; attempts++) {
-      const opening = (this.#pendingLink ??= this.#open());
+      const opening = (this.#pendingLink ??= this.#connectToNextMember());
       let isOpen = false;
       try {
         const link = await opening;
@@ -82,7 +82,7 @@ export class StandbyClient implements Disposable {
     this.#link?.[Symbol.dispose]();
   }
 
-  async #open(): Promise<ClusterLink> {
+  async #connectToNextMember(): Promise<ClusterLink> {
     const { standby } = this.#dependencies;
     if (this.#isClosed) throw new RaftKvError("unavailable", "the command was interrupted");
     this.#link?.[Symbol.dispose]();

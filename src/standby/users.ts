@@ -17,7 +17,7 @@ import { isTakingOver } from "./phase.ts";
 import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
 import { corruptAlarmIds } from "./rpc/fence.ts";
 
-const AUTH_STATUS = typedRpc("etcdserverpb.Auth", "AuthStatus");
+const AUTH_STATUS_RPC = typedRpc("etcdserverpb.Auth", "AuthStatus");
 /**
  * AuthStatus may be called only if all members run etcd 3.5 or later. The call goes through the Raft log, and an etcd
  * 3.4 member panics when it applies the entry, and again at each restart.
@@ -63,7 +63,7 @@ export async function readAuthVersion(
   mayLog: boolean = false,
 ): Promise<string | null> {
   const { parts, source, writer } = context;
-  const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
+  const revision = source.isRaftKv ? null : await source.fetchMetric("etcd_debugging_auth_revision");
   if (revision !== null) {
     // Disabling authentication increments etcd's auth revision, but enabling it does not. So if the revision is
     // unchanged, a stored "enabled" is still correct, whereas a stored "disabled" must be probed again.
@@ -76,7 +76,7 @@ export async function readAuthVersion(
     if (!mayLog && !(await probeAuthEnabled(source))) return null;
     if (!(await allMembersHaveMinVersion(parts.source, source, MIN_ETCD_MINOR_FOR_AUTH_STATUS))) return null;
   }
-  const { enabled, authRevision } = await source.call(AUTH_STATUS, {});
+  const { enabled, authRevision } = await source.call(AUTH_STATUS_RPC, {});
   return `${enabled} ${authRevision}`;
 }
 
@@ -157,11 +157,11 @@ export async function copyUsers(context: FollowContext, depth: UsersCheckDepth):
     (usersMark === null && writer.notes.users.isCopyPending) || (await haveUsersChanged(context, usersMark));
   // Record stale users before the download, because the download may fail.
   if (awaitsUsers || writer.notes.users.isCopyPending)
-    await writer.save({ users: { isCopyPending: awaitsUsers } }, { kind: "changed" });
+    await writer.saveNotes({ users: { isCopyPending: awaitsUsers } }, { kind: "changed" });
   if (usersMark === writer.notes.users.authVersion) return;
   const isDue = awaitsUsers || depth === "final" || (hadUsers && depth === "thorough");
   if (usersMark === null && !isDue) return;
-  if (usersMark !== null && writer.phase.name === "sealed") await writer.save({}, { kind: "changed" });
+  if (usersMark !== null && writer.phase.name === "sealed") await writer.saveNotes({}, { kind: "changed" });
   // While its users are outdated, a standby normally lets only root read. A standby without authentication cannot
   // enforce that, so new keys must wait until the users have been copied.
   const holdsKeys =
@@ -171,7 +171,7 @@ export async function copyUsers(context: FollowContext, depth: UsersCheckDepth):
   const waitMs = await snapshotWaitMs(context, holdsKeys ? "keys" : "users");
   if (waitMs <= 0) {
     await using snapshot = await SourceSnapshot.download(context);
-    await copyUsersFrom(context, snapshot, usersMark ?? "");
+    await copyUsersFromSnapshot(context, snapshot, usersMark ?? "");
     context.parts.source.budget.recordSnapshotUsed();
   } else if (holdsKeys) {
     const wait = `the snapshot with its users, which comes in ${Math.ceil(waitMs / 1000)} s`;
@@ -180,7 +180,7 @@ export async function copyUsers(context: FollowContext, depth: UsersCheckDepth):
 }
 
 export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
-  return (await standby.call(AUTH_STATUS, {})).enabled;
+  return (await standby.call(AUTH_STATUS_RPC, {})).enabled;
 }
 
 /**
@@ -188,7 +188,7 @@ export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
  * is the result of `readAuthVersion`. Read it before the download, so that the next check detects any change that the
  * snapshot missed.
  */
-export async function copyUsersFrom(
+export async function copyUsersFromSnapshot(
   context: FollowContext,
   snapshot: SourceSnapshot,
   usersMark: string,
@@ -196,9 +196,9 @@ export async function copyUsersFrom(
   const { parts, writer } = context;
   const { users, usersDigest } = await snapshot.users();
   if (usersDigest === writer.notes.users.digest) {
-    await writer.save({ users: { authVersion: usersMark, isCopyPending: false } });
+    await writer.saveNotes({ users: { authVersion: usersMark, isCopyPending: false } });
   } else if (writer.notes.users.isCopyingDisabled || (await mayBeUnsafelyFenced(context))) {
-    await writer.save({ users: { isCopyingDisabled: true } });
+    await writer.saveNotes({ users: { isCopyingDisabled: true } });
     parts.log.warn(FROZEN_USERS_MESSAGE);
   } else {
     await writer.write(
@@ -238,10 +238,10 @@ export async function mayBeUnsafelyFenced(context: FollowContext): Promise<boole
 export async function returnToFollowing(context: FollowContext): Promise<void> {
   const { writer } = context;
   if (!isTakingOver(writer.phase)) return;
-  await writer.save({}, { kind: "changed" });
+  await writer.saveNotes({}, { kind: "changed" });
   const isSuspect =
     (await fenceDisablesPermissionChecks(context, writer.standby)) && !(await hasSameUsers(context));
-  await writer.save(isSuspect ? { users: { isCopyingDisabled: true } } : {}, { kind: "unfenced" });
+  await writer.saveNotes(isSuspect ? { users: { isCopyingDisabled: true } } : {}, { kind: "unfenced" });
 }
 
 /**

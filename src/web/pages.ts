@@ -16,11 +16,11 @@ const SECURITY_HEADERS = {
   "x-content-type-options": "nosniff",
 };
 
-let files: Promise<ReadonlyMap<string, Blob>> | null = null;
+let cachedPageFiles: Promise<ReadonlyMap<string, Blob>> | null = null;
 
 /** Returns the page at `path`, or a file that a page loads; null if there is none. */
 export async function pageResponse(path: string): Promise<Response | null> {
-  const file = (await (files ??= filesByPath())).get(path);
+  const file = (await (cachedPageFiles ??= filesByPath())).get(path);
   if (file === undefined) return null;
   // Scripts and styles can be cached forever, because their names contain a hash of their content.
   const caching = PAGES.has(path) ? "no-cache" : "max-age=31536000, immutable";

@@ -17,7 +17,11 @@ import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, recordListenStart } from "../../src/auth/cluster-secret.ts";
 import { AuthGuard, NO_USERS, type UserAuthView, type GuardOptions } from "../../src/auth/guard.ts";
 import { identityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
-import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "../../src/auth/call-rights.ts";
+import {
+  PRIVILEGE_CLASS_BY_PATH,
+  REQUIRED_PRIVILEGES,
+  type PrivilegeLevel,
+} from "../../src/auth/call-rights.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
 import { longTest } from "../long-test.ts";
@@ -80,7 +84,7 @@ async function serve(
   const guard = new AuthGuard({
     isEncrypted: true,
     arePeersProven: true,
-    authority: () => NO_USERS,
+    getAuthState: () => NO_USERS,
     authenticator,
     ...options,
   });
@@ -91,7 +95,9 @@ async function serve(
   });
   const tls = { credentials: credentialsAs("server"), needsClientCertificate: true, allowsPlain: false };
   const server = new GrpcServer({
-    ...serverOptions(Object.fromEntries(Array.from(CALL_KIND_BY_PATH.keys(), (path) => [path, method]))),
+    ...serverOptions(
+      Object.fromEntries(Array.from(PRIVILEGE_CLASS_BY_PATH.keys(), (path) => [path, method])),
+    ),
     tls: options.isEncrypted === false ? null : tls,
     authorize: (each, path) => guard.check(each, path),
   });
@@ -118,7 +124,7 @@ async function wrongAnswers(
   condition: "authenticated" | "otherwise",
 ): Promise<readonly string[]> {
   const wrong: string[] = [];
-  for (const [path, kind] of CALL_KIND_BY_PATH) {
+  for (const [path, kind] of PRIVILEGE_CLASS_BY_PATH) {
     const isAllowed = CALLERS.indexOf(caller) >= CALLERS.indexOf(REQUIRED_PRIVILEGES[kind][condition]);
     const { error } = await call(client, path, "", { metadata });
     if ((error === null) !== isAllowed) wrong.push(`${path}: ${error?.message ?? "allowed"}`);
@@ -150,7 +156,7 @@ longTest("with TLS alone, certificates decide who may make each call", async () 
 });
 
 test("with authentication, tokens and the secret decide who may make each call", async () => {
-  const port = await serve({ isEncrypted: false, authority: () => USERS });
+  const port = await serve({ isEncrypted: false, getAuthState: () => USERS });
   const check = async (caller: PrivilegeLevel, metadata: Metadata): Promise<void> => {
     const wrong = await wrongAnswers(clientOf(port, null), caller, metadata, "authenticated");
     expect([caller, wrong]).toEqual([caller, []]);
@@ -168,7 +174,7 @@ test("without TLS and authentication, anybody may call everything", async () => 
     ["token", "?"],
   ] as const;
   for (const metadata of [[], lies]) {
-    for (const path of CALL_KIND_BY_PATH.keys()) {
+    for (const path of PRIVILEGE_CLASS_BY_PATH.keys()) {
       expect([path, (await call(clientOf(port, null), path, "", { metadata })).error]).toEqual([path, null]);
     }
   }
@@ -182,7 +188,7 @@ test("a frontend's strangers are refused also by a server that admits everybody 
 test("callers that are refused learn why, and so does the log of the server", async () => {
   const log: string[] = [];
   const onRefused = (client: string, reason: string): unknown => log.push(`${client} ${reason}`);
-  const port = await serve({ authority: () => USERS, onRefused });
+  const port = await serve({ getAuthState: () => USERS, onRefused });
   const refusalOf = async (certificate: string, path: string, metadata: Metadata = []): Promise<unknown> => {
     const { error } = await call(clientOf(port, certificate), path, "", { metadata });
     return error?.message;
@@ -205,7 +211,7 @@ test("callers that are refused learn why, and so does the log of the server", as
 
 test("a call that is passed on has the rights of its client, and no others", async () => {
   const identities: CallerIdentity[] = [];
-  const last = await serve({ authority: () => USERS }, (served) => identities.push(identityOf(served)));
+  const last = await serve({ getAuthState: () => USERS }, (served) => identities.push(identityOf(served)));
   const toLast = clientOf(last, "server");
   const relayed: Promise<unknown>[] = [];
   const pass = (served: ServerCall): void => {
@@ -236,7 +242,7 @@ test("a call that is passed on has the rights of its client, and no others", asy
 });
 
 test("a proof works only at one address, and only while the same process listens there", async () => {
-  const port = await serve({ isEncrypted: false, authority: () => USERS });
+  const port = await serve({ isEncrypted: false, getAuthState: () => USERS });
   const vote = async (metadata: Metadata): Promise<boolean> => {
     return (await call(clientOf(port, null), VOTE, "", { metadata })).error === null;
   };
@@ -280,7 +286,7 @@ test("every call of the published services has its place in rights.ts", () => {
       });
   });
   expect(paths.length).toBeGreaterThan(40);
-  expect(paths.filter((path) => !CALL_KIND_BY_PATH.has(path))).toEqual([]);
+  expect(paths.filter((path) => !PRIVILEGE_CLASS_BY_PATH.has(path))).toEqual([]);
 });
 
 /** Returns the table of docs/security.md. */
@@ -293,7 +299,7 @@ function table(): string {
   };
   const rows = Object.entries(REQUIRED_PRIVILEGES).map(([name, { authenticated, otherwise }]) => {
     const services = new Map<string, string[]>();
-    for (const [path, kind] of CALL_KIND_BY_PATH) {
+    for (const [path, kind] of PRIVILEGE_CLASS_BY_PATH) {
       const [, service = "", method = ""] = path.split("/");
       const shortName = service.slice(service.lastIndexOf(".") + 1);
       if (kind === name) services.set(shortName, [...(services.get(shortName) ?? []), method]);

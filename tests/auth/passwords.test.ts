@@ -33,11 +33,11 @@ longTest("only the password of a hash is correct, and no password of a missing u
   const hash = await passwords.hash("p\xc3\xb6");
   expect(hash).not.toContain("p\xc3\xb6");
   const attempts = [
-    passwords.isCorrect("a", "p\xc3\xb6", hash, HERE),
-    passwords.isCorrect("b", "p", hash, HERE),
-    passwords.isCorrect("c", "", hash, HERE),
-    passwords.isCorrect("d", "p", null, HERE),
-    passwords.isCorrect("e", "", null, HERE),
+    passwords.verifyPassword("a", "p\xc3\xb6", hash, HERE),
+    passwords.verifyPassword("b", "p", hash, HERE),
+    passwords.verifyPassword("c", "", hash, HERE),
+    passwords.verifyPassword("d", "p", null, HERE),
+    passwords.verifyPassword("e", "", null, HERE),
   ];
   expect(await Promise.all(attempts)).toEqual([true, false, false, false, false]);
 });
@@ -46,10 +46,10 @@ longTest("after a wrong password, only attempts for the same user wait", async (
   const clock = new StoppedClock();
   const passwords = new Passwords(clock, "k");
   const hash = await passwords.hash("right");
-  expect(await passwords.isCorrect("ann", "wrong", hash, HERE)).toBe(false);
+  expect(await passwords.verifyPassword("ann", "wrong", hash, HERE)).toBe(false);
   let isAnswered = false;
-  const next = passwords.isCorrect("ann", "right", hash, HERE).finally(() => (isAnswered = true));
-  expect(await passwords.isCorrect("bob", "wrong", hash, HERE)).toBe(false);
+  const next = passwords.verifyPassword("ann", "right", hash, HERE).finally(() => (isAnswered = true));
+  expect(await passwords.verifyPassword("bob", "wrong", hash, HERE)).toBe(false);
   expect(isAnswered).toBe(false);
   clock.run();
   expect(await next).toBe(true);
@@ -58,16 +58,16 @@ longTest("after a wrong password, only attempts for the same user wait", async (
 longTest("a user who has logged in before does not wait for those who guess", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   const hash = await passwords.hash("right");
-  expect(await passwords.isCorrect("ann", "right", hash, HERE)).toBe(true);
-  expect(await passwords.isCorrect("ann", "wrong", hash, HERE)).toBe(false);
-  expect(await passwords.isCorrect("ann", "right", hash, HERE)).toBe(true);
+  expect(await passwords.verifyPassword("ann", "right", hash, HERE)).toBe(true);
+  expect(await passwords.verifyPassword("ann", "wrong", hash, HERE)).toBe(false);
+  expect(await passwords.verifyPassword("ann", "right", hash, HERE)).toBe(true);
 });
 
 test("a thousand clients with the same password wait for one hash, and few guesses wait", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   const hash = await passwords.hash("right");
-  const clients = Array.from({ length: 1000 }, () => passwords.isCorrect("ann", "right", hash, HERE));
-  const guesses = Array.from({ length: 10 }, (_, n) => passwords.isCorrect("bob", `${n}`, hash, HERE));
+  const clients = Array.from({ length: 1000 }, () => passwords.verifyPassword("ann", "right", hash, HERE));
+  const guesses = Array.from({ length: 10 }, (_, n) => passwords.verifyPassword("bob", `${n}`, hash, HERE));
   const refused = guesses.slice(-5).map((guess) => guess.catch((error: Error) => error.message));
   expect(new Set(await Promise.all(clients))).toEqual(new Set([true]));
   expect(new Set(await Promise.all(refused))).toEqual(new Set(["etcdserver: too many requests"]));
@@ -76,27 +76,31 @@ test("a thousand clients with the same password wait for one hash, and few guess
 test("a client that guesses too fast learns nothing from the right password, which works from another address", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   const hash = await passwords.hash("right");
-  await passwords.isCorrect("ann", "right", hash, HERE);
-  for (let n = 0; n < 5; n += 1) void passwords.isCorrect("ann", `${n}`, hash, ELSEWHERE);
-  await expect(passwords.isCorrect("ann", "right", hash, ELSEWHERE)).rejects.toThrow("too many requests");
-  expect(await passwords.isCorrect("ann", "right", hash, HERE)).toBe(true);
+  await passwords.verifyPassword("ann", "right", hash, HERE);
+  for (let n = 0; n < 5; n += 1) void passwords.verifyPassword("ann", `${n}`, hash, ELSEWHERE);
+  await expect(passwords.verifyPassword("ann", "right", hash, ELSEWHERE)).rejects.toThrow(
+    "too many requests",
+  );
+  expect(await passwords.verifyPassword("ann", "right", hash, HERE)).toBe(true);
 });
 
 test("guesses from many addresses each take a slow hash, also the right one", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   using verify = spyOn(Bun.password, "verify").mockImplementation(async (given) => `${given}` === "right");
-  await passwords.isCorrect("ann", "right", "hash", HERE);
-  for (let n = 0; n < 10; n += 1) await passwords.isCorrect("ann", `${n}`, "hash", `10.0.1.${n}`);
+  await passwords.verifyPassword("ann", "right", "hash", HERE);
+  for (let n = 0; n < 10; n += 1) await passwords.verifyPassword("ann", `${n}`, "hash", `10.0.1.${n}`);
   verify.mockClear();
-  expect(await passwords.isCorrect("ann", "right", "hash", ELSEWHERE)).toBe(true);
+  expect(await passwords.verifyPassword("ann", "right", "hash", ELSEWHERE)).toBe(true);
   expect(verify).toHaveBeenCalledTimes(1);
 });
 
 test("guesses for many users from one address delay a login from another by one hash", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   using verify = spyOn(Bun.password, "verify").mockResolvedValue(false);
-  const guesses = Array.from({ length: 200 }, (_, n) => passwords.isCorrect(`${n}`, "x", null, ELSEWHERE));
-  await Promise.allSettled([...guesses, passwords.isCorrect("ann", "right", "hers", HERE)]);
+  const guesses = Array.from({ length: 200 }, (_, n) =>
+    passwords.verifyPassword(`${n}`, "x", null, ELSEWHERE),
+  );
+  await Promise.allSettled([...guesses, passwords.verifyPassword("ann", "right", "hers", HERE)]);
   expect(verify.mock.calls.findIndex(([, hash]) => hash === "hers")).toBe(1);
 });
 
@@ -106,7 +110,7 @@ longTest("a missing user costs the same hash and the same pause as a wrong passw
     const clock = new StoppedClock();
     const passwords = new Passwords(clock, "k");
     using verify = spyOn(Bun.password, "verify");
-    await passwords.isCorrect("ann", "wrong", exists ? await passwords.hash("right") : null, HERE);
+    await passwords.verifyPassword("ann", "wrong", exists ? await passwords.hash("right") : null, HERE);
     await Bun.sleep(0);
     costs.push([verify.mock.calls.map(([, hash]) => `${hash}`.split("$", 3).join(" ")), clock.timers.length]);
   }
@@ -122,7 +126,7 @@ longTest(
     expect(await passwords.hash(short)).toStartWith("$2b$10$");
     const hash = await passwords.hash(long);
     const attempts = [long, short, `${short}y`].map((each, n) =>
-      passwords.isCorrect(`${n}`, each, hash, HERE),
+      passwords.verifyPassword(`${n}`, each, hash, HERE),
     );
     expect(await Promise.all(attempts)).toEqual([true, false, false]);
   },
@@ -131,16 +135,16 @@ longTest(
 test("as in etcd, a bcrypt hash covers the first 72 bytes, and a malformed hash matches nothing", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   const hash = await Bun.password.hash("x".repeat(72), { algorithm: "bcrypt", cost: 4 });
-  expect(await passwords.isCorrect("a", "x".repeat(100), hash.replace("$2b$", "$2a$"), HERE)).toBe(true);
-  expect(await passwords.isCorrect("b", "x".repeat(71), hash, HERE)).toBe(false);
-  expect(await passwords.isCorrect("c", "x", hash.replace("$04$", "$99$"), HERE)).toBe(false);
+  expect(await passwords.verifyPassword("a", "x".repeat(100), hash.replace("$2b$", "$2a$"), HERE)).toBe(true);
+  expect(await passwords.verifyPassword("b", "x".repeat(71), hash, HERE)).toBe(false);
+  expect(await passwords.verifyPassword("c", "x", hash.replace("$04$", "$99$"), HERE)).toBe(false);
 });
 
 test("new hashes have the chosen cost, and so has the check for a missing user", async () => {
   const passwords = new Passwords(new StoppedClock(), "k", 4);
   expect(await passwords.hash("right")).toStartWith("$2b$04$");
   using verify = spyOn(Bun.password, "verify");
-  expect(await passwords.isCorrect("nobody", "right", null, HERE)).toBe(false);
+  expect(await passwords.verifyPassword("nobody", "right", null, HERE)).toBe(false);
   expect(verify.mock.calls[0]?.[1]).toStartWith("$2b$04$");
 });
 
@@ -148,7 +152,7 @@ test.each([1, 300])("300 users who log in at once from %d addresses all get in",
   const passwords = new Passwords(new StoppedClock(), "k");
   using verify = spyOn(Bun.password, "verify").mockResolvedValue(true);
   const logins = Array.from({ length: 300 }, (_, n) =>
-    passwords.isCorrect(`${n}`, "right", `hash ${n}`, `${n % addresses}`),
+    passwords.verifyPassword(`${n}`, "right", `hash ${n}`, `${n % addresses}`),
   );
   expect(new Set(await Promise.all(logins))).toEqual(new Set([true]));
   expect(verify).toHaveBeenCalledTimes(300);
@@ -159,9 +163,9 @@ test("a login that is given up costs no hash unless it is repeated, and pauses t
   const passwords = new Passwords(clock, "k");
   using verify = spyOn(Bun.password, "verify").mockResolvedValue(true);
   const logins = await Promise.allSettled([
-    passwords.isCorrect("ann", "guess", "hers", HERE, { isOver: true }),
-    passwords.isCorrect("bob", "right", "his", HERE, { isOver: true }),
-    passwords.isCorrect("bob", "right", "his", HERE),
+    passwords.verifyPassword("ann", "guess", "hers", HERE, { isOver: true }),
+    passwords.verifyPassword("bob", "right", "his", HERE, { isOver: true }),
+    passwords.verifyPassword("bob", "right", "his", HERE),
   ]);
   expect(logins.map(({ status }) => status)).toEqual(["rejected", "fulfilled", "fulfilled"]);
   expect(verify.mock.calls.map(([, hash]) => hash)).toEqual(["his"]);

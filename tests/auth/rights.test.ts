@@ -7,7 +7,7 @@ import type { Node } from "../../src/engine/node/node.ts";
 import { AuthGuard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
-import type { Writer } from "../../src/routing/pending-writes.ts";
+import type { WriteCaller } from "../../src/routing/pending-writes.ts";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { StoreAccess, type StoreCaller } from "../../src/api/etcd/store-access.ts";
 import { createUserAuthView, readPermissionsFor, Authorizer } from "../../src/auth/rights.ts";
@@ -59,7 +59,7 @@ function serverAfter(
   } as unknown as Node;
   const writes = {
     // As routing does when the leader has refused a check of old rights: see write-routing.test.ts.
-    write: async (_: unknown, writer: Writer) => {
+    write: async (_: unknown, writer: WriteCaller) => {
       if (writer.isAllowed()) applyAll(machine, missing.map(authCommand));
       if (!writer.isAllowed()) return { kind: "denied" };
       written.push(writer.author);
@@ -175,7 +175,7 @@ test("a stream from before authentication was enabled goes on if its certificate
   const guard = new AuthGuard({
     isEncrypted: true,
     authenticator: NO_AUTHENTICATOR,
-    authority: () => authority,
+    getAuthState: () => authority,
   });
   const rights = new Authorizer(guard, { status: () => ({}) } as Node, machine, machine);
   const holders = ["ann", "bob", undefined].map((CN) => {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { BatchFile } from "../../src/backup/batch-file.ts";
-import { lastOfEachKey } from "../../src/backup/key-order.ts";
+import { sortKeepingLastDuplicate } from "../../src/backup/key-order.ts";
 
 interface Item {
   readonly key: string;
@@ -23,7 +23,7 @@ test.each([
     const items = Array.from({ length }, (_, at) => ({ key: `\xff${(at * 7919) % 1009}`, at }));
     const last = new Map(items.map((item) => [item.key, item]));
     await using file = await BatchFile.create<Item>(tmpdir());
-    const sorted = (await Array.fromAsync(lastOfEachKey(pagesOf(items), file, runBytes))).flat();
+    const sorted = (await Array.fromAsync(sortKeepingLastDuplicate(pagesOf(items), file, runBytes))).flat();
     expect<unknown>(sorted).toEqual([...last.keys()].toSorted().map((key) => last.get(key)));
   },
 );

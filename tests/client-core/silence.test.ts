@@ -5,8 +5,8 @@ test("a download excuses silence only until it is answered", () => {
   const silence = new SilenceDetector(LIVENESS_CHECK_INTERVAL_MS);
   const receivedBytes = 1_000_000;
   const isTooLongAfterTwoChecks = (): boolean => {
-    silence.check(receivedBytes);
-    silence.check(receivedBytes);
+    silence.updateSilentTime(receivedBytes);
+    silence.updateSilentTime(receivedBytes);
     return silence.hasTimedOut;
   };
   expect(isTooLongAfterTwoChecks()).toBe(false);

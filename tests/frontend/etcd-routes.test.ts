@@ -13,7 +13,7 @@ import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { streaming, type ServeStream } from "../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
-import { MAX_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
+import { GUARANTEED_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { OldLeader } from "../../src/api/legacy/old-leader.ts";
 import { freePorts } from "../harness/free-ports.ts";
@@ -202,7 +202,7 @@ longTest("I4: a put is answered while more than a thousand watches on its connec
     }
   });
   serve(0, PUT, succeed);
-  const watches = Array.from({ length: 1.2 * MAX_CALLS_PER_CONNECTION }, () => client.watch());
+  const watches = Array.from({ length: 1.2 * GUARANTEED_CALLS_PER_CONNECTION }, () => client.watch());
   await Promise.all(watches.map((watch) => watch.create("k")));
   await client.call("KV/Put");
   expect(openWatches).toBe(watches.length);

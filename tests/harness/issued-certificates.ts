@@ -9,7 +9,7 @@ import {
   type Certificate,
   type CertificateSubject,
 } from "../../src/cli/shared/certificates.ts";
-import { clientFilesIn } from "../../src/base/config/tls.ts";
+import { clientTlsFilesIn } from "../../src/base/config/tls.ts";
 import { Dialer } from "../../src/net/dialer.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 
@@ -117,7 +117,7 @@ export function certificateIn(directory: string): Certificate & { readonly ca: s
 /** Returns a dialer with the certificate in `directory`. */
 export function dialerWith(directory: string): Dialer {
   return new Dialer({
-    credentials: new TlsCredentials(clientFilesIn(directory), () => {}),
+    credentials: new TlsCredentials(clientTlsFilesIn(directory), () => {}),
     allowsPlain: false,
   });
 }

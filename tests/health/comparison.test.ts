@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { throttle } from "../../src/api/native/member-comparison.ts";
+import { createDutyCycleLimiter } from "../../src/api/native/member-comparison.ts";
 import { pause } from "../../src/base/clock.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { compareMembers, type ComparisonRpcs } from "../../src/health/comparison.ts";
@@ -52,7 +52,7 @@ test.each([
 
 test("comparisons in a row take a third of the time", async () => {
   const clock = new VirtualClock();
-  const [throttled, startMs] = [throttle(clock), clock.nowMs()];
+  const [throttled, startMs] = [createDutyCycleLimiter(clock), clock.nowMs()];
   const compare = (): Promise<void> => throttled(() => pause(clock, 100));
   const ended = compare()
     .then(compare)

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { probes } from "../../src/api/http/probes.ts";
+import { probeHandlersByPath } from "../../src/api/http/probes.ts";
 import { clusterNotes, clusterProblems, isNotServing, serverProblems } from "../../src/health/problems.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
@@ -80,7 +80,9 @@ test.each<[Partial<ServerStatus>, readonly number[]]>([
   [{ stall: "disk" }, [503, 200, 503, 503, 200]],
   [{ diverged: [{ id: 2, address: "", voter: true }] }, [200, 200, 200, 200, 200]],
 ])("the probes of a server with %j answer %j", async (parts, expected) => {
-  const answers = probes({ problems: () => serverProblems(serverStatus({ leaderId: 0, ...parts })) });
+  const answers = probeHandlersByPath({
+    problems: () => serverProblems(serverStatus({ leaderId: 0, ...parts })),
+  });
   const statusOf = async (probe: string): Promise<number | undefined> => {
     const { pathname, searchParams } = new URL(probe, "http://localhost");
     return (await answers.get(pathname)?.(searchParams))?.status;

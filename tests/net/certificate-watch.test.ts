@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { CertificateWatch } from "../../src/net/certificate-watch.ts";
+import { CertificateExpiryMonitor } from "../../src/net/certificate-watch.ts";
 
 const DAY_MS = 86_400_000;
 
@@ -9,7 +9,7 @@ test("a certificate is logged daily from 30 days before its end, at its end, and
   const at = (level: string) => (): void => void levels.push(level);
   let nowMs = 0;
   const users = [{ tls: { credentials } }, { tls: null }, { tls: { credentials } }];
-  const watch = new CertificateWatch(
+  const watch = new CertificateExpiryMonitor(
     users,
     { info: at("info"), warn: at("warn"), error: at("error") },
     () => nowMs,

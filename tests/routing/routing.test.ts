@@ -3,7 +3,7 @@ import { expect, spyOn, test } from "bun:test";
 import type { Command } from "../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import type { Forward, LeaderLink } from "../../src/routing/leader-link.ts";
-import type { Writer } from "../../src/routing/pending-writes.ts";
+import type { WriteCaller } from "../../src/routing/pending-writes.ts";
 import { createRouting } from "../../src/routing/routing.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { NodeCluster } from "../engine/node/node-cluster.ts";
@@ -46,7 +46,7 @@ async function start(snapshots = {}) {
   );
   const at = (id: number) => all[id] as (typeof all)[number];
   await cluster.until(() => [0, 1, 2].every((id) => cluster.node(id).appliedIndex > 0));
-  const write = (id: number, command: Command, writer: Partial<Writer> = {}) =>
+  const write = (id: number, command: Command, writer: Partial<WriteCaller> = {}) =>
     at(id).writes.write(command, { deadlineMs: clock.nowMs() + 7000, isAllowed: () => true, ...writer });
   const ask = (id: number, isChange: boolean) =>
     at(id).leaderRequests.ask("who", Buffer.alloc(0), {

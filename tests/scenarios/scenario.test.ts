@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
-import { readScenario } from "../../src/sim/scenario/scenario.ts";
+import { parseScenario } from "../../src/sim/scenario/scenario.ts";
 import { runScenario } from "./run-scenario.ts";
 
 const HEADER = "# A title.\n# Covers: E1; Raft §5.2\n\n";
 
 /** Returns these lines with their output, without the header. */
 function resultOf(...lines: readonly string[]): string {
-  return runScenario(readScenario(HEADER + lines.join("\n"))).slice(HEADER.length);
+  return runScenario(parseScenario(HEADER + lines.join("\n"))).slice(HEADER.length);
 }
 
 describe("scenarios", () => {
@@ -41,7 +41,7 @@ describe("scenarios", () => {
     }
     expect(() => resultOf("tick 0")).toThrow('the first command must be "cluster"');
     expect(() => resultOf("cluster 3 timeouts=9,15,15", "tick 0")).toThrow("10 to 20 ticks");
-    expect(() => readScenario("cluster 3\n")).toThrow("a scenario begins with");
+    expect(() => parseScenario("cluster 3\n")).toThrow("a scenario begins with");
   });
 
   test("Raft figure 3: a safety violation fails the scenario", () => {
@@ -50,6 +50,6 @@ describe("scenarios", () => {
   });
 
   test("Raft §5.2: the header names the scenario and what it covers", () => {
-    expect(readScenario(HEADER)).toMatchObject({ title: "A title", covers: "E1; Raft §5.2" });
+    expect(parseScenario(HEADER)).toMatchObject({ title: "A title", covers: "E1; Raft §5.2" });
   });
 });

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { readScenario } from "../../src/sim/scenario/scenario.ts";
+import { parseScenario } from "../../src/sim/scenario/scenario.ts";
 import { runScenario } from "./run-scenario.ts";
 
 const mayUpdate = process.env["UPDATE_SCENARIOS"] === "1";
@@ -13,7 +13,7 @@ const files = readdirSync(import.meta.dir)
 
 for (const file of files) {
   const path = join(import.meta.dir, file);
-  const scenario = readScenario(readFileSync(path, "utf8"));
+  const scenario = parseScenario(readFileSync(path, "utf8"));
   test(`${scenario.covers}: ${scenario.title} (${file})`, () => {
     const actual = runScenario(scenario);
     if (mayUpdate) writeFileSync(path, actual);

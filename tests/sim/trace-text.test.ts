@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { PeerReply, PeerRequest } from "../../src/engine/node/peer-message.ts";
 import type { TraceEvent } from "../../src/sim/trace.ts";
-import { describeEvent, isRoutine } from "../../src/sim/trace-text.ts";
+import { describeEvent, isRoutineMessageEvent } from "../../src/sim/trace-text.ts";
 
 function sent(subject: string, message: PeerRequest | PeerReply, what = "arrives"): TraceEvent {
   return { atUs: 1_500_000, subject, what, message };
@@ -57,17 +57,21 @@ test("of a snapshot transfer, only the first and last chunk and the installation
     return sent("2 -> 0", { kind: "snapshotChunk", term: 3, leaderId: 2, info, offset, data });
   };
   expect(describeEvent(chunk(600))).toEndWith("sends bytes 600 to 900 of 900 of snapshot 8 in term 3");
-  expect([0, 300, 600].map((offset) => isRoutine(chunk(offset)))).toEqual([false, true, false]);
+  expect([0, 300, 600].map((offset) => isRoutineMessageEvent(chunk(offset)))).toEqual([false, true, false]);
   const reply = { kind: "snapshotChunkReply", term: 3, nextOffset: 300, installed: false } as const;
   expect(describeEvent(sent("0 -> 2", reply))).toEndWith("expects byte 300 next, term 3");
-  expect(isRoutine(sent("0 -> 2", reply))).toBe(true);
-  expect(isRoutine(sent("0 -> 2", { ...reply, installed: true }))).toBe(false);
+  expect(isRoutineMessageEvent(sent("0 -> 2", reply))).toBe(true);
+  expect(isRoutineMessageEvent(sent("0 -> 2", { ...reply, installed: true }))).toBe(false);
 });
 
 test("heartbeats and successful replies are routine; refusals, votes and other events are not", () => {
-  expect(isRoutine(sent("2 -> 0", { ...APPEND, entries: [] }))).toBe(true);
-  expect(isRoutine(sent("0 -> 2", ACCEPTED))).toBe(true);
-  expect(isRoutine(sent("0 -> 2", { ...ACCEPTED, success: false }))).toBe(false);
-  expect(isRoutine(sent("0 -> 2", { kind: "requestVoteReply", term: 3, voteGranted: true }))).toBe(false);
-  expect(isRoutine({ atUs: 0, subject: "client 0", what: "puts", detail: { key: "k" } })).toBe(false);
+  expect(isRoutineMessageEvent(sent("2 -> 0", { ...APPEND, entries: [] }))).toBe(true);
+  expect(isRoutineMessageEvent(sent("0 -> 2", ACCEPTED))).toBe(true);
+  expect(isRoutineMessageEvent(sent("0 -> 2", { ...ACCEPTED, success: false }))).toBe(false);
+  expect(
+    isRoutineMessageEvent(sent("0 -> 2", { kind: "requestVoteReply", term: 3, voteGranted: true })),
+  ).toBe(false);
+  expect(isRoutineMessageEvent({ atUs: 0, subject: "client 0", what: "puts", detail: { key: "k" } })).toBe(
+    false,
+  );
 });

@@ -5,7 +5,7 @@ import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { nestedField, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
 import { planCatchUp } from "../../src/standby/catch-up-plan.ts";
-import { reload } from "../../src/standby/loading.ts";
+import { reloadStandbyFromSource } from "../../src/standby/loading.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
@@ -82,7 +82,7 @@ longTest("Y4: an older copy that SOURCE names beside the members does not replac
     await pair.endAgents();
     const addresses = [lookalikeOf(source), source.machines[0].address];
     // The standby notes both addresses while they still lead to its own history.
-    expect(await run(pair, (parts) => reload(withSource(parts, ...addresses)))).toBeTrue();
+    expect(await run(pair, (parts) => reloadStandbyFromSource(withSource(parts, ...addresses)))).toBeTrue();
     const { bulkCopyCount } = pair.checker;
     await rollBack();
     // The address must lead to the new process.
@@ -151,7 +151,7 @@ test.each([
   after({ common: "a=1" }, async (pair) => {
     const address = isBeside ? lookalikeOf(pair.source) : pair.source.machines[0].address;
     const outcome = await ask(pair, async ({ parts, writer }) => {
-      await writer.save({ source: { clusterId: "other" } });
+      await writer.saveNotes({ source: { clusterId: "other" } });
       using source = await connectSource(withSource(parts, address).source, parts.clock);
       return await planCatchUp({ parts, source, writer }).catch((error) => [
         error.message,

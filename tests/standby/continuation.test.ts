@@ -19,8 +19,8 @@ function shiftTerm({ writer }: FollowContext, by: number): void {
 
 /** Fails the reads of single keys, or those of pages. */
 function failReads({ source }: FollowContext, ofPages: boolean): void {
-  const read = source.read.bind(source);
-  source.read = (asked) =>
+  const read = source.readRangeThrottled.bind(source);
+  source.readRangeThrottled = (asked) =>
     "range_end" in asked === ofPages ? Promise.reject(source.unavailableError("down")) : read(asked);
 }
 

@@ -8,7 +8,7 @@ import {
   request,
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
-import { reload } from "../../src/standby/loading.ts";
+import { reloadStandbyFromSource } from "../../src/standby/loading.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
 import { following, refusalOf, standbyState } from "./simulated-pair.ts";
@@ -108,7 +108,7 @@ longTest("a full standby reloads a source that has shrunk, although its history 
   atSite(1, async (source) => {
     const pair = await fullStandby(source);
     await send(source, request("KV/DeleteRange", [1, "H"], [2, "Z"]));
-    expect(await refusalOf(pair, async (parts) => void (await reload(parts)))).toBe("");
+    expect(await refusalOf(pair, async (parts) => void (await reloadStandbyFromSource(parts)))).toBe("");
     await put(source, "A");
     await pair.catchUp();
     expect(standbyState(pair).clusterInfo.alarms).toEqual([]);

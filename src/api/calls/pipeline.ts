@@ -13,7 +13,7 @@
  * RpcServer wraps every method in admit, limit and account. The stages are composed at startup, not for each call.
  */
 import type { Declaration } from "../../net/declaration.ts";
-import { ERRORS } from "../../net/wire/error-codes.ts";
+import { ERROR_WIRE_MAPPINGS } from "../../net/wire/error-codes.ts";
 import { GrpcError, STATUS, callErrorOf } from "../../net/grpc/status.ts";
 import type { Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
@@ -190,6 +190,6 @@ function toGrpcError(rpc: Declaration, error: unknown): GrpcError {
   const readsStore = rpc.check !== "atStart" && !reportsErrorsInReply(rpc);
   return (
     (readsStore ? callErrorOf(error) : null) ??
-    new GrpcError(STATUS[ERRORS[error.code].status], describeError(error))
+    new GrpcError(STATUS[ERROR_WIRE_MAPPINGS[error.code].status], describeError(error))
   );
 }

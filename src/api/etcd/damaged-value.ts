@@ -47,7 +47,7 @@ export function waitForValueRepair(
       cancel();
       resolve(false);
     });
-    const cancel = damaged.onChange(() => {
+    const cancel = damaged.onNextRepairChange(() => {
       timer.cancel();
       resolve(true);
     });

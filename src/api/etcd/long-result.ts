@@ -10,9 +10,9 @@ import {
   versionListsIn,
   responseOpBytes,
   resultBytes,
-  versionBytes,
+  keyValueFieldBytes,
   writeResponseOp,
-  writeVersion,
+  writeKeyValueField,
 } from "../../engine/kv/txn/result-codec.ts";
 import type { WorkBudget } from "../../engine/kv/steps.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
@@ -121,7 +121,7 @@ function* planResultMessage(
   for (let at = 0; at < results.length; at++) {
     const { end, byteLength } = findSmallResultBatch(results, at);
     if (end > at) {
-      const write: WriteItem = (out, position) =>
+      const write: ItemEncoder = (out, position) =>
         writeResponseOp(out, results[position] as OperationResult, false);
       parts.push({ byteLength, chunks: encodeChunks([{ start: at, end, bytes: byteLength }], write, pace) });
       at = end - 1;
@@ -180,12 +180,13 @@ function* planVersionListMessage(
     byteLength += chunk.bytes;
     if (chunk.end % KEYS_PER_STEP < chunk.end - start && chunk.end < versions.length) yield versions.length;
   }
-  const write: WriteItem = (out, at) => writeVersion(out, field, versions.view(at), versions.includedFields);
+  const write: ItemEncoder = (out, at) =>
+    writeKeyValueField(out, field, versions.view(at), versions.includedFields);
   return { byteLength, chunks: encodeChunks(chunks, write, versions.includedFields === "all" ? pace : null) };
 }
 
 /** Encodes the item at `position`: a key-value pair of a range, or the result of one operation of a transaction. */
-type WriteItem = (out: MessageWriter, position: number) => void;
+type ItemEncoder = (out: MessageWriter, position: number) => void;
 
 /** A slice of a list that is encoded as one chunk. `end` is exclusive. */
 interface ListChunk {
@@ -199,7 +200,7 @@ function nextListChunk(versions: VersionList, start: number): ListChunk {
   let end = start;
   let bytes = 0;
   while (end < limit && bytes < CHUNK_BYTES)
-    bytes += versionBytes(versions.view(end++), versions.includedFields);
+    bytes += keyValueFieldBytes(versions.view(end++), versions.includedFields);
   return { start, end, bytes };
 }
 
@@ -210,7 +211,7 @@ function nextListChunk(versions: VersionList, start: number): ListChunk {
  */
 function* encodeChunks(
   chunks: readonly ListChunk[],
-  write: WriteItem,
+  write: ItemEncoder,
   pace: WorkBudget | null,
 ): Generator<Uint8Array> {
   const out = new MessageWriter(0);

@@ -22,7 +22,7 @@ import {
   ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler, UrgentRequestHooks } from "../../routing/forward-handler.ts";
-import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
+import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
 import type { LeaderRequestCaller } from "../../routing/leader-request-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
 import { RETRY_MS } from "../../routing/write-routing.ts";
@@ -182,7 +182,7 @@ export class StoreAccess {
    * example if the caller lacks a permission.
    */
   async write(call: StoreCaller, content: CommandContent): Promise<Buffer> {
-    return this.apply(call, content, ({ revision, response }, long) =>
+    return this.writeAndRespond(call, content, ({ revision, response }, long) =>
       this.#headers.writeResponse(revision, (out) =>
         long === undefined ? out.byteString(response) : writeResult(out, long),
       ),
@@ -193,7 +193,7 @@ export class StoreAccess {
    * Commits a write, and calls `respond` to encode the response. A large result is passed unencoded as `long`. It
    * refers to data in the store, so `respond` must read it synchronously or pin its revision. May throw GrpcError.
    */
-  apply<R>(
+  writeAndRespond<R>(
     call: StoreCaller,
     content: CommandContent,
     respond: (answer: CachedResponse, long: OperationResult | undefined) => R | Promise<R>,
@@ -326,7 +326,7 @@ interface ClientWrite<R> {
 }
 
 /** One attempt at a write. It records the caller's user at the start, and is denied if the caller's identity changes. */
-class WriteAttempt<R> implements Writer {
+class WriteAttempt<R> implements WriteCaller {
   readonly author: string;
   readonly caller: StoreCaller;
   readonly deadlineMs: number;

@@ -4,7 +4,7 @@
  * client, because creating a client costs more than most calls.
  */
 import { GrpcClient } from "../../net/grpc/client/client.ts";
-import { memoryConnection } from "../../net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../net/grpc/memory-socket.ts";
 import type { TurnClock } from "../../net/grpc/server/turn-queue.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 
@@ -73,7 +73,7 @@ function newClient(origin: ByteStream, serve: (connection: ByteStream) => void):
     maxMessageBytes: Infinity,
     streamWindowBytes: WINDOW_BYTES,
     open: () => {
-      const connection = memoryConnection(origin);
+      const connection = createMemorySocketPair(origin);
       serve(connection.server);
       return connection.client;
     },

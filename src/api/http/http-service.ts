@@ -21,7 +21,13 @@ import {
   crossSiteRefusal,
   type SiteAllowlist,
 } from "./other-sites.ts";
-import { plainText, probeMetrics, probes, type ProbeHandler, type HealthSource } from "./probes.ts";
+import {
+  plainText,
+  probeMetrics,
+  probeHandlersByPath,
+  type ProbeHandler,
+  type HealthSource,
+} from "./probes.ts";
 
 /** Returns the web page at a path, or null if there is none. */
 export type WebPageHandler = (path: string) => Promise<Response | null>;
@@ -58,7 +64,7 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
   };
 }
 
-function limitMetrics(): readonly Metric[] {
+function overloadMetrics(): readonly Metric[] {
   const { count, max, refusedConnectionCount } = processConnectionLimit();
   return [
     gauge("raftkv_connections", "The open connections of all ports.", count),
@@ -76,10 +82,10 @@ function router(options: HttpServiceOptions): HttpHandler {
   const { version, metrics, serve, pages, servesJson = true } = options;
   const versions = { version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION, storage: ETCD_VERSION };
   const answers = new Map<string, ProbeHandler>([
-    ...probes(options),
+    ...probeHandlersByPath(options),
     [
       "/metrics",
-      () => metricsResponse([...processMetrics(), ...limitMetrics(), ...probeMetrics(), ...metrics()]),
+      () => metricsResponse([...processMetrics(), ...overloadMetrics(), ...probeMetrics(), ...metrics()]),
     ],
     ["/version", () => Response.json(versions)],
   ]);

@@ -293,16 +293,16 @@ function encodeGrpcRequests(
 }
 
 /** Returns an error as JSON, with the HTTP status that fits it. */
-export function jsonErrorResponse(error: GrpcError, text: string = errorText(error)): Response {
+export function jsonErrorResponse(error: GrpcError, text: string = errorToJson(error)): Response {
   const status = HTTP_STATUS.get(error.status) ?? 500;
   return new Response(text, { status, headers: { "content-type": "application/json" } });
 }
 
 /** Returns the last line of a stream that has failed. */
 function errorLine(error: GrpcError): string {
-  return `{"error":${errorText(error)}}\n`;
+  return `{"error":${errorToJson(error)}}\n`;
 }
 
-function errorText({ status, message }: GrpcError): string {
+function errorToJson({ status, message }: GrpcError): string {
   return JSON.stringify({ code: status, message });
 }

@@ -7,7 +7,7 @@ import protobuf from "protobufjs";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client/client-call.ts";
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
-import { isDelayed } from "../limits/delay-notice.ts";
+import { hasDelayHeader } from "../limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
@@ -31,7 +31,7 @@ const BYTES_PER_STEP = 48 * 1024;
 const MAX_FIELD_HEADER_BYTES = 15;
 const LENGTH_DELIMITED = 2;
 
-export interface JsonResponsesParts {
+export interface JsonResponsesOptions {
   readonly startCall: (handler: ResponseHandler) => ClientCall;
   /** Accounts for buffered bytes. A negative count releases them. */
   readonly accountBufferedBytes: (bytes: number) => void;
@@ -46,16 +46,16 @@ export class JsonResponses implements ResponseHandler {
   /** Whether the last JSON chunk ended in the middle of a response. */
   isWithinMessage = false;
   readonly #dialect: JsonDialect;
-  readonly #parts: JsonResponsesParts;
+  readonly #options: JsonResponsesOptions;
   readonly #chunks: AsyncGenerator<string, void>;
   #buffered: Buffer[] = [];
   #bufferedBytes = 0;
   #callEnd: CallEnd | null = null;
   #wakeReader = (): void => {};
 
-  constructor(type: protobuf.Type, form: JsonDialect, parts: JsonResponsesParts) {
+  constructor(type: protobuf.Type, form: JsonDialect, parts: JsonResponsesOptions) {
     this.#dialect = form;
-    this.#parts = parts;
+    this.#options = parts;
     this.#chunks = this.#streamResponses(type);
     this.call = parts.startCall(this);
   }
@@ -67,13 +67,13 @@ export class JsonResponses implements ResponseHandler {
   }
 
   began(headers: readonly HeaderField[]): void {
-    if (isDelayed(headers)) this.#parts.onDelayed?.();
+    if (hasDelayHeader(headers)) this.#options.onDelayed?.();
   }
 
   bytes(bytes: Buffer): void {
     this.#buffered.push(bytes);
     this.#bufferedBytes += bytes.length;
-    this.#parts.accountBufferedBytes(bytes.length);
+    this.#options.accountBufferedBytes(bytes.length);
     this.#wakeReader();
   }
 
@@ -143,8 +143,8 @@ export class JsonResponses implements ResponseHandler {
   }
 
   #encode({ length }: Buffer, work: () => string): Promise<string> {
-    this.#parts.accountBufferedBytes(length);
-    return this.#parts.runOnTurnQueue(work).finally(() => this.#parts.accountBufferedBytes(-length));
+    this.#options.accountBufferedBytes(length);
+    return this.#options.runOnTurnQueue(work).finally(() => this.#options.accountBufferedBytes(-length));
   }
 
   /**
@@ -185,7 +185,7 @@ export class JsonResponses implements ResponseHandler {
     const bytes = await this.#peek(byteLength);
     this.#drop(byteLength);
     this.#bufferedBytes -= byteLength;
-    this.#parts.accountBufferedBytes(-byteLength);
+    this.#options.accountBufferedBytes(-byteLength);
     return bytes;
   }
 }

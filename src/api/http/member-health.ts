@@ -68,7 +68,7 @@ function standbyFields(standby: StandbyState): Pick<ServerHealth, "standby" | "t
   return isRecent || standby.awaitedRole ? { takenOver: standby } : {};
 }
 
-export function memberHealth(node: Node, health: () => ServerHealth, clock: Clock): HealthSource {
+export function memberHealthSource(node: Node, health: () => ServerHealth, clock: Clock): HealthSource {
   const read = async (endMs: number): Promise<string | null> => {
     for (; clock.nowMs() < endMs; await pause(clock, RETRY_MS)) {
       const { kind } = await node.read();

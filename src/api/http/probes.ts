@@ -74,7 +74,7 @@ const healthCounts = { success: 0, failures: 0 };
 const checkCounts = new Map<string, CheckCounts>();
 
 /** Returns the probe handlers, keyed by HTTP path. */
-export function probes(source: HealthSource): ReadonlyMap<string, ProbeHandler> {
+export function probeHandlersByPath(source: HealthSource): ReadonlyMap<string, ProbeHandler> {
   const { read, isBehind, isLearner } = source;
   const ready: Readonly<Record<string, Check>> = {
     data_corruption: (kinds) => (kinds.has("corrupt") ? "alarm activated: CORRUPT" : null),
@@ -87,7 +87,7 @@ export function probes(source: HealthSource): ReadonlyMap<string, ProbeHandler> 
       firstProblemText([...STALL_MESSAGES, ["diskFull", "the disk is full"]], kinds),
   };
   return new Map([
-    ["/health", (query) => health(source, query)],
+    ["/health", (query) => serveHealthProbe(source, query)],
     // /livez always passes, because a restart does not help a member that is waiting for its cluster.
     ...probeHandlersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
     ...probeHandlersOf("readyz", ready, source),
@@ -129,7 +129,7 @@ async function runChecks(
   return plainText(`${query.has("verbose") ? lines.join("") : ""}ok\n`);
 }
 
-async function health(source: HealthSource, query: URLSearchParams): Promise<Response> {
+async function serveHealthProbe(source: HealthSource, query: URLSearchParams): Promise<Response> {
   const reason = await unhealthyReason(source, query);
   healthCounts[reason === "" ? "success" : "failures"] += 1;
   return Response.json({ health: String(reason === ""), reason }, { status: reason === "" ? 200 : 503 });

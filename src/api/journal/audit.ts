@@ -68,7 +68,7 @@ export class Audit {
    * Records a failed login. `author` must omit the user name unless that user exists, because an unknown name may be a
    * password typed into the wrong field.
    */
-  loginFailed(author: ByteString): void {
+  recordFailedLogin(author: ByteString): void {
     const fields = authorFields(author);
     const text = `refused a login: ${fields.user === "" ? "unknown user" : "wrong password"}`;
     const first = this.#journal.storeOrCountRepeat(`login ${author}`, {

@@ -25,7 +25,7 @@ const ELECTION_CAUSES = {
 
 export type ElectionCause = keyof typeof ELECTION_CAUSES;
 
-export function causeText(cause: string): string {
+export function electionCauseText(cause: string): string {
   return ELECTION_CAUSES[cause as ElectionCause] ?? cause;
 }
 
@@ -36,7 +36,7 @@ export function electionText({
 }: Pick<JournalEvent, "term" | "cause" | "leaderlessMs">): string {
   const gap =
     leaderlessMs === undefined ? "" : `, after ${formatEventDuration(leaderlessMs)} without a leader`;
-  return `was elected in term ${term}${gap}: ${causeText(cause)}`;
+  return `was elected in term ${term}${gap}: ${electionCauseText(cause)}`;
 }
 
 const TIME_UNITS = [

@@ -7,7 +7,7 @@ import type { EventKind } from "../../base/observability/event-kinds.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { BLANK_EVENT, EventList, MAX_LIST_BYTES, decodeEvents, encodeEvent } from "./event-list.ts";
-import { RecordFile, type Records } from "./record-file.ts";
+import { RecordFile, type LoadedTextRecords } from "./record-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -33,7 +33,7 @@ export interface NewEvent extends Partial<Omit<JournalEvent, "member">> {
   readonly atMs?: number;
 }
 
-export interface JournalParts {
+export interface JournalOptions {
   readonly id: MemberId;
   readonly processId: string;
   readonly clock: Clock;
@@ -44,7 +44,7 @@ export interface JournalParts {
 export class Journal {
   /** Sends an event to the other members. */
   broadcastEvent: (event: JournalEvent) => void = () => {};
-  readonly #parts: JournalParts;
+  readonly #options: JournalOptions;
   #list = new EventList();
   #file: RecordFile | null = null;
   #lastEventNumber = 0;
@@ -53,14 +53,14 @@ export class Journal {
   readonly #unsavedSummaries = new Map<string, JournalEvent>();
   #saveTimer: Timer | null = null;
 
-  constructor(parts: JournalParts) {
-    this.#parts = parts;
+  constructor(parts: JournalOptions) {
+    this.#options = parts;
   }
 
   /** Loads the journal file and starts saving events to it. `onLoaded` receives the events from before this process started. */
   open(fs: FileSystem, path: string, onLoaded: (earlier: readonly JournalEvent[]) => void): void {
-    const { clock, log } = this.#parts;
-    const load = ({ records, isDamaged }: Records): void => {
+    const { clock, log } = this.#options;
+    const load = ({ records, isDamaged }: LoadedTextRecords): void => {
       const [earlier, recent] = [decodeEvents(records), this.#list.all()];
       this.#list = new EventList(earlier);
       for (const event of recent) this.#list.set(this.#list.get(event.id) ?? event);
@@ -101,8 +101,8 @@ export class Journal {
   }
 
   /** Stores an event without logging it or sending it to other members. */
-  storeLocally({ member = this.#parts.id, atMs, ...given }: NewEvent): JournalEvent {
-    const { processId, clock, timeOfDay } = this.#parts;
+  storeLocally({ member = this.#options.id, atMs, ...given }: NewEvent): JournalEvent {
+    const { processId, clock, timeOfDay } = this.#options;
     const agoMs = atMs === undefined ? 0 : clock.nowMs() - atMs;
     const event = {
       ...BLANK_EVENT,
@@ -121,7 +121,7 @@ export class Journal {
 
   log({ kind, member, text, user, address }: JournalEvent): void {
     const fields = { event: kind, ...(user !== "" && { user }), ...(address !== "" && { address }) };
-    this.#parts.log.info(member === undefined ? text : `member ${member} ${text}`, fields);
+    this.#options.log.info(member === undefined ? text : `member ${member} ${text}`, fields);
   }
 
   /** Stores an event, unless the journal already has a copy that is at least as complete. */
@@ -137,7 +137,7 @@ export class Journal {
    * event's repeat count and returns null.
    */
   storeOrCountRepeat(topic: string, given: NewEvent): JournalEvent | null {
-    const nowMs = Math.round(this.#parts.timeOfDay());
+    const nowMs = Math.round(this.#options.timeOfDay());
     const first = this.#list.get(this.#summaryIdByTopic.get(topic) ?? "");
     if (first === undefined || !isSummaryOpen(first, nowMs)) {
       if (this.#summaryIdByTopic.size >= MAX_SUMMARIES) this.#summaryIdByTopic.clear();
@@ -149,7 +149,7 @@ export class Journal {
     this.#list.set(summary);
     if (this.#file === null) return null;
     this.#unsavedSummaries.set(summary.id, summary);
-    this.#saveTimer ??= this.#parts.clock.setTimer(SUMMARY_SAVE_DELAY_MS, () => this.#saveSummaries());
+    this.#saveTimer ??= this.#options.clock.setTimer(SUMMARY_SAVE_DELAY_MS, () => this.#saveSummaries());
     return null;
   }
 

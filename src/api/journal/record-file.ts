@@ -15,14 +15,14 @@ const RETRY_MS = 2000;
 const CLOSE_TIMEOUT_MS = 500;
 const NEWLINE = 0x0a;
 
-export interface Records {
+export interface LoadedTextRecords {
   /** JSON texts, in the order in which they were written. */
   readonly records: readonly string[];
   /** Whether the file has corrupt records. A torn last line does not count. */
   readonly isDamaged: boolean;
 }
 
-export interface RecordFileParts {
+export interface RecordFileOptions {
   readonly fs: FileSystem;
   readonly clock: Clock;
   readonly path: string;
@@ -35,7 +35,7 @@ export interface RecordFileParts {
    * Called once with the file's records, before anything is written. If the read fails, it is retried, and the file is
    * not overwritten.
    */
-  readonly onLoaded: (found: Records) => void;
+  readonly onLoaded: (found: LoadedTextRecords) => void;
   /** Called when a read or write fails, but only once for consecutive failures. */
   readonly onFault: (why: string) => void;
   /** Returns the records to keep. */
@@ -43,7 +43,7 @@ export interface RecordFileParts {
 }
 
 export class RecordFile {
-  readonly #parts: RecordFileParts;
+  readonly #options: RecordFileOptions;
   /** The expected size of the file, or null until it is loaded. */
   #fileBytes: number | null = null;
   /** The records waiting to be appended, or null if the whole file must be rewritten. */
@@ -54,14 +54,14 @@ export class RecordFile {
   #lastError: string | null = null;
   #isClosed = false;
 
-  constructor(parts: RecordFileParts) {
-    this.#parts = parts;
+  constructor(parts: RecordFileOptions) {
+    this.#options = parts;
     this.#scheduleSave();
   }
 
   /** The reason why the file could not be loaded or saved, or null if there is no problem. */
   get fileError(): string | null {
-    return this.#lastError ?? (this.#fileBytes === null ? `${this.#parts.path} is not read yet` : null);
+    return this.#lastError ?? (this.#fileBytes === null ? `${this.#options.path} is not read yet` : null);
   }
 
   append(json: string): void {
@@ -69,7 +69,7 @@ export class RecordFile {
     const record = encodeTextRecord(json);
     this.#pendingRecords?.push(record);
     this.#unwrittenBytes += record.length;
-    if (this.#unwrittenBytes > this.#parts.maxBytes) this.#pendingRecords = null;
+    if (this.#unwrittenBytes > this.#options.maxBytes) this.#pendingRecords = null;
     if (this.#retryTimer === null) this.#scheduleSave();
   }
 
@@ -83,7 +83,7 @@ export class RecordFile {
     if (!this.#isClosed) this.#scheduleSave();
     this.#isClosed = true;
     const late = Promise.withResolvers<void>();
-    const timer = this.#parts.clock.setTimer(CLOSE_TIMEOUT_MS, late.resolve);
+    const timer = this.#options.clock.setTimer(CLOSE_TIMEOUT_MS, late.resolve);
     await Promise.race([this.#pendingSave, late.promise]);
     timer.cancel();
   }
@@ -95,7 +95,7 @@ export class RecordFile {
   }
 
   async #save(): Promise<void> {
-    const { clock, maxBytes, onFault } = this.#parts;
+    const { clock, maxBytes, onFault } = this.#options;
     try {
       if (this.#fileBytes === null) await this.#load();
       while (this.#pendingRecords?.length !== 0) {
@@ -116,14 +116,14 @@ export class RecordFile {
   }
 
   async #load(): Promise<void> {
-    const { fs, path, maxBytes, onLoaded } = this.#parts;
+    const { fs, path, maxBytes, onLoaded } = this.#options;
     const found = await readRecords(fs, path, maxBytes);
     this.#fileBytes = found.intactBytes;
     onLoaded(found);
   }
 
   async #append(records: readonly Buffer[]): Promise<void> {
-    const file = await this.#parts.fs.openAppend(this.#parts.path);
+    const file = await this.#options.fs.openAppend(this.#options.path);
     try {
       // An unexpected size means that the file is torn, damaged or deleted, so rewrite it.
       if (file.size !== this.#fileBytes) return void (this.#pendingRecords = null);
@@ -136,7 +136,7 @@ export class RecordFile {
   }
 
   async #rewrite(): Promise<void> {
-    const { fs, path, currentRecords } = this.#parts;
+    const { fs, path, currentRecords } = this.#options;
     const content = Buffer.concat(currentRecords().map(encodeTextRecord));
     this.#fileBytes = content.length;
     try {
@@ -157,7 +157,7 @@ export async function readRecords(
   fs: FileSystem,
   path: string,
   maxBytes: number,
-): Promise<Records & { readonly intactBytes: number }> {
+): Promise<LoadedTextRecords & { readonly intactBytes: number }> {
   const file = await fs.openRead(path);
   const content = await file?.read(0, Math.min(file.size, 2 * maxBytes)).finally(() => file.close());
   const bytes = Buffer.from(content ?? []);

@@ -25,7 +25,7 @@ export function mustUseV1RequestLimits({ machine, requestLimits }: EtcdContext):
 }
 
 /** Rejects `hashedPassword` at cluster version 1, because a 0.1 leader would ignore the field. */
-export function checkHashedPassword({ clusterInfo }: Pick<StateReader, "clusterInfo">): void {
+export function requireHashedPasswordSupport({ clusterInfo }: Pick<StateReader, "clusterInfo">): void {
   if (clusterInfo.version > FIRST_VERSION) return;
   throw new GrpcError(
     STATUS.failedPrecondition,
@@ -34,7 +34,7 @@ export function checkHashedPassword({ clusterInfo }: Pick<StateReader, "clusterI
 }
 
 /** Refuses a transaction that compares or scans too many keys. */
-export function checkComparisons(
+export function checkV1TransactionLimits(
   { store, clusterInfo }: Pick<StateReader, "store" | "clusterInfo">,
   transaction: TxnOperation,
 ): void {

@@ -9,7 +9,7 @@ import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-c
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { CallIds, formatCallIds } from "../../routing/call-ids.ts";
+import { CallIdAllocator, formatCallIds } from "../../routing/call-ids.ts";
 import type {
   Forward,
   ForwardReply,
@@ -18,20 +18,20 @@ import type {
   LeaderReply,
   NoReplyCause,
 } from "../../routing/leader-link.ts";
-import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
+import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
 import { createRouting, type Routing } from "../../routing/routing.ts";
-import type { RoutingParts } from "../../routing/write-routing.ts";
+import type { RoutingDependencies } from "../../routing/write-routing.ts";
 import type { OldLeader, OldLeaderReply } from "./old-leader.ts";
 
 type OldLeaderClient = Pick<OldLeader, "write" | "call" | "close">;
 
 /** Connects to a leader of release 0.1. Returns null if `id` is not a member. */
-type Connect = (id: MemberId) => OldLeaderClient | null;
+type OldLeaderConnector = (id: MemberId) => OldLeaderClient | null;
 
 interface TrackedWrite {
   readonly command: Command;
   readonly ids: RoutedCall;
-  readonly writer: Writer;
+  readonly writer: WriteCaller;
   refusal: GrpcError | null;
   isApplied: boolean;
 }
@@ -42,7 +42,7 @@ const NO_REFUSAL = { refusal: null, rightsIndex: 0, committed: null } as const;
  * Creates write routing that also works with a leader of release 0.1. If such a leader refuses a write, the write
  * rejects with its GrpcError.
  */
-export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Routing {
+export function routingWithOldLeaders(parts: RoutingDependencies, connect: OldLeaderConnector): Routing {
   const link = new OldLeaderLink(parts, connect);
   const { writes, leaderRequests, forwardHandler } = createRouting({ ...parts, link });
   const { node } = parts;
@@ -67,23 +67,23 @@ export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Ro
 class OldLeaderLink implements LeaderLink {
   /** The original caller of each leader request, keyed by the request's body. */
   readonly callerByRequestBody = new WeakMap<Buffer, CallSource>();
-  readonly #parts: RoutingParts;
-  readonly #connect: Connect;
-  readonly #retryIds: CallIds;
+  readonly #parts: RoutingDependencies;
+  readonly #connect: OldLeaderConnector;
+  readonly #retryIds: CallIdAllocator;
   /** The in-flight writes, keyed by their formatted retry ids. */
   readonly #writes = new Map<string, TrackedWrite>();
   #detectedOldLeader: { readonly term: Term; readonly leader: OldLeaderClient } | null = null;
 
-  constructor(parts: RoutingParts, connect: Connect) {
+  constructor(parts: RoutingDependencies, connect: OldLeaderConnector) {
     this.#parts = parts;
     this.#connect = connect;
     // These retry ids need a different session id than normal routing, which uses `routerId`. Because `routerId` is
     // random, `routerId + 1` is just as unlikely to collide with another process's id.
-    this.#retryIds = new CallIds(parts.routerId + 1);
+    this.#retryIds = new CallIdAllocator(parts.routerId + 1);
   }
 
   /** Assigns retry ids to a write, and routes it. `forward` later uses the ids to look up the write's original caller. */
-  async write(writes: Routing["writes"], command: Command, writer: Writer): Promise<WriteOutcome> {
+  async write(writes: Routing["writes"], command: Command, writer: WriteCaller): Promise<WriteOutcome> {
     const ids = command.routed ?? this.#retryIds.next();
     const key = formatCallIds(ids);
     const noted: TrackedWrite = { command, ids, writer, refusal: null, isApplied: false };

@@ -75,7 +75,7 @@ export class OldLeader {
     timeoutMs: number,
   ): Promise<OldLeaderReply> {
     if (METHODS.get(caller.header(":path") ?? "")?.isNative === true)
-      return this.#put(caller, command, ids, timeoutMs);
+      return this.#sendNativePut(caller, command, ids, timeoutMs);
     const request = etcdRequestOf(command);
     if (request === null) return "unseen";
     return this.call(caller, request, timeoutMs, [[ROUTED_CALL_HEADER, formatCallIds(ids)]]);
@@ -109,7 +109,12 @@ export class OldLeader {
     this.#nativeClient.close();
   }
 
-  #put(caller: CallSource, command: Command, routed: RoutedCall, timeoutMs: number): Promise<OldLeaderReply> {
+  #sendNativePut(
+    caller: CallSource,
+    command: Command,
+    routed: RoutedCall,
+    timeoutMs: number,
+  ): Promise<OldLeaderReply> {
     const { routerId, routerCall, pending: routerPending } = routed;
     const ids = { ...command.request, routerId, routerCall, routerPending };
     const credentials = this.#credentialsOf(caller);

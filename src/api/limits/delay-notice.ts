@@ -18,6 +18,6 @@ export function announceDelay(call: Pick<ServerCall, "sendHeaders">): void {
   call.sendHeaders([[DELAYED_HEADER, "1"]]);
 }
 
-export function isDelayed(headers: readonly HeaderField[]): boolean {
+export function hasDelayHeader(headers: readonly HeaderField[]): boolean {
   return headerValue(headers, DELAYED_HEADER) !== null;
 }

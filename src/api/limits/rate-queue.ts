@@ -51,12 +51,12 @@ const USAGE_WINDOW_SECONDS = 3;
  * A call's priority in a rate limit's queue: 2 for a range deletion, 1 for a key deletion, 0 otherwise. Deletions clean
  * up after a flood of writes, so they may skip the queue, using up to half of the allowed rate.
  */
-export type Priority = 0 | 1 | 2;
+export type RateQueuePriority = 0 | 1 | 2;
 
-export interface Waiter {
+export interface RateQueueWaiter {
   /** The number of tokens that the call costs. Null if the cost is the size of its response, which is not known yet. */
   readonly tokenCost: number | null;
-  readonly priority?: Priority | undefined;
+  readonly priority?: RateQueuePriority | undefined;
   readonly enqueuedAtMs: number;
   /** Called when the call is admitted, with the amount charged for it. */
   onAdmitted(spent: number): void;
@@ -84,9 +84,13 @@ export class RateQueue {
   #tokenBalance: number;
   #refilledAtMs: number;
   #pacedUntilMs = 0;
-  readonly #waiters = new Set<Waiter>();
+  readonly #waiters = new Set<RateQueueWaiter>();
   /** The entries of `#waiters`, indexed by priority. */
-  readonly #waitersByPriority = [new Set<Waiter>(), new Set<Waiter>(), new Set<Waiter>()] as const;
+  readonly #waitersByPriority = [
+    new Set<RateQueueWaiter>(),
+    new Set<RateQueueWaiter>(),
+    new Set<RateQueueWaiter>(),
+  ] as const;
   #nextPriorityAdmissionAtMs = -Infinity;
   /** The first waiting call of each other member. */
   readonly #remoteWaiters = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
@@ -94,7 +98,7 @@ export class RateQueue {
    * The admitted calls whose response size is still unknown. The value is the time at which the call stops counting
    * towards MAX_UNKNOWN_SIZE_CALLS.
    */
-  readonly #unknownSizeCalls = new Map<Waiter, number>();
+  readonly #unknownSizeCalls = new Map<RateQueueWaiter, number>();
   #lastResponseBytes: number | null = null;
   /** The tokens used in each recent second. */
   readonly #usageBySecond = new Map<number, number>();
@@ -134,12 +138,12 @@ export class RateQueue {
   }
 
   /** Returns whether the limit requires a new call to wait. The result can be true in a dry run too. */
-  wouldDelay(waiter: Waiter): boolean {
+  wouldDelay(waiter: RateQueueWaiter): boolean {
     return !this.#isLimitRemoved && (this.#waiters.size > 0 || this.#msUntilAdmission(waiter) > 0);
   }
 
   /** Returns how many calls wait with the same priority. */
-  queueLengthFor({ priority = 0 }: Waiter): number {
+  queueLengthFor({ priority = 0 }: RateQueueWaiter): number {
     return this.#waitersByPriority[priority].size;
   }
 
@@ -147,7 +151,7 @@ export class RateQueue {
    * Deducts a call's cost from the bucket, and returns that cost. If the cost depends on the size of the response, it
    * is estimated, and `recordResponseSize` must be called later.
    */
-  chargeCall(waiter: Waiter): number {
+  chargeCall(waiter: RateQueueWaiter): number {
     if (waiter.tokenCost === null)
       this.#unknownSizeCalls.set(waiter, this.#clock.nowMs() + UNKNOWN_SIZE_TIMEOUT_MS);
     const amount = waiter.tokenCost ?? this.#lastResponseBytes ?? 0;
@@ -156,19 +160,19 @@ export class RateQueue {
     return amount;
   }
 
-  add(waiter: Waiter): void {
+  add(waiter: RateQueueWaiter): void {
     this.#waiters.add(waiter);
     if (this.#waitersByPriority[waiter.priority ?? 0].add(waiter).size === 1) this.#scheduleAdmission(0);
     this.#onReportDue();
   }
 
-  remove(waiter: Waiter): void {
+  remove(waiter: RateQueueWaiter): void {
     this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
     if (this.#waiters.delete(waiter)) this.#scheduleAdmission(0);
   }
 
   /** Records the actual size of a response, or 0 if there was none. */
-  recordResponseSize(waiter: Waiter, bytes: number): void {
+  recordResponseSize(waiter: RateQueueWaiter, bytes: number): void {
     if (bytes > 0) this.#lastResponseBytes = bytes;
     if (this.#unknownSizeCalls.delete(waiter)) this.#scheduleAdmission(0);
   }
@@ -236,7 +240,7 @@ export class RateQueue {
    * Returns the next deletion that may skip the queue. Returns undefined if there is none, or if no other calls wait at
    * any member.
    */
-  #nextPriorityDeletion(nowMs: number): Waiter | undefined {
+  #nextPriorityDeletion(nowMs: number): RateQueueWaiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
     const isFlooded =
       this.#waiters.size > lane.size || this.#remoteWaiters.values().some(({ untilMs }) => untilMs > nowMs);
@@ -244,7 +248,7 @@ export class RateQueue {
   }
 
   /** Returns how many milliseconds the call at the head of the queue must still wait, assuming that nothing else changes. */
-  #msUntilAdmission({ tokenCost, enqueuedAtMs }: Waiter): number {
+  #msUntilAdmission({ tokenCost, enqueuedAtMs }: RateQueueWaiter): number {
     const nowMs = this.#clock.nowMs();
     this.#refillAndDeduct(0);
     const lackMs = this.#refillMsReservedForPeers(nowMs) - this.#tokenBalance / this.#tokensPerMs;

@@ -23,7 +23,7 @@ interface Peer {
   inFlightReportCount: number;
 }
 
-export interface ReportsParts {
+export interface RateUsageExchangeOptions {
   readonly clusterId: string;
   readonly id: number;
   readonly dialer: Dialer;
@@ -31,13 +31,13 @@ export interface ReportsParts {
   readonly otherMembers: () => readonly PeerAddress[];
 }
 
-export class RateReports {
-  readonly #parts: ReportsParts;
+export class RateUsageExchange {
+  readonly #parts: RateUsageExchangeOptions;
   /** The connections to the other members, by member id. */
   readonly #peers = new Map<number, Peer>();
   #isClosed = false;
 
-  constructor(parts: ReportsParts) {
+  constructor(parts: RateUsageExchangeOptions) {
     this.#parts = parts;
   }
 

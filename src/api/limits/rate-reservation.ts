@@ -1,13 +1,13 @@
 /** Acquires a call's tokens from each rate limit that applies to the call, one limit after another. */
 import type { Clock } from "../../base/clock.ts";
 import type { LimitTally } from "./limit-tally.ts";
-import type { RateQueue, Waiter } from "./rate-queue.ts";
+import type { RateQueue, RateQueueWaiter } from "./rate-queue.ts";
 
-export interface RateLimitCharge extends Pick<Waiter, "tokenCost" | "priority"> {
+export interface RateLimitCharge extends Pick<RateQueueWaiter, "tokenCost" | "priority"> {
   readonly queue: RateQueue;
 }
 
-interface QueuedCharge extends Waiter, RateLimitCharge {
+interface QueuedCharge extends RateQueueWaiter, RateLimitCharge {
   spentTokens: number;
 }
 

@@ -15,7 +15,7 @@ export interface RateUsageReport extends RateLimitUsage {
   readonly name: ByteString;
 }
 
-export interface RatesParts extends MemberIdAndClock {
+export interface MemberRateLimiterOptions extends MemberIdAndClock {
   readonly tally: Pick<LimitTally, "recordHit" | "logQueueOverflow">;
   /** Sends this member's rate limit usage to the other members. Delivery is not guaranteed. */
   readonly broadcastUsage: (uses: readonly RateUsageReport[]) => void;
@@ -34,13 +34,13 @@ function rateLimitId(limit: Limit, rate: Rate): ByteString {
 export class MemberRateLimiter {
   /** Whether no rate limit is configured. */
   isEmpty = true;
-  readonly #parts: RatesParts;
+  readonly #parts: MemberRateLimiterOptions;
   #limits: readonly Limit[] = [];
   #queuesByLimitId = new Map<ByteString, ScopedQueue>();
   #isReportDue = false;
   #reportedAtMs = -Infinity;
 
-  constructor(parts: RatesParts) {
+  constructor(parts: MemberRateLimiterOptions) {
     this.#parts = parts;
   }
 

@@ -5,7 +5,7 @@ import type { Rate } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
-import type { Priority } from "./rate-queue.ts";
+import type { RateQueuePriority } from "./rate-queue.ts";
 
 /** One read or one write. */
 export interface ChargedAccess {
@@ -23,7 +23,7 @@ export interface RequestCost {
    */
   readonly branches: readonly (readonly ChargedAccess[])[];
   /** The call's priority in the queues of write limits. */
-  readonly priority?: Priority;
+  readonly priority?: RateQueuePriority;
 }
 
 type Store = StateReader["store"];

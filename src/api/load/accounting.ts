@@ -50,8 +50,8 @@ export class Accounting {
   /** The tables of the current second, or null before its first call. */
   #currentSecondTables: LoadTables | null = null;
   #timer: Timer | null = null;
-  #callsBeforeSampling = MAX_UNSAMPLED_CALLS_PER_SECOND;
-  #failuresBeforeSampling = MAX_UNSAMPLED_CALLS_PER_SECOND;
+  #unsampledCallsLeft = MAX_UNSAMPLED_CALLS_PER_SECOND;
+  #unsampledFailuresLeft = MAX_UNSAMPLED_CALLS_PER_SECOND;
   #callsThisSecond = 0;
   #callsPerSample = DEFAULT_CALLS_PER_SAMPLE;
   #callsUntilSample = 1;
@@ -93,8 +93,8 @@ export class Accounting {
 
   #sampleCall(finished: FinishedCall): void {
     this.#callsThisSecond += 1;
-    if (this.#callsBeforeSampling > 0) this.#callsBeforeSampling -= 1;
-    else if (finished.hasFailed && this.#failuresBeforeSampling > 0) this.#failuresBeforeSampling -= 1;
+    if (this.#unsampledCallsLeft > 0) this.#unsampledCallsLeft -= 1;
+    else if (finished.hasFailed && this.#unsampledFailuresLeft > 0) this.#unsampledFailuresLeft -= 1;
     else if (
       finished.bytesIn + finished.bytesOut < ALWAYS_COUNTED_CALL_BYTES &&
       finished.call.record.yieldCount === 0
@@ -118,7 +118,7 @@ export class Accounting {
     const example = { method: rpc?.name ?? path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
     tables.addClient(finished.client(), example, load, times);
     for (const [prefix, share] of loadByPrefix(load, uses)) tables.prefixes.add(prefix, share, times);
-    if (this.#callsBeforeSampling === 0) tables.total.isEstimate = true;
+    if (this.#unsampledCallsLeft === 0) tables.total.isEstimate = true;
   }
 
   #beginSecond(): LoadTables {
@@ -148,8 +148,8 @@ export class Accounting {
     this.#callsPerSample = isBusy
       ? Math.ceil(this.#callsThisSecond / TARGET_SAMPLES_PER_SECOND)
       : DEFAULT_CALLS_PER_SAMPLE;
-    this.#callsBeforeSampling = isBusy ? 0 : MAX_UNSAMPLED_CALLS_PER_SECOND;
-    this.#failuresBeforeSampling = MAX_UNSAMPLED_CALLS_PER_SECOND;
+    this.#unsampledCallsLeft = isBusy ? 0 : MAX_UNSAMPLED_CALLS_PER_SECOND;
+    this.#unsampledFailuresLeft = MAX_UNSAMPLED_CALLS_PER_SECOND;
     this.#callsThisSecond = 0;
     this.#currentSecondTables = null;
     // Begin the next second now, so that its timer switches sampling off even if no call arrives.

@@ -12,7 +12,7 @@ import { methodPathsWhere, RPC } from "../../net/methods.ts";
 import { MAX_EAGER_ENCODE_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";
 import type { CallListener, FinishedCall } from "./finished-calls.ts";
-import { isSending, whenSent } from "./long-answers.ts";
+import { isSendingLargeResponse, onResponseSent } from "./long-answers.ts";
 import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 
 /** Methods that block by design, and are never logged as slow. Status waits for members that are down. */
@@ -59,14 +59,14 @@ export function createCallLogger(
     const hasKeys = finished.keyOperations().length > 0;
     if (!isLong) return logCall(times, mayBeSlow, hasKeys, () => callLogFields(finished));
     const description = callLogFields(finished);
-    whenSent(call, () => {
+    onResponseSent(call, () => {
       const sendMs = clock.nowMs() - endMs;
       logCall({ ...times, tookMs: elapsedMs + sendMs, sendMs }, mayBeSlow, hasKeys, () => description);
     });
   };
 
   return (finished) => {
-    const isLong = finished.bytesOut > MAX_EAGER_ENCODE_BYTES && isSending(finished.call);
+    const isLong = finished.bytesOut > MAX_EAGER_ENCODE_BYTES && isSendingLargeResponse(finished.call);
     if ((finished.elapsedMs >= leastMs || isLong) && finished.kind !== "events") examine(finished, isLong);
   };
 }

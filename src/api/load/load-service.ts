@@ -56,7 +56,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
         },
       } as const;
       return askMembers(request, (all) => {
-        const answers = all.map((answer) => rejectReplyForWrongTime(atMs, answer));
+        const answers = all.map((answer) => rejectIfTimeIgnored(atMs, answer));
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
           const reasons = answers.map(
             ({ id, error }) => `${memberName(own?.memberNames() ?? [], id)}: ${error}`,
@@ -90,7 +90,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
 }
 
 /** Turns a reply for the wrong time into an error. Release 0.3 ignores `atMs` and returns its current load. */
-function rejectReplyForWrongTime(
+function rejectIfTimeIgnored(
   atMs: number | undefined,
   answer: MemberAnswer<TopReply>,
 ): MemberAnswer<TopReply> {

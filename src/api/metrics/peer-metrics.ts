@@ -61,7 +61,7 @@ class PeerStats {
   /** The number of consecutive slow round trips. */
   consecutiveSlowRoundTrips = 0;
   /** Whether the last request was answered. */
-  isActive = false;
+  answeredLastRequest = false;
   /** The round-trip time of the last heartbeat, or null if there was none since this member became leader. */
   roundTripMs: number | null = null;
 }
@@ -130,10 +130,10 @@ export class PeerMetrics {
         transport.send(to, request, (reply) => {
           if (reply === null) {
             peer.failures += 1;
-            if (peer.isActive) peer.disconnections += 1;
+            if (peer.answeredLastRequest) peer.disconnections += 1;
             peer.sentSnapshots.end(false);
           } else if (isHeartbeat(request)) this.#recordRoundTrip(to, peer, this.#nowMs() - startMs);
-          peer.isActive = reply !== null;
+          peer.answeredLastRequest = reply !== null;
           settle(reply);
         });
       },
@@ -152,8 +152,10 @@ export class PeerMetrics {
   roundTrips({ role, configuration }: RaftStatus): readonly RoundTrip[] {
     if (role !== "leader") return [];
     return configuration.flatMap(({ id }) => {
-      const { isActive, roundTripMs } = this.#getOrCreatePeerStats(id);
-      return isActive && roundTripMs !== null ? [{ id, timeUs: Math.round(1000 * roundTripMs) }] : [];
+      const { answeredLastRequest, roundTripMs } = this.#getOrCreatePeerStats(id);
+      return answeredLastRequest && roundTripMs !== null
+        ? [{ id, timeUs: Math.round(1000 * roundTripMs) }]
+        : [];
     });
   }
 
@@ -171,7 +173,10 @@ export class PeerMetrics {
       .filter((other) => leaderId === id || leaderId === other)
       .map(
         (other) =>
-          [pair(other), Number(leaderId === other || this.#getOrCreatePeerStats(other).isActive)] as const,
+          [
+            pair(other),
+            Number(leaderId === other || this.#getOrCreatePeerStats(other).answeredLastRequest),
+          ] as const,
       );
     const isReceiving = this.#peers.values().some(({ receivedSnapshots }) => receivedSnapshots.isRunning);
     const bytes = (label: string, way: keyof Traffic) => [
@@ -213,11 +218,11 @@ export class PeerMetrics {
         "Requests to other servers that were not answered.",
         by("To", (peer) => peer.failures),
       ),
-      ...transferMetrics(
+      ...snapshotTransferMetrics(
         "etcd_network_snapshot_send",
         by("To", (peer) => peer.sentSnapshots),
       ),
-      ...transferMetrics(
+      ...snapshotTransferMetrics(
         "etcd_network_snapshot_receive",
         by("From", (peer) => peer.receivedSnapshots),
       ),
@@ -230,11 +235,14 @@ export class PeerMetrics {
   }
 
   #getOrCreatePeerStats(id: MemberId): PeerStats {
-    return this.#peers.getOrInsertComputed(id, newPeer);
+    return this.#peers.getOrInsertComputed(id, createPeerStats);
   }
 }
 
-function transferMetrics(name: string, all: readonly Sample<SnapshotTransferStats>[]): readonly Metric[] {
+function snapshotTransferMetrics(
+  name: string,
+  all: readonly Sample<SnapshotTransferStats>[],
+): readonly Metric[] {
   const each = <Value>(valueOf: (transfers: SnapshotTransferStats) => Value): readonly Sample<Value>[] =>
     all.map(([labels, transfers]) => [labels, valueOf(transfers)]);
   const complete = each(({ durations }) => durations.count);
@@ -249,7 +257,7 @@ function transferMetrics(name: string, all: readonly Sample<SnapshotTransferStat
   ];
 }
 
-const newPeer = (): PeerStats => new PeerStats();
+const createPeerStats = (): PeerStats => new PeerStats();
 
 /** Only heartbeats measure the network's round trip, because other requests also wait for the disk. */
 function isHeartbeat(request: PeerRequest): boolean {

@@ -13,7 +13,7 @@ import type { Command } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { NodeMeter } from "../../engine/node/node-parts.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
-import { isLogFile, isValueFile } from "../../engine/storage/server-files.ts";
+import { isLogFile, isSegmentFile } from "../../engine/storage/server-files.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 
 /** etcd's thresholds for a slow apply and a slow ReadIndex. */
@@ -54,8 +54,8 @@ export class WorkMetrics implements NodeMeter {
   /** When the running compaction started, or null if none is running. */
   #compactingSinceMs: number | null = null;
   #firstCompactionPauseMs = 0;
-  readonly #appliedDurations = new Map<string, Histogram>();
-  readonly #refusedDurations = new Map<string, Histogram>();
+  readonly #successfulApplyDurations = new Map<string, Histogram>();
+  readonly #failedApplyDurations = new Map<string, Histogram>();
   readonly #leaseTtls = new Histogram(LEASE_TTL_BUCKETS);
   #applyingSinceMs = 0;
   #slowApplies = 0;
@@ -68,7 +68,7 @@ export class WorkMetrics implements NodeMeter {
     const name = basename(path);
     if (isLogFile(name)) return this.#logWrites;
     if (name.endsWith(".part")) return this.#receivedSnapshots;
-    return isValueFile(name) ? this.#valueWrites : this.#snapshotWrites;
+    return isSegmentFile(name) ? this.#valueWrites : this.#snapshotWrites;
   }
 
   /** Returns a copy of the histogram of log fsync durations. */
@@ -82,7 +82,7 @@ export class WorkMetrics implements NodeMeter {
 
   applied(command: Command, result: ApplyResult): void {
     const durationMs = monotonicMs() - this.#applyingSinceMs;
-    const durations = result.kind === "refused" ? this.#refusedDurations : this.#appliedDurations;
+    const durations = result.kind === "refused" ? this.#failedApplyDurations : this.#successfulApplyDurations;
     const operation = declarationOf(command).metricLabel(command);
     durations.getOrInsertComputed(operation, newHistogram).observe(durationMs);
     this.onApplied?.(operation, durationMs);
@@ -121,8 +121,8 @@ export class WorkMetrics implements NodeMeter {
   }
 
   read(): readonly Metric[] {
-    const applies = [this.#appliedDurations, this.#refusedDurations].flatMap((durations) => {
-      const success = String(durations === this.#appliedDurations);
+    const applies = [this.#successfulApplyDurations, this.#failedApplyDurations].flatMap((durations) => {
+      const success = String(durations === this.#successfulApplyDurations);
       return Array.from(durations, ([op, value]) => [{ op, success, version: "v3" }, value] as const);
     });
     return [

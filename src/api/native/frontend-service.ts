@@ -6,11 +6,11 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 import { encodeText } from "../../base/text.ts";
 import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
-import { failedStartReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
+import { failedStartOrStopReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
 import type { Membership } from "../../leader-proxy/membership.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { type JournalHandlers, statusEvents } from "../journal/journal-service.ts";
-import type { CertificateWatch } from "../../net/certificate-watch.ts";
+import type { CertificateExpiryMonitor } from "../../net/certificate-watch.ts";
 import { expiringClientsHandler } from "./expiring-clients.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
@@ -63,7 +63,7 @@ export interface FrontEndServiceOptions {
   readonly servers: ServerManager;
   readonly version: string;
   /** The frontend's certificate monitor. A member omits it, and reports its certificates in its own status. */
-  readonly certificates?: Pick<CertificateWatch, "earliestExpiry">;
+  readonly certificates?: Pick<CertificateExpiryMonitor, "earliestExpiry">;
   /**
    * Rejects with GrpcError unless the caller may start and stop servers on this machine. Those operations can erase a
    * cluster.
@@ -122,7 +122,7 @@ async function catchAsReply(run: () => Promise<Partial<WireReply> | void>): Prom
   try {
     return { ...OK_REPLY, ...(await run()) };
   } catch (error) {
-    if (error instanceof RaftKvError) return failedStartReply(error);
+    if (error instanceof RaftKvError) return failedStartOrStopReply(error);
     throw error;
   }
 }

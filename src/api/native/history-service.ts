@@ -10,7 +10,7 @@ import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
 /** A requested time may be this far in the future, because the client's clock may be ahead of this member's. */
-const CLOCK_SLACK_MS = 1000;
+const MAX_CLOCK_SKEW_MS = 1000;
 
 export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly ServedMethod[] {
   const { machine, rights } = context;
@@ -22,7 +22,7 @@ export function historyService(context: EtcdContext, timeOfDay?: () => number): 
       const moment = yield* resolveRevisionTime(
         machine.store,
         query,
-        (timeOfDay?.() ?? Infinity) + CLOCK_SLACK_MS,
+        (timeOfDay?.() ?? Infinity) + MAX_CLOCK_SKEW_MS,
       );
       return "timeMs" in query && timeOfDay !== undefined ? { ...moment, clockMs: timeOfDay() } : moment;
     }),

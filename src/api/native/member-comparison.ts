@@ -20,7 +20,7 @@ import type { Comparison } from "../../net/wire/wire.ts";
  * Returns a job runner that limits the duty cycle to one third. After each job, the next one must wait twice that job's
  * duration.
  */
-export function throttle(clock: Clock): <T>(job: () => Promise<T>) => Promise<T> {
+export function createDutyCycleLimiter(clock: Clock): <T>(job: () => Promise<T>) => Promise<T> {
   let nextMs = -Infinity;
   return async (job) => {
     if (clock.nowMs() < nextMs) await pause(clock, nextMs - clock.nowMs());
@@ -35,7 +35,7 @@ export function comparisonHandler(
   clock: Clock,
   node: Node | null,
 ): () => Promise<Partial<Comparison>> {
-  const throttled = throttle(clock);
+  const throttled = createDutyCycleLimiter(clock);
   const compare = async (): Promise<Partial<Comparison>> => {
     // Skip the network in a one-member cluster, whose advertised peer URL may be unreachable.
     if (node?.status().configuration.length === 1 && (await node.read()).kind === "ready")

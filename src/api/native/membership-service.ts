@@ -10,7 +10,11 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { ADDRESS_SYNTAX_HINT, parseAddress } from "../../base/config/peers.ts";
 import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
-import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
+import {
+  reportedVersion,
+  programTooOldError,
+  INCARNATIONS_VERSION,
+} from "../../engine/kv/cluster-version.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
@@ -23,8 +27,8 @@ import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { invalid } from "../../base/received.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
-import type { Probe } from "../../net/probe.ts";
-import { commitChange } from "../configuration-change.ts";
+import type { MemberProbeResult } from "../../net/probe.ts";
+import { commitMembershipChange } from "../configuration-change.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
 import {
   changeRefusal,
@@ -49,7 +53,12 @@ export interface MembershipContext {
   readonly audit: Pick<Audit, "runWithAuthor">;
   /** The caller that requested the change, for the audit log. */
   readonly author: ByteString;
-  readonly probe: (address: string, id: MemberId, clusterId: string, timeoutMs: number) => Promise<Probe>;
+  readonly probe: (
+    address: string,
+    id: MemberId,
+    clusterId: string,
+    timeoutMs: number,
+  ) => Promise<MemberProbeResult>;
 }
 
 type MembershipReply = Promise<Partial<GenericResponse>>;
@@ -63,7 +72,7 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 /** The reply is sent this long before the caller's deadline. The margin is capped at a tenth of the call's timeout. */
 const DEADLINE_MARGIN_MS = 500;
 const PROBE_TIMEOUT_MS = 2000;
-const POLL_MS = 20;
+const PROMOTION_RETRY_MS = 20;
 
 export function membershipHandlers(
   context: Omit<MembershipContext, "author"> & { readonly rights: Pick<Authorizer, "authorOf"> },
@@ -99,7 +108,7 @@ async function changeMembership(
   call: CallContext,
 ): MembershipReply {
   checkId(wanted.id);
-  const outcome = await commitChange(context, wanted, replyDeadlineMs(context, call));
+  const outcome = await commitMembershipChange(context, wanted, replyDeadlineMs(context, call));
   return changeRefusal(wanted.id, outcome) ?? SUCCESS;
 }
 
@@ -127,7 +136,7 @@ async function addMember(
   const member = { id, address };
   const found = checkMemberCanBeAdded(context, member) ?? (await probeNewServer(context, member, deadlineMs));
   if ("error" in found) return found;
-  const outcome = await commitChange(context, { kind: "add", ...member, ...found }, deadlineMs);
+  const outcome = await commitMembershipChange(context, { kind: "add", ...member, ...found }, deadlineMs);
   const notAdded = changeRefusal(id, outcome);
   if (notAdded !== null) return notAdded;
   return nonVoter ? SUCCESS : promoteWhenCaughtUp(context, id, deadlineMs);
@@ -162,7 +171,7 @@ async function probeNewServer(
   const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
   const found = await probeServer(address, id, clusterId, timeoutMs);
   if (found.kind === "answered") {
-    const refusal = tooOldError(
+    const refusal = programTooOldError(
       node.clusterVersion,
       reportedVersion(found.status.supportedVersion),
       `server ${id}`,
@@ -184,20 +193,20 @@ async function promoteWhenCaughtUp(
 ): MembershipReply {
   const { clock } = context;
   for (;;) {
-    const outcome = await commitChange(context, { kind: "promote", id }, deadlineMs);
+    const outcome = await commitMembershipChange(context, { kind: "promote", id }, deadlineMs);
     // "Already a voter" counts as success, because a concurrent call may have promoted the server.
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "voter")) return SUCCESS;
     const isRemoved = outcome.kind === "refused" && outcome.why === "unknownMember";
     const isBehind = outcome.kind === "refused" && outcome.why === "notCaughtUp";
     const isUnchanged = outcome.kind === "refused" || outcome.kind === "diskFull";
-    if (!isUnchanged || isRemoved || clock.nowMs() + POLL_MS >= deadlineMs) {
+    if (!isUnchanged || isRemoved || clock.nowMs() + PROMOTION_RETRY_MS >= deadlineMs) {
       const why = isBehind ? "it has not caught up in time" : changeRefusal(id, outcome)?.error;
       return {
         error: `server ${id} was added as a non-voter, but not promoted: ${why}; promote it later (raftkv member promote ${id})`,
         code: isUnchanged ? "FAILED_PRECONDITION" : "UNKNOWN_OUTCOME",
       };
     }
-    await pause(clock, POLL_MS);
+    await pause(clock, PROMOTION_RETRY_MS);
   }
 }
 

@@ -31,7 +31,7 @@ export class OpenSnapshots {
   add(source: SnapshotSource): void {
     const name = snapshotKey(source.info);
     const known = this.#snapshotsByKey.get(name);
-    if (known !== undefined) close(source);
+    if (known !== undefined) closeIgnoringErrors(source);
     this.#markRecentlyUsed(name, known?.source ?? source);
     const [oldest] = this.#snapshotsByKey.keys();
     if (this.#snapshotsByKey.size > MAX_OPEN_SNAPSHOTS && oldest !== undefined) this.#closeAndRemove(oldest);
@@ -70,12 +70,12 @@ export class OpenSnapshots {
     if (open === undefined) return;
     this.#snapshotsByKey.delete(name);
     open.idleTimer.cancel();
-    close(open.source);
+    closeIgnoringErrors(open.source);
   }
 }
 
 /** Closes a snapshot once its pending reads have finished. Errors are ignored, because the file was only read. */
-function close(source: SnapshotSource): void {
+function closeIgnoringErrors(source: SnapshotSource): void {
   source.close().catch(() => {});
 }
 

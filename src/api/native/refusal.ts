@@ -56,7 +56,7 @@ export function readRefusal(outcome: Readiness): Refusal | null {
 export function putRefusal(outcome: CommandOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
-      if (outcome.result.kind !== "expired") return alarmRefusal(outcome.result);
+      if (outcome.result.kind !== "expired") return alarmOrStandbyRefusal(outcome.result);
       return {
         error: "outcome unknown: the retry came too late to tell whether the write has taken effect",
         code: "UNKNOWN_OUTCOME",
@@ -95,7 +95,7 @@ export const STANDBY_REFUSAL: Refusal = { error: STANDBY_ERROR_TEXT, code: "FAIL
  * Returns the client error if the state machine refused a put, and otherwise null. It refuses puts only during an alarm
  * or at a standby.
  */
-function alarmRefusal(result: Exclude<ApplyResult, { kind: "expired" }>): Refusal | null {
+function alarmOrStandbyRefusal(result: Exclude<ApplyResult, { kind: "expired" }>): Refusal | null {
   const why = result.kind === "refused" ? result.why : result.answer;
   if (typeof why !== "string") return null;
   if (why === "standby") return STANDBY_REFUSAL;

@@ -4,9 +4,9 @@ import { RaftKvError } from "../../base/errors.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { NO_SPACE_ALARM } from "../../engine/kv/cluster-info.ts";
 import { encodeLeaseItem } from "../../engine/kv/standby/items.ts";
-import { addsData, decodeStep, type StandbyStep } from "../../engine/kv/standby/standby-step.ts";
+import { addsData, decodeStandbyStep, type StandbyStep } from "../../engine/kv/standby/standby-step.ts";
 import { visitStepItems } from "../../engine/kv/standby/apply-step.ts";
-import { parseUsers } from "../../engine/kv/standby/users.ts";
+import { parseAuthStateJson } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
@@ -39,7 +39,7 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
     serveUnary(context, RPC.Standby.TakeStep, async (request, call) => {
       if (request.clusterId !== clusterId)
         throw new RaftKvError("failedPrecondition", "this is another cluster");
-      const step = decodeStep(new MessageCursor(request.step));
+      const step = decodeStandbyStep(new MessageCursor(request.step));
       await validateStandbyStep(context, step, call);
       if (addsData(step) && context.capacity.fitsQuota(step)) await disarmNoSpaceAlarms(context, call);
       await access.write(call, { kind: "standby", step });
@@ -92,7 +92,7 @@ async function validateStandbyStep(
 ): Promise<void> {
   const { machine, capacity, queue } = context;
   decodeStandbyNotes(step.notes);
-  if (step.users !== "" && !machine.auth.isEnabled && parseUsers(step.users)?.isEnabled)
+  if (step.users !== "" && !machine.auth.isEnabled && parseAuthStateJson(step.users)?.isEnabled)
     await context.checkPeers();
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;

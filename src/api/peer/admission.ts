@@ -6,7 +6,11 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
-import { INCARNATIONS_VERSION, reportedVersion, tooOldError } from "../../engine/kv/cluster-version.ts";
+import {
+  INCARNATIONS_VERSION,
+  reportedVersion,
+  programTooOldError,
+} from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -46,20 +50,20 @@ export async function admitJoiningServer(
   const address = peerAddressOf([peerUrl]);
   if (address === null || name === "") throw invalid("the name or the peer URL is not valid");
   const objection = (await context.joinRefusalReason(address)) ?? (await whyCannotJoin(context, address));
-  if (objection !== null) throw refusal(objection);
+  if (objection !== null) throw joinRefusedError(objection);
   await members.runExclusive(async () => {
     // Wait for a linearizable read, because a new leader knows which member ids are taken only after it has applied its
     // log.
     if ((await node.read()).kind !== "ready" || node.status().role !== "leader")
-      throw refusal("this member does not lead");
+      throw joinRefusedError("this member does not lead");
     const listed = members.list();
     if (listed.some((member) => member.address === address)) return;
     const namesake = listed.find((member) => member.name === Buffer.from(name).toString("latin1"));
     if (namesake !== undefined)
-      throw refusal(
+      throw joinRefusedError(
         `the cluster lists ${name} at ${namesake.address}: correct --initial-cluster, or run "etcdctl member update"`,
       );
-    if (listed.length >= MAX_MEMBERS) throw refusal(`a cluster has at most ${MAX_MEMBERS} members`);
+    if (listed.length >= MAX_MEMBERS) throw joinRefusedError(`a cluster has at most ${MAX_MEMBERS} members`);
     await addLearner(node, members.unusedId(), address, peerUrl);
   });
 }
@@ -76,7 +80,10 @@ async function whyCannotJoin(
   const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
   if (status instanceof RaftKvError) return `the leader cannot reach ${address}: ${status.message}`;
   if (status.waitingAt !== address) return `the leader reaches another server at ${address}`;
-  return tooOldError(node.clusterVersion, reportedVersion(status.supportedVersion), address)?.message ?? null;
+  return (
+    programTooOldError(node.clusterVersion, reportedVersion(status.supportedVersion), address)?.message ??
+    null
+  );
 }
 
 async function addLearner(node: Node, id: MemberId, address: string, peerUrl: string): Promise<void> {
@@ -88,11 +95,11 @@ async function addLearner(node: Node, id: MemberId, address: string, peerUrl: st
   };
   const change = { kind: "member", id, attributes } as const;
   const recorded = await node.execute({ kind: "clusterInfo", change, request: null, routed: null });
-  if (recorded.kind !== "done") throw refusal("the leader cannot commit the new member");
+  if (recorded.kind !== "done") throw joinRefusedError("the leader cannot commit the new member");
   const refused = changeRefusal(id, await node.changeConfiguration({ kind: "add", id, address }));
-  if (refused !== null) throw refusal(refused.error);
+  if (refused !== null) throw joinRefusedError(refused.error);
 }
 
-function refusal(why: string): RaftKvError {
+function joinRefusedError(why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", why);
 }

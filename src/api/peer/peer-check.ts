@@ -20,7 +20,7 @@ export const PEER_AUTH_HINT =
  * Rejects with GrpcError if one of the `members` would refuse this server's calls once authentication is enabled. With
  * `mustRespond`, also rejects if a voter is unreachable, because that voter may lack the shared secret.
  */
-export async function checkPeers(
+export async function requirePeersCanAuthenticate(
   authenticator: Authenticator,
   members: Configuration,
   addresses: Addresses,
@@ -47,7 +47,7 @@ export async function checkPeers(
  * Sends the Claim RPC, which tells the process at a member's address that it belongs to this cluster
  * (server/lifecycle/facts/callers.ts). Resolves to whether the process responded.
  */
-export async function notifyListedMember(
+export async function sendClaimToMember(
   { authenticator, addresses }: { readonly authenticator: Authenticator; readonly addresses: Addresses },
   clusterId: string,
   configuration: Configuration,

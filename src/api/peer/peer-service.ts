@@ -3,7 +3,11 @@ import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
-import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
+import {
+  reportedVersion,
+  programTooOldError,
+  INCARNATIONS_VERSION,
+} from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
   appendEntriesFromWire,
@@ -20,7 +24,7 @@ import { hasValidNameAndUrls, type Members } from "../members.ts";
 import { notLeader, leaderIdUnlessSelf, changeRefusal } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { admitJoiningServer, type AdmissionContext } from "./admission.ts";
-import { notifyListedMember } from "./peer-check.ts";
+import { sendClaimToMember } from "./peer-check.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -84,7 +88,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       const refusal =
         args.clusterId === ""
           ? null
-          : tooOldError(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
+          : programTooOldError(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
       if (refusal !== null) {
         context.onPeerVersionTooOld(call, refusal.message);
         return { error: refusal.message, code: "FAILED_PRECONDITION" };
@@ -211,8 +215,7 @@ async function requireMemberReachable(
 ): Promise<void> {
   const { configuration } = node.status();
   const member = memberOf(configuration, id);
-  if (member === null || (await notifyListedMember(caller, identity.clusterId, configuration, member)))
-    return;
+  if (member === null || (await sendClaimToMember(caller, identity.clusterId, configuration, member))) return;
   const address = caller.addresses.advertised(member);
   throw new RaftKvError(
     "failedPrecondition",

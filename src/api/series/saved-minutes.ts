@@ -11,7 +11,7 @@ import type { Logger } from "../../base/observability/logger.ts";
 import { MINUTE_MS } from "../../base/time.ts";
 import { raftCodecOf } from "../../net/wire/definition.ts";
 import type { SeriesPoint, TopReply } from "../../net/wire/wire.ts";
-import { RecordFile, type RecordFileParts, type Records } from "../journal/record-file.ts";
+import { RecordFile, type RecordFileOptions, type LoadedTextRecords } from "../journal/record-file.ts";
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
 import { SERIES_RETENTION_MS, intervalStartMs } from "./points.ts";
 
@@ -39,7 +39,7 @@ const ROW_LIMIT_CHOICES = [
   [0, 2],
 ] as const;
 
-export interface SavedMinutesParts extends Pick<RecordFileParts, "fs" | "clock" | "path"> {
+export interface SavedMinutesParts extends Pick<RecordFileOptions, "fs" | "clock" | "path"> {
   readonly log: Pick<Logger, "warn">;
 }
 
@@ -53,7 +53,7 @@ export class MinuteRecordStore {
   #minutes: MinuteRecord[] = [];
 
   constructor({ fs, clock, path, log }: SavedMinutesParts) {
-    const onLoaded = ({ records, isDamaged }: Records): void => {
+    const onLoaded = ({ records, isDamaged }: LoadedTextRecords): void => {
       const found = records.flatMap((json) => decodeMinute(json) ?? []);
       if (isDamaged || found.length < records.length)
         log.warn("some minutes of the series are lost", { path });

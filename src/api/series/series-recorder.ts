@@ -154,7 +154,7 @@ export class SeriesRecorder {
 function pointFromSampleDelta(start: Sample, end: Sample): SeriesPoint {
   const elapsedMs = Math.max(1, Math.round(end.monotonicMs - start.monotonicMs));
   const durationMs = Math.min(MAX_SAMPLE_DURATION_MS, elapsedMs);
-  const [latency, fsyncs] = [end.latency.since(start.latency), end.fsyncs.since(start.fsyncs)];
+  const [latency, fsyncs] = [end.latency.summarySince(start.latency), end.fsyncs.summarySince(start.fsyncs)];
   return {
     timeMs: start.timeMs,
     durationMs,

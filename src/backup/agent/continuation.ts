@@ -10,7 +10,7 @@ import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import { checkObjectAncestry, lastCommonIndex, hasForeignObjects } from "../archive/ancestry.ts";
 import { buildHistoryCatalogue, type HistoryCatalogue } from "../archive/catalogue.ts";
-import { lastKnownIndex, findOriginMarker } from "../archive/choice.ts";
+import { lastKnownCommittedIndex, findOriginMarker } from "../archive/choice.ts";
 import {
   historyFolder,
   markerFormat,
@@ -63,17 +63,17 @@ export async function findContinuation(
     if (await clusterContinuesHistory(history, member, sources)) return { history, origins: [] };
   // Ignore folders without any log entry or snapshot. Their agent has just started, or failed to store its first
   // snapshot.
-  const filled = histories.filter((each) => lastKnownIndex(each) > 0);
+  const filled = histories.filter((each) => lastKnownCommittedIndex(each) > 0);
   const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
   const origins = filled.map((other): Omit<OriginMarkerName, "timeMs"> => {
     const [parent, shared] = [historyFolder(other), lastCommonIndex(other, member)];
     const index = divergedFolders.has(parent)
       ? (waypoints.findLast((each) => each.index < shared)?.index ?? 0)
       : shared;
-    return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
+    return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownCommittedIndex(other) };
   });
   const followsLoad = own.every(
-    (each) => sampleChecksumAt(waypoints, lastKnownIndex(each) || 1) === BEFORE_FULL_COPY_CHECKSUM,
+    (each) => sampleChecksumAt(waypoints, lastKnownCommittedIndex(each) || 1) === BEFORE_FULL_COPY_CHECKSUM,
   );
   return { history: buildHistoryCatalogue(clusterId, [], { branch, notes: [] }), origins, followsLoad };
 }

@@ -14,7 +14,7 @@ import type { LogQueue } from "./log-queue.ts";
 import type { Source, Sources } from "./sources.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
-import { checksumAfter, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { lineageChecksumAfter, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import type { AppliedLineage } from "../archive/ancestry.ts";
 import { lineageField } from "../archive/layout.ts";
 import { readUpToDateState } from "./continuation.ts";
@@ -55,13 +55,13 @@ export class LogReader {
   /** The lineage with the highest applied index that any member has reported. */
   lineage: AppliedLineage = { appliedIndex: 0, waypoints: [] };
   /** The running checksum of all log entries before `queue.nextIndex`, or 0 if it is unknown. */
-  #checksum = 0;
+  #runningLogChecksum = 0;
   readonly #condition: ConditionVariable;
   readonly #sources: Sources;
   readonly #queue: LogQueue;
   readonly #clusterId: string;
   readonly #failures: FailureLog;
-  readonly #inFlight = new Set<Source>();
+  readonly #sourcesWithPendingRead = new Set<Source>();
   readonly #avoidedSinceMs = new WeakMap<Source, number>();
   /** The sources that no longer have the next entry. */
   readonly #compactedSources = new Set<Source>();
@@ -95,7 +95,7 @@ export class LogReader {
    */
   continueAt(index: LogIndex, checksum: number): void {
     this.#queue.continueAt(index);
-    this.#checksum = checksum;
+    this.#runningLogChecksum = checksum;
     this.#compactedSources.clear();
   }
 
@@ -160,15 +160,15 @@ export class LogReader {
    */
   async #hedgedRead(source: Source): Promise<{ readonly reply: LogReply | null }> {
     const outcome: { reply: LogReply | null } = { reply: null };
-    if (this.#inFlight.has(source)) return outcome;
-    this.#inFlight.add(source);
+    if (this.#sourcesWithPendingRead.has(source)) return outcome;
+    this.#sourcesWithPendingRead.add(source);
     void this.#read(source).then((reply) => {
       outcome.reply = reply;
-      this.#inFlight.delete(source);
+      this.#sourcesWithPendingRead.delete(source);
       this.#condition.notifyAll();
       return reply;
     });
-    await this.#condition.until(() => !this.#inFlight.has(source), HEDGE_AFTER_MS);
+    await this.#condition.until(() => !this.#sourcesWithPendingRead.has(source), HEDGE_AFTER_MS);
     return outcome;
   }
 
@@ -223,12 +223,15 @@ export class LogReader {
     this.lastReadAtMs = this.#condition.clock.nowMs();
     if (from === 0 || from !== queue.nextIndex || this.successor !== null) return;
     const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
-    const checksum = this.#checksum === 0 ? runningChecksum : entries.reduce(checksumAfter, this.#checksum);
+    const checksum =
+      this.#runningLogChecksum === 0
+        ? runningChecksum
+        : entries.reduce(lineageChecksumAfter, this.#runningLogChecksum);
     // Compare the checksum of the entries too. A VM that resumes from a memory snapshot can write different entries in
     // the same term, which the lineage samples do not reveal.
     this.hasChecksumMismatch = runningChecksum !== 0 && runningChecksum !== checksum;
     if (this.hasChecksumMismatch) return this.stopReading();
-    this.#checksum = checksum;
+    this.#runningLogChecksum = checksum;
     const trace = lineageField(keys, checksum, sampleChecksumAt(waypoints, from + entries.length - 1));
     this.#compactedSources.clear();
     if (reply.isCurrent && from + entries.length > reply.appliedIndex) {

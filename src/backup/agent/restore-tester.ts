@@ -42,7 +42,7 @@ export class RestoreTester {
   #isTestRequested = false;
   /** When an object was last seen to be altered or unreadable. */
   #invalidatedAtMs = -Infinity;
-  #failures = 0;
+  #consecutiveFailures = 0;
   #cooldownMs = 0;
 
   constructor(parts: TestRestoreParts, condition: ConditionVariable) {
@@ -89,19 +89,23 @@ export class RestoreTester {
       this.#isTestRequested = false;
       const startMs = condition.clock.nowMs();
       await this.#testRestore(base, startMs);
-      this.#failures = this.passedAtMs === startMs ? 0 : this.#failures + 1;
+      this.#consecutiveFailures = this.passedAtMs === startMs ? 0 : this.#consecutiveFailures + 1;
       // Store a new base snapshot only after 1, 2, 4, … failures. A new base does not always help, for example if the
       // agent may not read the archive.
-      if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
+      if (this.damage !== null && Number.isInteger(Math.log2(this.#consecutiveFailures)))
+        subject.replaceBase();
       condition.notifyAll();
       const { proveEveryMs } = this.#parts;
       this.#cooldownMs = COOLDOWN_TO_RUNTIME_RATIO * (condition.clock.nowMs() - startMs);
       const restMs = Math.min(proveEveryMs, this.#cooldownMs);
-      if (this.#failures === 0) await condition.until(() => this.needsRetest, restMs);
-      const retryMs = Math.max(restMs, Math.min(MAX_RETRY_DELAY_MS, FIRST_RETRY_MS * this.#failures));
+      if (this.#consecutiveFailures === 0) await condition.until(() => this.needsRetest, restMs);
+      const retryMs = Math.max(
+        restMs,
+        Math.min(MAX_RETRY_DELAY_MS, FIRST_RETRY_MS * this.#consecutiveFailures),
+      );
       await condition.until(
         () => this.#isTestRequested,
-        this.#failures === 0 ? proveEveryMs - restMs : retryMs,
+        this.#consecutiveFailures === 0 ? proveEveryMs - restMs : retryMs,
       );
     }
   }
@@ -111,7 +115,7 @@ export class RestoreTester {
     const before = this.fault;
     try {
       const damage = await runTestRestore(base);
-      if (this.damage === null && damage !== null) this.#failures = 0;
+      if (this.damage === null && damage !== null) this.#consecutiveFailures = 0;
       [this.damage, this.#runError] = [damage, null];
       if (damage === null) this.passedAtMs = startMs;
     } catch (error) {

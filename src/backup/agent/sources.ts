@@ -65,7 +65,7 @@ export class RemoteSources implements Sources {
   all: readonly Source[] = [];
   readonly #dialer: Dialer;
   readonly #user: AgentUser | null;
-  readonly #endpoints: Map<string, EndpointInfo>;
+  readonly #configuredEndpoints: Map<string, EndpointInfo>;
   /** The members' client addresses, by cluster id. They are kept even if the configured addresses stop answering. */
   readonly #addressesByCluster = new Map<string, ReadonlySet<string>>();
   /** The cluster whose log the agent reads. */
@@ -84,7 +84,9 @@ export class RemoteSources implements Sources {
   constructor(addresses: readonly string[], dialer: Dialer, user: AgentUser | null) {
     this.#dialer = dialer;
     this.#user = user;
-    this.#endpoints = new Map(addresses.map((address) => [address, { memberIds: [], clusterId: null }]));
+    this.#configuredEndpoints = new Map(
+      addresses.map((address) => [address, { memberIds: [], clusterId: null }]),
+    );
     this.#rebuildSources();
   }
 
@@ -92,7 +94,7 @@ export class RemoteSources implements Sources {
     const before = new Map(this.#addressesByCluster);
     const confirmed = new Map<string, ReadonlySet<string>>();
     const search = async (address: string): Promise<void> => {
-      if (this.#endpoints.has(address) && (await this.#isFrontend(address))) return;
+      if (this.#configuredEndpoints.has(address) && (await this.#probeForFrontend(address))) return;
       const reply = await this.#call(address, "ReadLog", {}, DISCOVERY_TIMEOUT_MS);
       const named = this.#learnMembers(address, reply);
       if (reply.isCurrent && named.size > 0)
@@ -101,7 +103,7 @@ export class RemoteSources implements Sources {
     await askAll(this.#addresses(), search);
     const wanted = new Set([
       this.#followedClusterId,
-      ...this.#endpoints.values().map(({ clusterId }) => clusterId),
+      ...this.#configuredEndpoints.values().map(({ clusterId }) => clusterId),
     ]);
     for (const [clusterId, known] of this.#addressesByCluster) {
       // Forget an address only if an up-to-date member no longer lists it, because a stale member list may be
@@ -117,17 +119,17 @@ export class RemoteSources implements Sources {
     for (const transport of this.#transports.values()) transport.close();
   }
 
-  async #isFrontend(address: string): Promise<boolean> {
+  async #probeForFrontend(address: string): Promise<boolean> {
     const { memberId, members, clusterId } = await this.#callOnNewConnection(
       address,
       nativeRpc("FrontEnd", "Status"),
     );
     // The Status call used a new connection and DNS lookup. If it reached another cluster, the cached connection is
     // stale.
-    const before = this.#endpoints.get(address)?.clusterId ?? this.#followedClusterId;
+    const before = this.#configuredEndpoints.get(address)?.clusterId ?? this.#followedClusterId;
     if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
-    this.#endpoints.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
+    this.#configuredEndpoints.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
     this.#rebuildSources();
     return true;
   }
@@ -138,7 +140,8 @@ export class RemoteSources implements Sources {
    */
   #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
     const known = this.#addressesByCluster.get(clusterId) ?? NO_ADDRESSES;
-    if (this.#endpoints.has(address)) this.#endpoints.set(address, { memberIds: [], clusterId });
+    if (this.#configuredEndpoints.has(address))
+      this.#configuredEndpoints.set(address, { memberIds: [], clusterId });
     else if (!known.has(address)) return NO_ADDRESSES;
     const scheme = this.#dialer.tls === null ? "http://" : "https://";
     const others = clientUrls.filter((url) => url.startsWith(scheme)).map((url) => url.slice(scheme.length));
@@ -150,7 +153,7 @@ export class RemoteSources implements Sources {
 
   #addresses(): ReadonlySet<string> {
     return new Set([
-      ...this.#endpoints.keys(),
+      ...this.#configuredEndpoints.keys(),
       ...this.#addressesByCluster.values().flatMap((members) => members),
     ]);
   }
@@ -171,7 +174,7 @@ export class RemoteSources implements Sources {
     const add = (address: string, to: MemberId | null): void => {
       const name = `${address} ${to}`;
       const source: Source = this.#sources.get(name) ?? {
-        isConfigured: this.#endpoints.has(address),
+        isConfigured: this.#configuredEndpoints.has(address),
         call: async (method, request, timeoutMs) => {
           if (method === "ReadLog")
             this.#followedClusterId = (request as Partial<BackupTarget>).clusterId || this.#followedClusterId;
@@ -186,17 +189,17 @@ export class RemoteSources implements Sources {
           )
             this.#disconnect(address);
           // Learn addresses from every reply, because a member can be replaced between two refreshes.
-          if (method === "ReadLog" && this.#endpoints.get(address)?.clusterId !== null)
+          if (method === "ReadLog" && this.#configuredEndpoints.get(address)?.clusterId !== null)
             this.#learnMembers(address, reply as LogReply);
           return reply;
         },
       };
       sources.set(name, source);
     };
-    for (const [address, { memberIds }] of this.#endpoints)
+    for (const [address, { memberIds }] of this.#configuredEndpoints)
       for (const id of memberIds.length === 0 ? [null] : memberIds) add(address, id);
     const addresses = this.#addresses();
-    for (const address of addresses) if (!this.#endpoints.has(address)) add(address, null);
+    for (const address of addresses) if (!this.#configuredEndpoints.has(address)) add(address, null);
     this.#sources = sources;
     this.all = [...sources.values()];
     for (const address of this.#transports.keys()) if (!addresses.has(address)) this.#disconnect(address);
@@ -223,7 +226,7 @@ export class RemoteSources implements Sources {
       this.#transportTo(address).send(
         nativeRpc("Backup", method),
         request,
-        this.#options(address, timeoutMs),
+        this.#buildCallOptions(address, timeoutMs),
       );
     try {
       return await callWithLoginRetry(send, this.#loginAt(address), (account) =>
@@ -250,10 +253,10 @@ export class RemoteSources implements Sources {
   /** Makes a call without arguments on a connection of its own. */
   async #callOnNewConnection<Response>(address: string, rpc: Rpc<object, Response>): Promise<Response> {
     using transport = this.#newTransport(address);
-    return await transport.send(rpc, {}, this.#options(address, DISCOVERY_TIMEOUT_MS));
+    return await transport.send(rpc, {}, this.#buildCallOptions(address, DISCOVERY_TIMEOUT_MS));
   }
 
-  #options(address: string, timeoutMs: number): GrpcCallOptions {
+  #buildCallOptions(address: string, timeoutMs: number): GrpcCallOptions {
     return {
       timeoutMs,
       metadata: this.#loginAt(address)?.credentials(this.#dialer.credentials)(address) ?? [],

@@ -20,7 +20,7 @@ import {
   chooseBaseSnapshot,
   spanCoversRestorePoint,
   lastSpanStartingBefore,
-  startTimeMs,
+  earliestRestorableTimeMs,
   type ArchivePoint,
 } from "./choice.ts";
 import { missingObjectsText, archivePositionText } from "./coverage-text.ts";
@@ -239,7 +239,9 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       return this.#restore(point);
     }
     const base = this.#intactCatalogue().spans.find((each) =>
-      point.kind === "time" ? startTimeMs(each) > point.timeMs : each.first.revision > point.revision,
+      point.kind === "time"
+        ? earliestRestorableTimeMs(each) > point.timeMs
+        : each.first.revision > point.revision,
     )?.bases[0];
     if (base === undefined) return this.#restore(point);
     if (current?.base === base) return current;

@@ -11,7 +11,7 @@ import { buildHistoryCatalogue, type HistoryCatalogue, type RestorableSpan } fro
 import {
   chooseBaseSnapshot,
   chooseCluster,
-  lastKnownIndex,
+  lastKnownCommittedIndex,
   restorePointText,
   spanCoversRestorePoint,
   lastSpanStartingBefore,
@@ -75,7 +75,7 @@ export async function openArchivedState(
     );
   }
   for (const parent of point === null && clusterId === null ? histories : [])
-    if ((findOriginMarker(cluster, parent)?.index || Infinity) < lastKnownIndex(parent))
+    if ((findOriginMarker(cluster, parent)?.index || Infinity) < lastKnownCommittedIndex(parent))
       warnings.push(
         `this cluster was restored or forced without the last entries of another one: ${coverageText(parent)}`,
       );
@@ -124,7 +124,11 @@ export function archiveEndsBeforeTime(
   { appliedPosition }: ArchiveReplay,
   endMs: number = appliedPosition.timeMs,
 ): boolean {
-  if (point.kind !== "time" || point.timeMs <= endMs || appliedPosition.index < lastKnownIndex(history))
+  if (
+    point.kind !== "time" ||
+    point.timeMs <= endMs ||
+    appliedPosition.index < lastKnownCommittedIndex(history)
+  )
     return false;
   return point.timeMs > knownIdleUntilMs(history, wallMs());
 }
@@ -180,7 +184,7 @@ async function replaySkippingDamage(
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
 ): Promise<ArchiveReplay> {
-  const point = asked ?? { kind: "entry", index: lastKnownIndex(cluster) };
+  const point = asked ?? { kind: "entry", index: lastKnownCommittedIndex(cluster) };
   for (let all = cluster; ;) {
     const intact = withoutDamagedObjects(all, damaged);
     const span = lastSpanStartingBefore(intact, point);

@@ -30,7 +30,7 @@ export function restorePointText(point: ArchivePoint): string {
 }
 
 /** Returns the highest committed index in the name of any object or idle marker. */
-export function lastKnownIndex({ objects, notes }: HistoryCatalogue): LogIndex {
+export function lastKnownCommittedIndex({ objects, notes }: HistoryCatalogue): LogIndex {
   return Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes));
 }
 
@@ -123,13 +123,13 @@ function supersedesHistory(
   const isEmpty = lastKeyCount(other) === 0 && !hasRevision(other, (each) => each > 1);
   const isSuccessor = parents.length > 0 || child.clusterId === other.clusterId;
   const isGivenUp = parents.includes(other) || (isSuccessor && isEmpty);
-  return lastKnownIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
+  return lastKnownCommittedIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
 }
 
 /** Returns whether the cluster archived in `history` is known to have kept running after `later` began. */
 function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue): boolean {
   const endIndex = findOriginMarker(later, history)?.parentIndex || Infinity;
-  return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
+  return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownCommittedIndex(history) > endIndex;
 }
 
 /**
@@ -294,7 +294,7 @@ function activityAt(history: HistoryCatalogue, timeMs: number): HistoryActivity 
 }
 
 /** Returns the earliest time that can be restored from a span; Infinity if it has no times. */
-export function startTimeMs({ first, bases, logs }: RestorableSpan): number {
+export function earliestRestorableTimeMs({ first, bases, logs }: RestorableSpan): number {
   if (first.timeMs > 0) return first.timeMs;
   const times = [...bases.map(({ timeMs }) => timeMs), ...logs.map(({ firstTimeMs }) => firstTimeMs)];
   return times.reduce((least, time) => (time > 0 ? Math.min(least, time) : least), Infinity);
@@ -306,7 +306,7 @@ export function lastSpanStartingBefore(
   point: ArchivePoint,
 ): RestorableSpan | null {
   const found = spans.findLast((span) => {
-    if (point.kind === "time") return startTimeMs(span) <= point.timeMs;
+    if (point.kind === "time") return earliestRestorableTimeMs(span) <= point.timeMs;
     return point.kind === "entry" ? span.first.index <= point.index : span.first.revision <= point.revision;
   });
   return found ?? null;
@@ -329,7 +329,7 @@ export function spanCoversRestorePoint(
     );
   // A time after the archive's last entry is accepted here. `archiveEndsBeforeTime` checks later that the cluster was idle
   // until then.
-  if (point.timeMs <= last.timeMs || last.index >= lastKnownIndex(all)) return true;
+  if (point.timeMs <= last.timeMs || last.index >= lastKnownCommittedIndex(all)) return true;
   return all.objects.some(
     (next) => next.kind === "log" && next.firstIndex === last.index + 1 && next.firstTimeMs > point.timeMs,
   );

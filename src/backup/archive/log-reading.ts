@@ -2,7 +2,7 @@ import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import { readLogObject, type ReadableStore } from "./archive-objects.ts";
 import type { LogObject } from "./catalogue.ts";
-import { checksumAfter } from "../../engine/kv/state/lineage.ts";
+import { lineageChecksumAfter } from "../../engine/kv/state/lineage.ts";
 
 /** The names of the objects that have proved unusable, each with a message that says why. */
 export type DamagedObjects = Map<string, string>;
@@ -65,7 +65,9 @@ export function logContinuesState(
   checksum: number = 0,
 ): boolean {
   if (checksum === 0 || log.trace === undefined) return true;
-  return entries.slice(index + 1 - log.firstIndex).reduce(checksumAfter, checksum) === log.trace.checksum;
+  return (
+    entries.slice(index + 1 - log.firstIndex).reduce(lineageChecksumAfter, checksum) === log.trace.checksum
+  );
 }
 
 /** Yields the fewest objects that continue the log after `index`. */

@@ -1,7 +1,7 @@
 /** Computes how far an archive covers the idle time after its last write, from the agents' idle markers (rule K3). */
 import { readCatalogue, type ReadableStore } from "./archive-objects.ts";
 import type { HistoryCatalogue } from "./catalogue.ts";
-import { lastKnownIndex } from "./choice.ts";
+import { lastKnownCommittedIndex } from "./choice.ts";
 
 /** Buckets are listed less often than directories, because a listing is billed like an upload. */
 const BUCKET_LIST_INTERVAL_MS = 30_000;
@@ -17,7 +17,7 @@ export function listingIntervalMs(location: string): number {
 
 /** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */
 export function knownIdleUntilMs(history: HistoryCatalogue, nowMs: number): number {
-  const lastIndex = lastKnownIndex(history);
+  const lastIndex = lastKnownCommittedIndex(history);
   // An agent with a fast clock must not extend the result. So ignore markers from the future, and cap each marker's
   // time at the modification time that the storage reports.
   return history.notes

@@ -1,7 +1,7 @@
 /** Runs the state machine of a member over a base and the entries after it. */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import { reportLongWork } from "../../base/long-work.ts";
-import { tooOldError } from "../../engine/kv/cluster-version.ts";
+import { programTooOldError } from "../../engine/kv/cluster-version.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
@@ -52,8 +52,8 @@ export class ArchiveReplay implements AsyncDisposable {
   hashVerifiedIndex = 0;
   readonly #readContext: ArchiveReadContext;
   /** The scratch file for the values of replayed entries. */
-  readonly #file: ScratchFile;
-  readonly #files: AsyncDisposable;
+  readonly #sharedScratchFile: ScratchFile;
+  readonly #scratchFileCleanup: AsyncDisposable;
   #term: Term;
   #configuration: Configuration;
   /**
@@ -75,8 +75,8 @@ export class ArchiveReplay implements AsyncDisposable {
   ) {
     this.#readContext = readContext;
     this.base = base;
-    this.#file = file;
-    this.#files = files;
+    this.#sharedScratchFile = file;
+    this.#scratchFileCleanup = files;
     this.#term = content.info.position.term;
     this.#configuration = content.configuration;
     this.baseCompactedRevision = content.state.store.compactedRevision;
@@ -163,7 +163,7 @@ export class ArchiveReplay implements AsyncDisposable {
         );
         if (this.#hasReachedRestorePoint(point)) return true;
       }
-      this.#file.spill(machine.store.segments);
+      this.#sharedScratchFile.spill(machine.store.segments);
       reportProgress(this.#readContext, `applying the log: revision ${machine.revision}`);
     }
     return false;
@@ -208,7 +208,7 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#files[Symbol.asyncDispose]();
+    await this.#scratchFileCleanup[Symbol.asyncDispose]();
   }
 
   #hasReachedRestorePoint(point: ArchivePoint): boolean {
@@ -224,7 +224,7 @@ export class ArchiveReplay implements AsyncDisposable {
     const { machine } = this;
     const { isStandby } = machine.clusterInfo;
     for (let result = machine.begin(index, command); result === null; result = machine.resume())
-      this.#file.spill((machine.nextStore ?? machine.store).segments);
+      this.#sharedScratchFile.spill((machine.nextStore ?? machine.store).segments);
     if (isStandby && !machine.clusterInfo.isStandby)
       this.#takeoverRevisions = [this.#revisionBeforeLastEntry, machine.revision];
   }
@@ -239,7 +239,7 @@ export class ArchiveReplay implements AsyncDisposable {
     if (payload.kind === "configuration") this.#configuration = payload.configuration;
     // Stop at an unsupported cluster version, because this release could misread the entries after it.
     const unsupported =
-      command?.kind === "clusterInfo" ? tooOldError(this.machine.clusterInfo.version) : null;
+      command?.kind === "clusterInfo" ? programTooOldError(this.machine.clusterInfo.version) : null;
     if (unsupported !== null) throw unusableFileError(this.#readContext.store.location, unsupported.message);
   }
 }

@@ -25,7 +25,7 @@ type MinAgePredicate = (object: ArchiveObject, ageMs: number) => boolean;
 
 export interface AgePredicates {
   readonly isPastRetention: (object: ArchiveObject) => boolean;
-  readonly isStoredAtLeast: MinAgePredicate;
+  readonly hasBeenStoredFor: MinAgePredicate;
 }
 
 export class ObjectAges {
@@ -96,7 +96,7 @@ export class ObjectAges {
     );
     for (const each of all) if (heldMs(each.name) >= keepMs) outlived.add(each);
     return {
-      isStoredAtLeast: isStoredFor,
+      hasBeenStoredFor: isStoredFor,
       isPastRetention: (each) =>
         outlived.has(each) && isStoredFor(each, keepMs) && isCommittedFor(each, keepMs),
     };

@@ -22,7 +22,7 @@ import { markForksDamaged } from "../archive/forks.ts";
 
 /** How long small log objects are kept after they were merged, for readers that listed the archive before the merge. */
 const DELETE_AFTER_MERGE_MS = 10 * 60_000;
-const DELETES_AT_ONCE = 8;
+const MAX_CONCURRENT_DELETES = 8;
 /** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
 const MAX_CONSECUTIVE_DELETE_FAILURES = 64;
 
@@ -78,7 +78,7 @@ export class ArchiveMaintenance {
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
-    const { isPastRetention, isStoredAtLeast } = this.#ages.beginRound(own, [own, ...others], writtenMs);
+    const { isPastRetention, hasBeenStoredFor } = this.#ages.beginRound(own, [own, ...others], writtenMs);
 
     const { checks } = this.#mergeContext;
     [checks.failure, this.#consecutiveDeleteFailures] = [null, 0];
@@ -97,7 +97,7 @@ export class ArchiveMaintenance {
 
     const rest = { ...own, objects: own.objects.filter((each) => !expired.has(each)) };
     const isSettled = (each: ArchiveObject): boolean =>
-      isStoredAtLeast(each, Math.min(DELETE_AFTER_MERGE_MS, keepMs));
+      hasBeenStoredFor(each, Math.min(DELETE_AFTER_MERGE_MS, keepMs));
     for await (const group of redundantLogObjects(checks, rest, isSettled))
       if (!(await this.#delete(group)) && this.#consecutiveDeleteFailures >= MAX_CONSECUTIVE_DELETE_FAILURES)
         break;
@@ -135,9 +135,9 @@ export class ArchiveMaintenance {
     for (
       let at = 0;
       at < objects.length && this.#consecutiveDeleteFailures < MAX_CONSECUTIVE_DELETE_FAILURES;
-      at += DELETES_AT_ONCE
+      at += MAX_CONCURRENT_DELETES
     )
-      await Promise.all(objects.slice(at, at + DELETES_AT_ONCE).map(remove));
+      await Promise.all(objects.slice(at, at + MAX_CONCURRENT_DELETES).map(remove));
     return deleted === objects.length;
   }
 }

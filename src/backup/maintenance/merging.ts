@@ -22,7 +22,7 @@ const MERGE_BELOW_BYTES = 2 * 1024 * 1024;
 /** The size limit of a merged object's entries. It is low because encoding them blocks the agent. */
 const MAX_MERGED_BYTES = LOG_OBJECT_BYTES / 2;
 const MIN_OBJECTS_PER_MERGE = 8;
-const READS_AT_ONCE = 4;
+const MAX_CONCURRENT_READS = 4;
 
 export interface MergeContext {
   readonly store: ObjectStore;
@@ -38,8 +38,8 @@ export interface MergeContext {
 export async function mergeLogs(merging: MergeContext, cluster: HistoryCatalogue): Promise<void> {
   for (const run of sequencesToMerge(merging, cluster)) {
     let merged = new MergedLog();
-    for (let at = 0; at < run.length; at += READS_AT_ONCE) {
-      const logs = run.slice(at, at + READS_AT_ONCE);
+    for (let at = 0; at < run.length; at += MAX_CONCURRENT_READS) {
+      const logs = run.slice(at, at + MAX_CONCURRENT_READS);
       const contents = await Promise.all(logs.map((log) => merging.checks.tryReadEntries(log)));
       for (const [n, log] of logs.entries()) {
         const entries = contents[n] ?? null;

@@ -28,7 +28,7 @@ const READ_BYTES = 1024 * 1024;
  * still running, that `put` fails.
  */
 const DRAFT_ABANDONED_AFTER_MS = 3_600_000;
-const SWEEP_EVERY_MS = 600_000;
+const DRAFT_CLEANUP_INTERVAL_MS = 600_000;
 
 /** Matches a cluster's folder in the archive, and the paths inside it, if the cluster has a generated id. */
 const HISTORY_PATH_PATTERN = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
@@ -51,9 +51,9 @@ export class DirectoryStore implements ObjectStore {
   readonly #fs: FileSystem;
   readonly #root: string;
   readonly #draftsDirectory: string;
-  #mounts: MountGuard;
+  #mountGuard: MountGuard;
   #acceptedVolumeGeneration = 0;
-  #nextSweepMs = 0;
+  #nextDraftCleanupMs = 0;
   /** The last directory that was written to. Its parents are synced. */
   #lastSyncedDirectory = "";
 
@@ -63,7 +63,7 @@ export class DirectoryStore implements ObjectStore {
     this.#fs = fs;
     this.#root = resolve(directory);
     this.#draftsDirectory = join(this.#root, ".drafts");
-    this.#mounts = new MountGuard(this.#root, mountTable);
+    this.#mountGuard = new MountGuard(this.#root, mountTable);
   }
 
   /**
@@ -71,16 +71,16 @@ export class DirectoryStore implements ObjectStore {
    * record the volume too.
    */
   recordMountedVolume(): Promise<void> {
-    return this.#withStoreErrors("open", "", () => this.#mounts.check());
+    return this.#withStoreErrors("open", "", () => this.#mountGuard.check());
   }
 
   acceptVolume(): void {
-    this.#acceptedVolumeGeneration = this.#mounts.volumeGeneration;
+    this.#acceptedVolumeGeneration = this.#mountGuard.volumeGeneration;
   }
 
   newHandle(): DirectoryStore {
     const handle = new DirectoryStore(this.#fs, this.location);
-    handle.#mounts = this.#mounts;
+    handle.#mountGuard = this.#mountGuard;
     return handle;
   }
 
@@ -100,7 +100,7 @@ export class DirectoryStore implements ObjectStore {
       await this.#withMountCheck("write", name, () => this.#publish(draftPath, path));
     } catch (error) {
       await draft?.abandon().catch(() => {});
-      await this.#withStoreErrors("write", name, () => this.#mounts.check());
+      await this.#withStoreErrors("write", name, () => this.#mountGuard.check());
       throw error;
     } finally {
       openDrafts.delete(draftName);
@@ -169,8 +169,8 @@ export class DirectoryStore implements ObjectStore {
   async #prepareDrafts(): Promise<void> {
     const created = await mkdir(this.#draftsDirectory, { recursive: true, mode: 0o700 });
     if (created !== undefined) await this.#syncParents(this.#draftsDirectory, dirname(created));
-    if (performance.now() < this.#nextSweepMs) return;
-    this.#nextSweepMs = performance.now() + SWEEP_EVERY_MS;
+    if (performance.now() < this.#nextDraftCleanupMs) return;
+    this.#nextDraftCleanupMs = performance.now() + DRAFT_CLEANUP_INTERVAL_MS;
     for (const name of await readdir(this.#draftsDirectory)) {
       const path = join(this.#draftsDirectory, name);
       const file = await stat(path).catch(nullIfAbsent);
@@ -208,11 +208,11 @@ export class DirectoryStore implements ObjectStore {
   /** Runs `action` between two mount checks. After an unmount, the empty mount point would look like missing objects. */
   #withMountCheck<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#withStoreErrors(verb, name, async () => {
-      await this.#mounts.check();
-      if (this.#mounts.volumeGeneration !== this.#acceptedVolumeGeneration && name !== "")
+      await this.#mountGuard.check();
+      if (this.#mountGuard.volumeGeneration !== this.#acceptedVolumeGeneration && name !== "")
         throw new ReplacedArchive(this);
       const result = await action();
-      await this.#mounts.check();
+      await this.#mountGuard.check();
       return result;
     });
   }

@@ -21,7 +21,7 @@ const MAX_KEYS = 20;
 const NONCE_BYTES = 16;
 const CHUNK_BYTES = 64 * 1024;
 const TAG_BYTES = 16;
-const CHUNKS_AT_ONCE = 16;
+const MAX_CONCURRENT_CHUNKS = 16;
 const CIPHER = "ChaCha20-Poly1305";
 
 /** An object is encrypted, and its key was not given. */
@@ -221,7 +221,7 @@ async function* cipherPayload(
   const chunkBytes = operation === "encrypt" ? CHUNK_BYTES : CHUNK_BYTES + TAG_BYTES;
   for (let count = 0, isLast = false; !isLast;) {
     const inputs: { readonly iv: Buffer<ArrayBuffer>; readonly chunk: Buffer }[] = [];
-    for (; !isLast && inputs.length < CHUNKS_AT_ONCE; count += 1) {
+    for (; !isLast && inputs.length < MAX_CONCURRENT_CHUNKS; count += 1) {
       const chunk = await reader.read(chunkBytes);
       isLast = await reader.isAtEnd();
       const iv = Buffer.alloc(12);

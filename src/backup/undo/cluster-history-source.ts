@@ -37,19 +37,19 @@ const PAGE_GROWTH_FACTOR = 8;
 export class ClusterHistorySource implements HistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
-  readonly #history: HistoryCalls;
+  readonly #historyClient: HistoryCalls;
   readonly #sizeLimitedClient: Pick<EtcdClient, "call">;
 
   /** `pager` is the client for Range calls of more than one key. It must refuse responses above MAX_PAGE_BYTES. */
   constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls, pager: Pick<EtcdClient, "call"> = etcd) {
     this.#sizeLimitedClient = pager;
     this.#etcd = etcd;
-    this.#history = history;
+    this.#historyClient = history;
   }
 
   async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
     try {
-      return await this.#history.moment(query);
+      return await this.#historyClient.moment(query);
     } catch (error) {
       if (!isUnimplemented(error) || !("revision" in query)) throw error;
       // Older servers lack the Moment RPC, which maps between revisions and times. Only check that the revision is not
@@ -110,7 +110,7 @@ export class ClusterHistorySource implements HistorySource {
   async *changes(query: ChangesQuery): AsyncGenerator<ChangeBatch> {
     let cursor = "";
     do {
-      const page = await this.#history.changes({ ...query, cursor }).catch((error: unknown) => {
+      const page = await this.#historyClient.changes({ ...query, cursor }).catch((error: unknown) => {
         throw withCompactionAdvice(error);
       });
       yield page;

@@ -11,7 +11,7 @@ import type { UndoStep } from "./undo-step.ts";
  * change history.
  */
 export class LaterDeletions {
-  readonly #keys = new Set<ByteString>();
+  readonly #deletedKeys = new Set<ByteString>();
   /** The revisions that the undo itself wrote. Their deletions are skipped to save memory. */
   readonly #undoRevisions: ReadonlySet<Revision>;
   /**
@@ -38,7 +38,7 @@ export class LaterDeletions {
   }
 
   has(key: ByteString): boolean {
-    return this.#keys.has(key);
+    return this.#deletedKeys.has(key);
   }
 
   /** Reads the deletions up to the newest revision of `past`, skipping revisions that are compacted. */
@@ -52,7 +52,7 @@ export class LaterDeletions {
         for await (const { changes } of past.changes({ range, firstRevision, lastRevision })) {
           for (const { key, revision, isDeletion } of changes)
             if (isDeletion && revision >= firstRevision && !this.#undoRevisions.has(revision))
-              this.#keys.add(key);
+              this.#deletedKeys.add(key);
         }
         break;
       } catch (error) {

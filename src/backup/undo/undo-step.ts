@@ -76,7 +76,7 @@ export async function* diffKeysIntoUndoSteps(
     if (wanted.needsPage) await wanted.load();
     const key = peekLowerKey(present, wanted)?.key;
     if (key === undefined) break;
-    const [now, then] = [present.take(key), wanted.take(key)];
+    const [now, then] = [present.takeIfKey(key), wanted.takeIfKey(key)];
     const step = {
       key,
       value: then?.value ?? null,

@@ -41,7 +41,7 @@ export class UndoTally {
   /** The longest common prefix of the written keys; null if no key is written. */
   commonPrefix: ByteString | null = null;
 
-  get writes(): number {
+  get writeCount(): number {
     return this.counts.put + this.counts.delete;
   }
 

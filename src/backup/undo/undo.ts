@@ -50,7 +50,7 @@ export interface UndoContext {
 }
 
 const MAX_IN_FLIGHT = 8;
-const MAX_KNOWN_LEASES = 10_000;
+const MAX_CACHED_LEASES = 10_000;
 const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["unavailable", "unknownOutcome", "overloaded"]);
 
 export class UndoOperation {
@@ -218,7 +218,7 @@ export class UndoOperation {
   #isLeaseAlive(lease: LeaseId): Promise<boolean> {
     const known = this.#leaseLivenessCache.get(lease);
     if (known !== undefined) return known;
-    if (this.#leaseLivenessCache.size >= MAX_KNOWN_LEASES) this.#leaseLivenessCache.clear();
+    if (this.#leaseLivenessCache.size >= MAX_CACHED_LEASES) this.#leaseLivenessCache.clear();
     const asked = this.#context.cluster.leaseTtl(lease, 0).then((ttl) => ttl !== null);
     asked.catch(() => this.#leaseLivenessCache.delete(lease));
     this.#leaseLivenessCache.set(lease, asked);

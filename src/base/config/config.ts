@@ -4,7 +4,7 @@ import { isIPv6 } from "node:net";
 import { describeError, errnoOf, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
-import { badSetting, findSetting, readIni, type IniSetting } from "./ini-file.ts";
+import { badSetting, findSetting, parseIniText, type IniSetting } from "./ini-file.ts";
 import { legacyTimingFallbacks } from "./legacy/old-times.ts";
 import { retentionOf, type AutoCompactionRetention } from "./retention.ts";
 import { parseIniSettings, SETTINGS, type SettingValues } from "./settings.ts";
@@ -99,7 +99,7 @@ const PENDING_WRITE_OVERHEAD_BYTES = 1024;
  * @throws RaftKvError "io" if the file cannot be read, or "invalidArgument" if it is invalid.
  */
 export async function loadConfig(path: string | null): Promise<Config> {
-  return parseConfig(await readText(path), path ?? DEFAULT_PATH);
+  return parseConfig(await readConfigFile(path), path ?? DEFAULT_PATH);
 }
 
 /**
@@ -110,12 +110,12 @@ export async function loadConfig(path: string | null): Promise<Config> {
  * wrong cluster.
  */
 export async function loadFrontendPort(): Promise<number> {
-  const sections = (await readText(null).catch(() => "")).split(/^(?=[ \t]*\[)/m);
+  const sections = (await readConfigFile(null).catch(() => "")).split(/^(?=[ \t]*\[)/m);
   const text = sections.filter((section) => /^\s*\[\s*FrontEnd\s*\]/i.test(section)).join("");
-  return parseIniSettings(readIni(text, DEFAULT_PATH), DEFAULT_PATH).FrontEnd.port;
+  return parseIniSettings(parseIniText(text, DEFAULT_PATH), DEFAULT_PATH).FrontEnd.port;
 }
 
-async function readText(path: string | null): Promise<string> {
+async function readConfigFile(path: string | null): Promise<string> {
   const name = path ?? DEFAULT_PATH;
   let bytes: Uint8Array;
   try {
@@ -139,7 +139,7 @@ export function defaultConfig(): Config {
  * @throws RaftKvError "invalidArgument": one line with the file, section, key, value and what was expected.
  */
 export function parseConfig(text: string, path: string): Config {
-  const iniSettings = readIni(text, path);
+  const iniSettings = parseIniText(text, path);
   const values = parseIniSettings(iniSettings, path);
   checkPorts(values, iniSettings, path);
   return configFromSettings(

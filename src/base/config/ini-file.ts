@@ -30,7 +30,7 @@ const MAX_ERROR_QUOTE_LENGTH = 100;
  *
  * @throws RaftKvError "invalidArgument" for a line of another form and for a key that a section holds twice.
  */
-export function readIni(text: string, path: string): readonly IniSetting[] {
+export function parseIniText(text: string, path: string): readonly IniSetting[] {
   const settings: IniSetting[] = [];
   let section = "";
   for (const line of text.replace(/^\uFEFF/, "").split(/\r\n|\n|\r/)) {
@@ -39,7 +39,11 @@ export function readIni(text: string, path: string): readonly IniSetting[] {
     if (BLANK_OR_COMMENT_LINE.test(rest)) continue;
     const [, key, value] = SETTING.exec(rest) ?? [];
     if (key === undefined || value === undefined) {
-      throw badLine(path, qualifiedKey(section, quoteForError(rest.trim())), '"key = value" or "[Section]"');
+      throw invalidLineError(
+        path,
+        qualifiedKey(section, quoteForError(rest.trim())),
+        '"key = value" or "[Section]"',
+      );
     }
     const setting = {
       section,
@@ -68,10 +72,10 @@ export function isSameName(a: string, b: string): boolean {
 
 /** Returns the error for a bad value: one line with the file, section, key, value and what was expected. */
 export function badSetting(path: string, { section, key, value }: IniSetting, expected: string): RaftKvError {
-  return badLine(path, `${qualifiedKey(section, key)} = ${quoteForError(value)}`, expected);
+  return invalidLineError(path, `${qualifiedKey(section, key)} = ${quoteForError(value)}`, expected);
 }
 
-function badLine(path: string, what: string, expected: string): RaftKvError {
+function invalidLineError(path: string, what: string, expected: string): RaftKvError {
   const line = `${path}: ${what}: expected ${expected}`;
   return new RaftKvError("invalidArgument", printable(line));
 }

@@ -7,24 +7,24 @@ const HOME_PREFIX_PATTERN = /^(?:~|\$HOME|\$\{HOME\})(?=\/|$)/;
 const PATH_SYNTAX_HINT = "without quotes in it; a leading ~/ or $HOME/ is the only ~ or $ that is expanded";
 
 /** The path of a file; "" for none. */
-export const optionalPath: ValueReader<string> = {
+export const optionalPathReader: ValueReader<string> = {
   expected: `the path of a file, ${PATH_SYNTAX_HINT}`,
-  read: readPath,
+  read: parseAndExpandPath,
 };
 
 /**
  * Parses the path of the state directory. The value "memory", found in configuration files of other programs, selects
  * the default directory, because state is always on disk.
  */
-export const stateDirectory: ValueReader<string> = {
+export const stateDirectoryReader: ValueReader<string> = {
   expected: `the path of a directory, ${PATH_SYNTAX_HINT}`,
   read(text) {
     if (text === "") return null;
-    return text === "memory" ? "raft_state" : readPath(text);
+    return text === "memory" ? "raft_state" : parseAndExpandPath(text);
   },
 };
 
-function readPath(text: string): string | null {
+function parseAndExpandPath(text: string): string | null {
   if (/["'\p{Cc}]/u.test(text)) return null;
   // Do not expand a path that exists as written. Releases up to 0.1 did not expand paths, so their data may be in a
   // directory that is literally named "~".

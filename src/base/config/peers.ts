@@ -4,7 +4,7 @@
  */
 import { isIPv4, isIPv6 } from "node:net";
 import { isLoopback } from "../loopback.ts";
-import { port, serverId, serverIds } from "./value-reader.ts";
+import { port, serverId, serverIdsReader } from "./value-reader.ts";
 
 export interface PeerAddress {
   readonly id: number;
@@ -51,7 +51,7 @@ export function parsePeers(text: string): readonly PeerAddress[] | null {
  */
 export function parseMembers(text: string): readonly PeerAddress[] | null {
   if (text.includes("=")) return parsePeers(text);
-  const ids = serverIds.read(text)?.toSorted((a, b) => a - b);
+  const ids = serverIdsReader.read(text)?.toSorted((a, b) => a - b);
   return ids?.map((id) => ({ id, address: "" })) ?? null;
 }
 

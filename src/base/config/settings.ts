@@ -4,15 +4,15 @@
  */
 import { LOG_LEVELS } from "../observability/log-line.ts";
 import { badSetting, findSetting, isSameName, type IniSetting } from "./ini-file.ts";
-import { optionalPath, stateDirectory } from "./paths.ts";
+import { optionalPathReader, stateDirectoryReader } from "./paths.ts";
 import { COMPACTION_MODES, retentionValue } from "./retention.ts";
 import {
-  host,
+  listenHostReader,
   caseInsensitive,
   integer,
   oneOf,
   port,
-  serverIds,
+  serverIdsReader,
   booleanReader,
   type ValueReader,
 } from "./value-reader.ts";
@@ -25,14 +25,14 @@ interface Setting<T> {
 
 export const SETTINGS = {
   Global: {
-    base_address: setting("127.0.0.1", caseInsensitive(host)),
+    base_address: setting("127.0.0.1", caseInsensitive(listenHostReader)),
   },
   Servers: {
     base_port: setting("9001", port),
     base_source_port: setting("7001", port),
     max_workers: setting("10", integer(1, 1_000_000)),
-    persistent_state_path: setting("raft_state", stateDirectory),
-    active: setting("0,1,2,3,4", serverIds),
+    persistent_state_path: setting("raft_state", stateDirectoryReader),
+    active: setting("0,1,2,3,4", serverIdsReader),
   },
   FrontEnd: {
     port: setting("8001", port),
@@ -66,13 +66,13 @@ export const SETTINGS = {
     auto_compaction_retention: setting("0", caseInsensitive(retentionValue)),
   },
   TLS: {
-    cert: setting("", optionalPath),
-    key: setting("", optionalPath),
-    ca: setting("", optionalPath),
+    cert: setting("", optionalPathReader),
+    key: setting("", optionalPathReader),
+    ca: setting("", optionalPathReader),
     client_auth: setting("true", booleanReader),
-    peer_cert: setting("", optionalPath),
-    peer_key: setting("", optionalPath),
-    peer_ca: setting("", optionalPath),
+    peer_cert: setting("", optionalPathReader),
+    peer_key: setting("", optionalPathReader),
+    peer_ca: setting("", optionalPathReader),
     mode: setting("required", caseInsensitive(oneOf(["required", "optional"]))),
     insecure: setting("false", booleanReader),
     allow_weak_certificates: setting("false", booleanReader),

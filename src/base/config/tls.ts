@@ -61,7 +61,7 @@ export function withCertificatesIn(directory: string, tls: TlsConfig): TlsConfig
  * Returns the TLS files in `directory` for a command-line client. The client certificate is optional, because not every
  * frontend requires one.
  */
-export function clientFilesIn(directory: string) {
+export function clientTlsFilesIn(directory: string) {
   const files = certificateFilesIn(directory);
   return existsSync(files.cert) ? files : { ca: files.ca, cert: null, key: null };
 }

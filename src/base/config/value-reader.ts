@@ -27,7 +27,7 @@ export const port = integer(1, 65_535);
 
 export const serverId = integer(0, MAX_SERVER_ID);
 
-export const serverIds: ValueReader<readonly number[]> = {
+export const serverIdsReader: ValueReader<readonly number[]> = {
   expected: `distinct ids from 0 to ${MAX_SERVER_ID}, separated by commas, such as 0,1,2`,
   read(text) {
     const parts = text.split(",").map((part) => serverId.read(part.trim()));
@@ -44,7 +44,7 @@ export function oneOf<const T extends string>(choices: readonly T[]): ValueReade
 }
 
 /** Parses a host to listen on. */
-export const host: ValueReader<string> = {
+export const listenHostReader: ValueReader<string> = {
   expected: "an IPv4 address, an IPv6 address without brackets, or localhost",
   read: (text) => (text === "localhost" || isIP(text) !== 0 ? text : null),
 };

@@ -6,7 +6,7 @@ const MIN_LOG_INTERVAL_MS = 1000;
  * Returns a function that logs a warning about a connection, at most once a second. Without the limit, any program on
  * the network could flood the log.
  */
-export function connectionLog(
+export function throttledConnectionLogger(
   log: Logger,
   message: string,
   event?: LoggedEvent,

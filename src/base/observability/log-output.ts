@@ -8,7 +8,7 @@ import { dlopen } from "bun:ffi";
 import { fstatSync, writeSync } from "node:fs";
 import { errnoOf } from "../errors.ts";
 
-const MAX_WAITING_BYTES = 4 * 1024 * 1024;
+const MAX_QUEUED_BYTES = 4 * 1024 * 1024;
 const RETRY_MS = 10;
 /** How long the flush at exit waits for a stalled reader. */
 const EXIT_FLUSH_TIMEOUT_MS = 1000;
@@ -36,8 +36,8 @@ export class LogOutput {
   }
 
   write(line: string): void {
-    if (this.#queuedBytes >= MAX_WAITING_BYTES) this.#flush();
-    if (this.#queuedBytes >= MAX_WAITING_BYTES) {
+    if (this.#queuedBytes >= MAX_QUEUED_BYTES) this.#flush();
+    if (this.#queuedBytes >= MAX_QUEUED_BYTES) {
       this.droppedLines += 1;
       return;
     }

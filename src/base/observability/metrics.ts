@@ -53,7 +53,7 @@ export class Histogram {
    * Summarizes the observations made since `earlier`, an older copy of this histogram. The 99th percentile is
    * interpolated within its bucket, as in Prometheus.
    */
-  since(earlier: Histogram): Readonly<Record<"count" | "sumUs" | "p99Us", number>> {
+  summarySince(earlier: Histogram): Readonly<Record<"count" | "sumUs" | "p99Us", number>> {
     const [count, sum] = [this.count - earlier.count, this.#sum - earlier.#sum];
     if (count === 0) return { count, sumUs: 0, p99Us: 0 };
     const added = (at: number): number => (this.#counts[at] ?? 0) - (earlier.#counts[at] ?? 0);

@@ -8,15 +8,17 @@ const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
 
 /** Escapes control characters, including newlines, so that the text prints as one line. It is idempotent. */
 export function printable(text: string): string {
-  return text.replaceAll(UNPRINTABLE, escaped);
+  return text.replaceAll(UNPRINTABLE, escapeCharacter);
 }
 
 /** Escapes like `printable`, but keeps newlines and tabs. */
 export function printableLines(text: string): string {
-  return text.replaceAll(UNPRINTABLE, (found) => (found === "\n" || found === "\t" ? found : escaped(found)));
+  return text.replaceAll(UNPRINTABLE, (found) =>
+    found === "\n" || found === "\t" ? found : escapeCharacter(found),
+  );
 }
 
-function escaped(character: string): string {
+function escapeCharacter(character: string): string {
   const quoted = JSON.stringify(character).slice(1, -1);
   return quoted === character ? `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}` : quoted;
 }

@@ -12,7 +12,7 @@ const WIRE_END_GROUP = 4;
 const WIRE_FIXED32 = 5;
 
 /** The largest double below 2^63. 2^63 itself would be encoded as a negative int64. */
-const MAX_INTEGER = 2 ** 63 - 1024;
+const MAX_INT64_AS_DOUBLE = 2 ** 63 - 1024;
 
 /**
  * Two views of the same memory, for converting between an int64 and its 32-bit halves (low half first). Doing that with
@@ -26,7 +26,7 @@ export const INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
  * would be encoded as a negative int64.
  */
 export function int64ToNearestNumber(value: bigint): number {
-  return Math.min(Number(value), MAX_INTEGER);
+  return Math.min(Number(value), MAX_INT64_AS_DOUBLE);
 }
 
 /** Returns the tag of a field of type int64, bool or enum. */
@@ -98,18 +98,18 @@ export class MessageCursor {
       const byte = this.#readByte();
       const group = byte & 0x7f;
       value += group * scale;
-      if (byte < 0x80) return Math.min(value, MAX_INTEGER);
+      if (byte < 0x80) return Math.min(value, MAX_INT64_AS_DOUBLE);
       complement += (0x7f - group) * scale;
     }
     const sign = this.#readByte();
-    if (sign > 1) throw malformed("an integer has more than 64 bits");
-    return sign === 0 ? Math.min(value, MAX_INTEGER) : -complement - 1;
+    if (sign > 1) throw malformedMessageError("an integer has more than 64 bits");
+    return sign === 0 ? Math.min(value, MAX_INT64_AS_DOUBLE) : -complement - 1;
   }
 
   text(): string {
     const start = this.#skipBytes();
     const text = decodeTextAt(this.bytes, start, this.at);
-    if (text === null) throw malformed("a string is not valid UTF-8");
+    if (text === null) throw malformedMessageError("a string is not valid UTF-8");
     return text;
   }
 
@@ -139,7 +139,7 @@ export class MessageCursor {
       INT64_SCRATCH_HALVES[1] = high;
       return INT64_SCRATCH[0] as bigint;
     }
-    throw malformed("an integer has more than 64 bits");
+    throw malformedMessageError("an integer has more than 64 bits");
   }
 
   /** Reads an int64 as a number if that is exact, and as a bigint otherwise. Equal integers therefore compare with `===`. */
@@ -158,7 +158,8 @@ export class MessageCursor {
   }
 
   advance(byteLength: number): void {
-    if (byteLength < 0 || byteLength > this.end - this.at) throw malformed("a field ends after the message");
+    if (byteLength < 0 || byteLength > this.end - this.at)
+      throw malformedMessageError("a field ends after the message");
     this.at = (this.at + byteLength) | 0;
   }
 
@@ -172,7 +173,7 @@ export class MessageCursor {
       else if (type === WIRE_FIXED32) this.advance(4);
       else if (type === WIRE_START_GROUP) openGroups += 1;
       else if (type === WIRE_END_GROUP && openGroups > 0) openGroups -= 1;
-      else throw malformed(`there is no wire type ${type}`);
+      else throw malformedMessageError(`there is no wire type ${type}`);
       if (openGroups === 0) return;
     }
   }
@@ -186,13 +187,13 @@ export class MessageCursor {
   }
 
   #readByte(): number {
-    if (this.at >= this.end) throw malformed("it ends within a field");
+    if (this.at >= this.end) throw malformedMessageError("it ends within a field");
     return this.bytes[this.at++] ?? 0;
   }
 }
 
 export class MalformedMessage extends RaftKvError {}
 
-function malformed(why: string): RaftKvError {
+function malformedMessageError(why: string): RaftKvError {
   return new MalformedMessage("invalidArgument", `a message is malformed: ${why}`);
 }

@@ -9,7 +9,7 @@ import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import {
   checkConversion,
   type ConversionPlan,
-  type Findings,
+  type ConversionFindings,
 } from "../../server/lifecycle/steps/conversion-check.ts";
 import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type FinishedResult } from "../shared/result.ts";
@@ -23,9 +23,9 @@ import { checkDiscovery, firstStartModeFromEtcdFlags } from "./initial-cluster.t
 import { checkLogOutputs, withLogFlagFallback } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPort } from "./ports.ts";
 import {
-  CLIENT_PORT_FLAGS,
-  PEER_PORT_FLAGS,
-  TOKEN_FLAGS,
+  CLIENT_FLAGS_WITH_FALLBACK,
+  PEER_FLAGS_WITH_FALLBACK,
+  TOKEN_FLAGS_WITH_FALLBACK,
   withFlagFallback,
   warnOfIgnoredSettings,
 } from "../legacy/tolerance.ts";
@@ -50,48 +50,49 @@ export function isCheckFlag(arg: string): boolean {
 /** Runs --check. The exit code is 1 if a start would be refused. Startup warnings go to stderr. */
 export async function dryRunStartup(args: readonly string[]): Promise<FinishedResult> {
   configureLogging("warn", { descriptors: [STDERR], format: "console" });
-  const findings: Findings = { refusals: [], warnings: [] };
+  const findings: ConversionFindings = { refusals: [], warnings: [] };
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
-  const given = await runRecordingRefusal(findings, () => readEtcdSettings(flagArgs, process.env));
+  const given = await tryStartupCheck(findings, () => readEtcdSettings(flagArgs, process.env));
   if (given === null) return findingsToCliResult(findings, EMPTY_CONVERSION_PLAN);
-  const identity = await runRecordingRefusal(findings, () =>
+  const identity = await tryStartupCheck(findings, () =>
     checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => discoverIdentity(given)),
   );
   const withSecret =
-    identity && (await runRecordingRefusal(findings, () => systemWithClusterSecret(identity, process.env)));
+    identity && (await tryStartupCheck(findings, () => systemWithClusterSecret(identity, process.env)));
   const settings = { ...given, flags: identity?.flags ?? given.flags };
   const authenticatesPeers = (await checkFlags(settings, findings)) || withSecret !== null;
   return findingsToCliResult(
     findings,
-    (await runRecordingRefusal(findings, () => checkFiles(settings.flags, authenticatesPeers, findings))) ??
-      EMPTY_CONVERSION_PLAN,
+    (await tryStartupCheck(findings, () =>
+      checkDataDirectory(settings.flags, authenticatesPeers, findings),
+    )) ?? EMPTY_CONVERSION_PLAN,
   );
 }
 
 /** Validates the flags, and adds any errors to `findings`. Resolves to whether the peer port requires certificates. */
-async function checkFlags(settings: ParsedEtcdSettings, findings: Findings): Promise<boolean> {
+async function checkFlags(settings: ParsedEtcdSettings, findings: ConversionFindings): Promise<boolean> {
   const directory = dataDirectoryOf(settings.flags);
   warnOfIgnoredSettings(settings);
   for (const step of [
     () => withLogFlagFallback(settings, checkLogOutputs),
     () => readInitialRootPassword(settings.flags, process.env),
     () => revisionBumpFromFlags(settings.flags),
-    () => withFlagFallback(settings, TOKEN_FLAGS, clientLimitsFromFlags),
+    () => withFlagFallback(settings, TOKEN_FLAGS_WITH_FALLBACK, clientLimitsFromFlags),
   ])
-    await runRecordingRefusal<unknown>(findings, step);
-  const needsCertificates = await runRecordingRefusal(findings, () =>
-    withFlagFallback(settings, PEER_PORT_FLAGS, (flags) => checkPeerPort(flags, directory)),
+    await tryStartupCheck<unknown>(findings, step);
+  const needsCertificates = await tryStartupCheck(findings, () =>
+    withFlagFallback(settings, PEER_FLAGS_WITH_FALLBACK, (flags) => checkPeerPort(flags, directory)),
   );
-  await runRecordingRefusal(findings, () =>
-    withFlagFallback(settings, CLIENT_PORT_FLAGS, (flags) => checkClientPorts(flags, directory)),
+  await tryStartupCheck(findings, () =>
+    withFlagFallback(settings, CLIENT_FLAGS_WITH_FALLBACK, (flags) => checkClientPorts(flags, directory)),
   );
   return needsCertificates === true;
 }
 
-async function checkFiles(
+async function checkDataDirectory(
   flags: EtcdFlags,
   authenticatesPeers: boolean,
-  findings: Findings,
+  findings: ConversionFindings,
 ): Promise<ConversionPlan> {
   const [fs, path] = [new OsFileSystem(), dataDirectoryOf(flags)];
   if (await hasEtcdFiles(fs, path)) {
@@ -119,7 +120,10 @@ async function checkFiles(
  * Runs one check, and resolves to its result. If the check throws an error that would prevent a start, adds the error
  * to `findings.refusals` and resolves to null.
  */
-async function runRecordingRefusal<T>(findings: Findings, step: () => T | Promise<T>): Promise<T | null> {
+async function tryStartupCheck<T>(
+  findings: ConversionFindings,
+  step: () => T | Promise<T>,
+): Promise<T | null> {
   try {
     return await step();
   } catch (error) {
@@ -134,7 +138,7 @@ async function runRecordingRefusal<T>(findings: Findings, step: () => T | Promis
 }
 
 function findingsToCliResult(
-  findings: Findings,
+  findings: ConversionFindings,
   { cluster, data, isIncomplete }: ConversionPlan,
 ): FinishedResult {
   // Deduplicate the refusals, because two checks can fail for the same reason.

@@ -18,7 +18,7 @@ export interface RawSetting {
 const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
 
 /** For each section of the config file, a function that maps a key of the section to a flag name. */
-const FLAG_NAMERS_BY_SECTION: ReadonlyMap<string, (key: string) => string> = new Map([
+const SECTION_KEY_TO_FLAG: ReadonlyMap<string, (key: string) => string> = new Map([
   [
     "client-transport-security",
     (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${prefixAllowedKeyWithCert(key)}` : key),
@@ -35,9 +35,9 @@ function prefixAllowedKeyWithCert(key: string): string {
 /** Returns the settings of a config file: first the top-level keys, and then the keys of nested sections. Throws UsageError. */
 export function settingsInFile(path: string): readonly RawSetting[] {
   const entries = lowercasedEntries(parseFile(path), path);
-  const plain = entries.filter(([key]) => !FLAG_NAMERS_BY_SECTION.has(key));
+  const plain = entries.filter(([key]) => !SECTION_KEY_TO_FLAG.has(key));
   const nested = entries.flatMap(([section, content]) => {
-    const nameOf = FLAG_NAMERS_BY_SECTION.get(section);
+    const nameOf = SECTION_KEY_TO_FLAG.get(section);
     if (nameOf === undefined) return [];
     return lowercasedEntries(content, `${section} in ${path}`).map(([key, value]) =>
       yamlValueToSetting(nameOf(key), value, `${section}.${key} in ${path}`),

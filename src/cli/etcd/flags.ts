@@ -64,7 +64,7 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
   const typed = indexSettingsByName(settingsFromArguments(args));
   // With --version, ignore the environment and the config file, so that the version is printed even if they contain
   // errors.
-  const isVersion = isTrue(typed.get("version"));
+  const isVersion = parseBooleanSetting(typed.get("version"));
   const outer = isVersion
     ? typed
     : indexSettingsByName([...settingsFromEnvironment(environment), ...typed.values()]);
@@ -106,11 +106,11 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
     unknownVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
     ignoredFlagsByReason: ignored,
     flagsIgnoredIfInvalid: tolerated,
-    firstStartError: refusals.find(Boolean) ?? discoveryProblem(flags),
+    firstStartError: refusals.find(Boolean) ?? discoverySrvError(flags),
   };
 }
 
-function discoveryProblem({ "discovery-srv": domain, "initial-cluster": listed }: EtcdFlags): string | null {
+function discoverySrvError({ "discovery-srv": domain, "initial-cluster": listed }: EtcdFlags): string | null {
   if (domain === null) return null;
   if (listed !== null) return "--discovery-srv and --initial-cluster exclude each other";
   const isDomain = /^[\w-]+(?:\.[\w-]+)*\.?$/.test(domain);
@@ -259,7 +259,7 @@ function parseFlagValues(given: ReadonlyMap<string, RawSetting>): EtcdFlags {
     return [
       name,
       BOOLEAN_FLAGS.has(name) && value !== null
-        ? isTrue({ name, text: value, source })
+        ? parseBooleanSetting({ name, text: value, source })
         : parameter.read(value, source),
     ];
   });
@@ -275,7 +275,7 @@ function parseFlagValues(given: ReadonlyMap<string, RawSetting>): EtcdFlags {
 
 const BOOLEAN_PATTERN = /^(?:[01tf]|true|false)$/i;
 
-function isTrue(setting: RawSetting | undefined): boolean {
+function parseBooleanSetting(setting: RawSetting | undefined): boolean {
   if (setting === undefined || setting.text === "") return false;
   const { text, source } = setting;
   if (BOOLEAN_PATTERN.test(text)) return /^[1t]/i.test(text);

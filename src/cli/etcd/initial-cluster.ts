@@ -22,14 +22,17 @@ import type {
   ManualIntent,
   ClusterOrigin,
 } from "../../server/lifecycle/model/intent.ts";
-import type { Conversion } from "../../server/options.ts";
+import type { PendingEtcdConversion } from "../../server/options.ts";
 
 /** How long to wait for host names to resolve. As in etcd, a new pod's name can take a while to appear in DNS. */
 const DNS_WAIT_TIMEOUT_MS = 30_000;
 const DNS_RETRY_DELAY_MS = 1000;
 
 /** Opens etcd's data directory for conversion. Resolves to null if there is nothing to convert. Rejects with RaftKvError. */
-export async function prepareEtcdConversion(flags: EtcdFlags, directory: string): Promise<Conversion | null> {
+export async function prepareEtcdConversion(
+  flags: EtcdFlags,
+  directory: string,
+): Promise<PendingEtcdConversion | null> {
   if (!(await needsConversion(new OsFileSystem(), directory))) return null;
   warnNotRestored(
     withoutForceNewClusterBump(flags),
@@ -145,10 +148,11 @@ export async function checkDiscovery(
   { firstStartError }: ParsedEtcdSettings,
   directory: string,
 ): Promise<void> {
-  if (firstStartError !== null && !(await hasData(directory))) throw new UsageError(firstStartError);
+  if (firstStartError !== null && !(await directoryHasMemberData(directory)))
+    throw new UsageError(firstStartError);
 }
 
-export async function hasData(directory: string): Promise<boolean> {
+export async function directoryHasMemberData(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();
   return (await needsConversion(fs, directory)) || (await findServerIdInDirectory(fs, directory)) !== null;
 }

@@ -42,10 +42,10 @@ export function withLogFlagFallback<T>(
 export function openLogOutputs(flags: EtcdFlags): LogOutputs {
   const [{ streamFds, files, rotation }, format] = [parseLogTargets(flags), flags["log-format"]];
   if (rotation === null) {
-    const opened = files.map((file) => openLog(file, (path) => openSync(path, "a", 0o640)));
+    const opened = files.map((file) => withLogFilePath(file, (path) => openSync(path, "a", 0o640)));
     return { descriptors: [...streamFds, ...opened], format };
   }
-  const [rotated] = files.map((file) => openLog(file, (path) => new RotatedLog(path, rotation)));
+  const [rotated] = files.map((file) => withLogFilePath(file, (path) => new RotatedLog(path, rotation)));
   return { descriptors: streamFds, rotated, format };
 }
 
@@ -58,7 +58,7 @@ export function checkLogOutputs(flags: EtcdFlags): void {
     else if (rotation === null) accessSync(dirname(path), constants.W_OK);
     else check(dirname(path));
   };
-  for (const file of files) openLog(file, check);
+  for (const file of files) withLogFilePath(file, check);
 }
 
 interface LogTargets {
@@ -85,7 +85,7 @@ function parseLogTargets(flags: EtcdFlags): LogTargets {
   };
 }
 
-function openLog<T>(target: string, open: (path: string) => T): T {
+function withLogFilePath<T>(target: string, open: (path: string) => T): T {
   try {
     return open(target.replace(/^file:\/\//, ""));
   } catch (error) {

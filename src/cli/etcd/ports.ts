@@ -3,7 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { formatUrl, listenHosts, socketPathAsHost, type ServerUrl } from "../../base/config/peers.ts";
-import { connectionLog } from "../../base/observability/connection-log.ts";
+import { throttledConnectionLogger } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { Dialer } from "../../net/dialer.ts";
@@ -111,7 +111,7 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
   };
   const outgoing = clientTls(
     { ...options, files, trustsAnyServer: !verifies },
-    connectionLog(log, "connection failed"),
+    throttledConnectionLogger(log, "connection failed"),
   );
   const incoming = serverTls(options, verifies);
   // The certificate's extended key usage is deliberately not checked. openssl omits it by default, and etcd accepts

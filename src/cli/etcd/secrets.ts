@@ -15,7 +15,7 @@ import { warnFlagsHaveNoEffect } from "../legacy/tolerance.ts";
 import { UsageError } from "../shared/result.ts";
 import type { EtcdFlags } from "./flag-table.ts";
 import { dataDirectoryOf, type EnvVariables } from "./flags.ts";
-import { hasData } from "./initial-cluster.ts";
+import { directoryHasMemberData } from "./initial-cluster.ts";
 import type { DiscoveredIdentity } from "./peers/own-identity.ts";
 import { hasCa } from "./tls-flags.ts";
 
@@ -38,7 +38,7 @@ export async function readInitialRootPassword(
       throw new UsageError(`the password of root has more than ${MAX_PASSWORD_BYTES} bytes`);
     return Buffer.from(password).toString("latin1");
   } catch (error) {
-    if (!(await hasData(dataDirectoryOf(flags)))) throw error;
+    if (!(await directoryHasMemberData(dataDirectoryOf(flags)))) throw error;
     warnFlagsHaveNoEffect(["root-password"], describeError(error));
     return null;
   }

@@ -9,7 +9,7 @@ import { replaceFile } from "../../engine/storage/fs/durable-files.ts";
 import { needsConversion } from "../../etcd-files/conversion-files.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 
-const MARKER_FILE = "verify-peer-addresses";
+const ADDRESS_CHECK_MARKER_FILE = "verify-peer-addresses";
 
 /**
  * Resolves to whether peer certificates are checked against their source addresses by default. Rejects with RaftKvError
@@ -17,7 +17,7 @@ const MARKER_FILE = "verify-peer-addresses";
  */
 export async function verifiesPeerAddressesByDefault(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();
-  return fs.exists(join(directory, MARKER_FILE)) || needsConversion(fs, directory);
+  return fs.exists(join(directory, ADDRESS_CHECK_MARKER_FILE)) || needsConversion(fs, directory);
 }
 
 /**
@@ -25,7 +25,7 @@ export async function verifiesPeerAddressesByDefault(directory: string): Promise
  * start, so that a refused conversion from etcd leaves no marker.
  */
 export async function persistPeerAddressCheck(directory: string): Promise<void> {
-  const [fs, path] = [new OsFileSystem(), join(directory, MARKER_FILE)];
+  const [fs, path] = [new OsFileSystem(), join(directory, ADDRESS_CHECK_MARKER_FILE)];
   if (fs.exists(path)) return;
   await replaceFile(fs, path, new Uint8Array()).catch((error: unknown) =>
     createLogger("server", "tls").warn("after a restart, the addresses of members will not be verified", {

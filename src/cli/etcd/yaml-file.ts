@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { decodeTextFile } from "../../base/text-encoding.ts";
 
 /** Matches the text before the first YAML document: directives, comments, empty lines and an optional "---". */
-const PREAMBLE = /^(?:(?:%.*|[ \t]*(?:#.*)?)\n)*(?:---(?=\s|$))?/;
+const YAML_PREAMBLE_PATTERN = /^(?:(?:%.*|[ \t]*(?:#.*)?)\n)*(?:---(?=\s|$))?/;
 const DOCUMENT_END = /^(?:---|\.\.\.)(?=\s|$)/m;
 
 /**
@@ -61,7 +61,7 @@ function isYaml(text: string): boolean {
 }
 
 function firstDocument(text: string): string {
-  const start = PREAMBLE.exec(text)?.[0].length ?? 0;
+  const start = YAML_PREAMBLE_PATTERN.exec(text)?.[0].length ?? 0;
   const length = text.slice(start).search(DOCUMENT_END);
   return length < 0 ? text : text.slice(0, start + length);
 }

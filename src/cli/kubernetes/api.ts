@@ -10,7 +10,7 @@ import { jittered } from "./pacing.ts";
 
 const SERVICE_ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT_MS = 3000;
-const MAX_REASON_LENGTH = 400;
+const MAX_ERROR_MESSAGE_LENGTH = 400;
 /** As in client-go, a watch lasts five to ten minutes. */
 const MAX_WATCH_DURATION_MS = 600_000;
 const MAX_RETRY_AFTER_MS = 60_000;
@@ -144,7 +144,7 @@ export class KubernetesApi {
       // does not mean that the object is missing.
       if (refusals.includes(response.status) && answer.details?.name === name) return null;
       throw new Error(
-        `status ${response.status}: ${answer.message?.slice(0, MAX_REASON_LENGTH) ?? "unexpected answer"}`,
+        `status ${response.status}: ${answer.message?.slice(0, MAX_ERROR_MESSAGE_LENGTH) ?? "unexpected answer"}`,
       );
     } catch (cause) {
       this.#failedCallCount += 1;

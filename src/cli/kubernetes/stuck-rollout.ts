@@ -10,8 +10,11 @@ const POD_CACHE_TTL_MS = 10_000;
 
 export class StuckRolloutDetector {
   readonly #api: KubernetesApi;
-  #cachedPods: { readonly version: string; readonly atMs: number; readonly pods: readonly string[] } | null =
-    null;
+  #cachedOutdatedPods: {
+    readonly version: string;
+    readonly atMs: number;
+    readonly pods: readonly string[];
+  } | null = null;
 
   constructor(api: KubernetesApi) {
     this.#api = api;
@@ -26,8 +29,11 @@ export class StuckRolloutDetector {
     if (readyReplicas > 0 || updatedReplicas >= replicas) return [];
     const { name, resourceVersion: version = "" } = metadata;
     const atMs = performance.now();
-    if (this.#cachedPods?.version === version && atMs < this.#cachedPods.atMs + POD_CACHE_TTL_MS)
-      return this.#cachedPods.pods;
+    if (
+      this.#cachedOutdatedPods?.version === version &&
+      atMs < this.#cachedOutdatedPods.atMs + POD_CACHE_TTL_MS
+    )
+      return this.#cachedOutdatedPods.pods;
     const length = Math.min(spec?.replicas ?? 0, MAX_MEMBERS);
     const found = await Promise.all(
       Array.from({ length }, (_, ordinal) =>
@@ -41,7 +47,7 @@ export class StuckRolloutDetector {
           !deletionTimestamp && labels?.["controller-revision-hash"] !== updateRevision,
       )
       .map((pod) => pod.name);
-    this.#cachedPods = { version, atMs, pods };
+    this.#cachedOutdatedPods = { version, atMs, pods };
     return pods;
   }
 }

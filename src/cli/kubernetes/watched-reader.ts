@@ -19,7 +19,7 @@ const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
 const MIN_HEALTHY_WATCH_DURATION_MS = 30_000;
 
 export class WatchInvalidatedCache<T> {
-  readonly #read: () => Promise<T>;
+  readonly #readUncached: () => Promise<T>;
   readonly #watches: readonly ObjectWatch[];
   readonly #retryPacer = new RetryPacer(READ_BACKOFF);
   /** The most recently started read; null if an object may have changed since then. */
@@ -28,14 +28,14 @@ export class WatchInvalidatedCache<T> {
 
   /** `read` must depend only on `objects`, because only their changes invalidate its cached result. */
   constructor(api: KubernetesApi, objects: readonly (readonly [Resource, string])[], read: () => Promise<T>) {
-    this.#read = read;
+    this.#readUncached = read;
     this.#watches = objects.map(
       ([resource, name]) => new ObjectWatch(api, resource, name, () => this.invalidate()),
     );
   }
 
   async read(): Promise<T> {
-    this.#cachedRead = { value: this.#read(), atMs: performance.now() };
+    this.#cachedRead = { value: this.#readUncached(), atMs: performance.now() };
     try {
       const value = await this.#cachedRead.value;
       this.#retryPacer.recordSuccess();

@@ -20,7 +20,7 @@ import {
   DIVERGED_MARKER_FILE,
   END_MARK_FILE,
   isServerData,
-  isValueFile,
+  isSegmentFile,
   RETIRED_MARKER_FILE,
   serverFiles,
   setAsideNumber,
@@ -33,7 +33,7 @@ import type { ServerState } from "../../engine/storage/state-file.ts";
 import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
 import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 
-const KNOWN_STATE_ENTRY_PATTERN =
+const KNOWN_FILE_NAME_PATTERN =
   /^(server_\d+(\.json|\.log|\.replaced-.+)?|users_\d+\.jsonl|cluster\.json|frontend\.lock|secret|auto-tls\.pem)(\.tmp)?$/;
 const TEMP_FILE_PATTERN = /\.(tmp|part)$/;
 
@@ -44,7 +44,7 @@ export async function oldInspectFields(json: DirectoryInspection | FileInspectio
   const servers: object[] = [];
   for (const server of json.servers) servers.push(await legacyServerJson(fs, stateDir, server));
   const names = (await fs.listDirectory(stateDir)) ?? [];
-  const strangers = names.filter((name) => !KNOWN_STATE_ENTRY_PATTERN.test(name));
+  const strangers = names.filter((name) => !KNOWN_FILE_NAME_PATTERN.test(name));
   return { servers, strangers: strangers.map((name) => `${stateDir}/${name}`) };
 }
 
@@ -96,7 +96,7 @@ async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOw
     const details = content && owner && (await logFileFields(fs, path, owner).catch(nullIfExpected));
     return { ...common, kind: "segment", ...details };
   }
-  if (isValueFile(name)) return common;
+  if (isSegmentFile(name)) return common;
   await using backup = content ? await readBackupFile(fs, path).catch(nullIfExpected) : null;
   // A checkpoint has its values in separate files, so `readBackupFile` fails on it. It is then read as a plain snapshot
   // file.

@@ -24,9 +24,13 @@ const VARIABLES_UNSET_IF_FALSE =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
 /** Groups of flags that fall back to their defaults if a value parses but is unusable, such as the path of a missing file. */
-export const TOKEN_FLAGS = ["auth-token"] as const;
-export const PEER_PORT_FLAGS = ["peer-client-cert-file", "peer-client-key-file"] as const;
-export const CLIENT_PORT_FLAGS = ["client-cert-file", "client-key-file", "listen-client-http-urls"] as const;
+export const TOKEN_FLAGS_WITH_FALLBACK = ["auth-token"] as const;
+export const PEER_FLAGS_WITH_FALLBACK = ["peer-client-cert-file", "peer-client-key-file"] as const;
+export const CLIENT_FLAGS_WITH_FALLBACK = [
+  "client-cert-file",
+  "client-key-file",
+  "listen-client-http-urls",
+] as const;
 
 export function isFormerlyIgnoredFlag(name: string): boolean {
   return FORMERLY_IGNORED_OPTIONS.test(name) || FORMERLY_IGNORED_SWITCHES.test(name);

@@ -22,11 +22,11 @@ const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const CA_VALIDITY_DAYS = 20 * 365;
 
 /** Loads the X.509 library lazily, because it would add 40 ms to every command's start. */
-const loadLibrary = () => import("./x509.ts");
+const loadX509Library = () => import("./x509.ts");
 
 /** Creates a CA, whose certificate is signed by its own key. */
 export async function createCa(): Promise<Certificate> {
-  const { BasicConstraintsExtension, KeyUsageFlags, KeyUsagesExtension } = await loadLibrary();
+  const { BasicConstraintsExtension, KeyUsageFlags, KeyUsagesExtension } = await loadX509Library();
   const { privateKey, publicKey } = await createKeys();
   // Each CA gets a unique name, because clients that trust several CAs select one by name.
   const name = [{ CN: [`RaftKV CA ${randomUUID().slice(0, 8)}`] }];
@@ -51,7 +51,7 @@ export async function createCertificate(
   ca: Certificate,
   { name, hosts, days }: CertificateSubject,
 ): Promise<Certificate> {
-  const library = await loadLibrary();
+  const library = await loadX509Library();
   const { ExtendedKeyUsage, KeyUsageFlags } = library;
   const [encodedKey = new ArrayBuffer(0)] = library.PemConverter.decode(ca.key);
   const signingKey = await crypto.subtle.importKey("pkcs8", encodedKey, ALGORITHM, false, ["sign"]);
@@ -94,7 +94,7 @@ async function signCertificate(
     readonly publicKey: CryptoKey;
   },
 ): Promise<Certificate> {
-  const { SubjectKeyIdentifierExtension, X509CertificateGenerator } = await loadLibrary();
+  const { SubjectKeyIdentifierExtension, X509CertificateGenerator } = await loadX509Library();
   const keyId = await SubjectKeyIdentifierExtension.create(parameters.publicKey);
   const cert = await X509CertificateGenerator.create({
     ...parameters,

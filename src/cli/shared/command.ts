@@ -215,7 +215,7 @@ function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Reado
  * Throws UsageError for an unrecognised boolean value. The argument parser (citty) treats everything except "false" as
  * true, so --erase=no would otherwise erase the data.
  */
-function checkFlagValue(parameters: Parameters, arg: string): void {
+function checkBooleanFlagValue(parameters: Parameters, arg: string): void {
   const [, name = "", value = ""] = /^--([^=]+)=(.*)$/s.exec(arg) ?? [];
   if (parameters[name]?.placeholder !== null || /^(?:false|true|True|TRUE|yes|on|1)$/.test(value)) return;
   throw new UsageError(`--${name} must be true or false, or have no value, not ${JSON.stringify(value)}`);
@@ -230,7 +230,7 @@ function tokenize(program: string, parameters: Parameters, args: readonly string
     ([name, { placeholder }]) => [name, { type: placeholder === null ? "boolean" : "string" }] as const,
   );
   for (const arg of args.slice(0, args.includes("--") ? args.indexOf("--") : args.length))
-    checkFlagValue(parameters, arg);
+    checkBooleanFlagValue(parameters, arg);
   const { _: positionals, ...values } = parseArgs([...args], Object.fromEntries(definitions));
   for (const [name, value] of Object.entries(values)) {
     // The parser citty also reports each option in camel case, such as valueSize for --value-size.

@@ -2,7 +2,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { loadConfig, type Config } from "../../base/config/config.ts";
 import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../../base/config/tls.ts";
-import { connectionLog } from "../../base/observability/connection-log.ts";
+import { throttledConnectionLogger } from "../../base/observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../base/observability/logger.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { serverTls, type TlsOptions, clientTls } from "../../net/tls.ts";
@@ -13,7 +13,7 @@ import { UsageError } from "./result.ts";
 
 type ProcessRole = "server" | "frontend";
 
-interface Options extends ValuesOf<typeof TLS_OPTIONS> {
+interface ProcessFlagValues extends ValuesOf<typeof TLS_OPTIONS> {
   /** The option --config. */
   readonly config: string | null;
   /** The option --client-auth, which only frontends have. */
@@ -32,7 +32,10 @@ interface ProcessConfig {
 }
 
 /** Configures the log of a server or a frontend, and reads its settings and certificates. Rejects with RaftKvError. */
-export async function configureProcess(role: ProcessRole, options: Options): Promise<ProcessConfig> {
+export async function configureProcess(
+  role: ProcessRole,
+  options: ProcessFlagValues,
+): Promise<ProcessConfig> {
   const loaded = await loadConfig(options.config);
   const tls = applyTlsFlags(loaded.tls, options);
   requireTlsForHttpsUrls(options, (tls.servers ?? tls.clients) !== null);
@@ -41,7 +44,7 @@ export async function configureProcess(role: ProcessRole, options: Options): Pro
   const tlsOptions = commonTlsOptions(role, tls);
   const isServer = role === "server";
   const portFiles = isServer ? tls.servers : tls.clients;
-  const onFailure = connectionLog(log, "connection failed");
+  const onFailure = throttledConnectionLogger(log, "connection failed");
   return {
     config: { ...loaded, tls },
     tls: portFiles && serverTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth),
@@ -65,7 +68,7 @@ function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "
 }
 
 /** Applies the TLS options. Options for single files override --tls, which overrides config.ini. */
-function applyTlsFlags(loaded: TlsConfig, options: Options): TlsConfig {
+function applyTlsFlags(loaded: TlsConfig, options: ProcessFlagValues): TlsConfig {
   const tls = options.tls === null ? loaded : withCertificatesIn(options.tls, loaded);
   const clients = certificateFilesFromFlags(options, "") ?? tls.clients;
   const hasPeerFiles = tls.servers !== tls.clients;
@@ -79,7 +82,10 @@ function applyTlsFlags(loaded: TlsConfig, options: Options): TlsConfig {
   };
 }
 
-function certificateFilesFromFlags(options: Options, prefix: "" | "peer-"): CertificateFiles | null {
+function certificateFilesFromFlags(
+  options: ProcessFlagValues,
+  prefix: "" | "peer-",
+): CertificateFiles | null {
   const [cert, key, ca] = [options[`${prefix}cert`], options[`${prefix}key`], options[`${prefix}ca`]];
   if (cert !== null && key !== null && ca !== null) return { cert, key, ca };
   if ((cert ?? key ?? ca) === null) return null;

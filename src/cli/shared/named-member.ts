@@ -50,20 +50,23 @@ export async function fetchMemberDetails(
   const status = await frontend.call("Status", {}).catch(nullIfExpected);
   const member = status?.members.find((each) => each.id === id);
   if (member === undefined) return { text: "", json: {} };
-  return { text: ` (${describeMember(member)})`, json: { ...namesToJson(member), address: member.address } };
+  return {
+    text: ` (${describeMember(member)})`,
+    json: { ...memberNamesToJson(member), address: member.address },
+  };
 }
 
-export const NAME_HEADINGS: readonly string[] = ["NAME", "ETCD ID"];
+export const MEMBER_NAME_HEADINGS: readonly string[] = ["NAME", "ETCD ID"];
 
-export function nameCells({ name, etcdId }: MemberStatus): readonly (string | null)[] {
+export function memberNameCells({ name, etcdId }: MemberStatus): readonly (string | null)[] {
   return [name || null, etcdId || null];
 }
 
-export function namesToJson({ name, etcdId }: MemberStatus): object {
+export function memberNamesToJson({ name, etcdId }: MemberStatus): object {
   return { name: name || null, etcdId: etcdId || null };
 }
 
 function describeMember(member: MemberStatus): string {
-  const [name, etcdId] = nameCells(member);
+  const [name, etcdId] = memberNameCells(member);
   return `${name ? `${printable(name)} ` : ""}at ${member.address}${etcdId ? `, etcd id ${etcdId}` : ""}`;
 }

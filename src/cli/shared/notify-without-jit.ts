@@ -18,7 +18,7 @@ import { selfCommand } from "../../base/process/self-command.ts";
 const NOTIFY_FD_VARIABLE = "RAFTKV_NOTIFY_FD";
 
 /** Scripts that connect the socket and then exec their arguments. 1 is AF_UNIX, and 2050 is SOCK_DGRAM | SOCK_NONBLOCK. */
-const CONNECT_SCRIPTS: Readonly<Record<string, readonly string[]>> = {
+const CONNECT_SCRIPT_BY_INTERPRETER: Readonly<Record<string, readonly string[]>> = {
   perl: [
     "-e",
     `$^F = 1 << 20; ($name = $ENV{NOTIFY_SOCKET}) =~ s/^@/\\0/;
@@ -61,7 +61,7 @@ export function systemdSenderWithoutJit(socket: string): SystemdSender {
 /** Re-executes this program through Perl or Python with a connected socket. Returns only if neither works. */
 function reexecWithNotifySocket(socket: string): void {
   const env = { ...process.env, NOTIFY_SOCKET: socket };
-  for (const [name, script] of Object.entries(CONNECT_SCRIPTS)) {
+  for (const [name, script] of Object.entries(CONNECT_SCRIPT_BY_INTERPRETER)) {
     const path = Bun.which(name);
     if (path === null) continue;
     // Try the script in a child process first, because an exec cannot be undone.

@@ -8,7 +8,7 @@ import { systemdSenderWithoutJit, type SystemdSender } from "./notify-without-ji
 const AF_UNIX = 1;
 const SOCK_DGRAM = 2;
 const MSG_DONTWAIT = 0x40;
-const MAX_PATH_BYTES = 108;
+const MAX_SOCKET_PATH_BYTES = 108;
 
 /** Sends are retried, because the socket's queue can be full while a machine boots. */
 const MAX_SEND_ATTEMPTS = 50;
@@ -83,7 +83,7 @@ export function unixDatagramSender(socket: string): SystemdSender {
   // become part of an abstract socket name.
   const address = Buffer.concat([Buffer.from([AF_UNIX, 0]), path]);
   return (text) => {
-    if (path.length > MAX_PATH_BYTES)
+    if (path.length > MAX_SOCKET_PATH_BYTES)
       throw new RaftKvError("invalidArgument", "the path of the socket is too long");
     const [libc, message] = [loadLibc(), Buffer.from(text)];
     const descriptor = libc.socket(AF_UNIX, SOCK_DGRAM, 0);

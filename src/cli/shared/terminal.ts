@@ -1,6 +1,6 @@
 /** Prints for all commands. Names, keys and errors may contain escape codes, so all text is escaped here. */
 import type { styleText } from "node:util";
-import { inChunks, type TextParts } from "../../backup/text-chunks.ts";
+import { joinIntoTextChunks, type TextParts } from "../../backup/text-chunks.ts";
 import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { errnoOf, RaftKvError } from "../../base/errors.ts";
 import { printableLines } from "../../base/observability/printable.ts";
@@ -82,7 +82,7 @@ export async function printAll(
   parts: TextParts,
   printChunk: (chunk: string) => Promise<boolean>,
 ): Promise<void> {
-  for await (const chunk of inChunks(parts)) if (!(await printChunk(chunk))) return;
+  for await (const chunk of joinIntoTextChunks(parts)) if (!(await printChunk(chunk))) return;
 }
 
 /** Prints a message on stderr, even with --json. It first erases any progress line. */
@@ -100,7 +100,7 @@ export function confirmAtTerminal(question: string): void {
  * Asks for confirmation, and rejects with RaftKvError unless the answer is yes. Unlike prompt(), it does not block the
  * Ctrl-C handler.
  */
-export async function askAtTerminal(question: string, signal: AbortSignal): Promise<void> {
+export async function confirmInterruptibly(question: string, signal: AbortSignal): Promise<void> {
   await write(Bun.stderr, `${escapedText(question)} [y/N]: `);
   const { createInterface } = await import("node:readline");
   const lines = createInterface({ input: process.stdin, terminal: false, signal });

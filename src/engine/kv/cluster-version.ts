@@ -64,7 +64,7 @@ export function reportedVersion(field: number | undefined): number {
 }
 
 /** Returns an error if `program` is too old for the cluster version, otherwise null. */
-export function tooOldError(
+export function programTooOldError(
   clusterVersion: number,
   supported: number = SUPPORTED_VERSION,
   program: string = "this raftkv",

@@ -87,7 +87,7 @@ export class DamagedValue extends RaftKvError {
    * Calls `action` once when the repair state changes, so that a failed read can be retried. Returns a function that
    * unsubscribes.
    */
-  onChange(action: () => void): () => void {
+  onNextRepairChange(action: () => void): () => void {
     this.#changeListeners.add(action);
     return () => void this.#changeListeners.delete(action);
   }
@@ -161,7 +161,7 @@ export function repairableOrThrow(error: unknown): DamagedValue {
 
 /**
  * Returns the result of `read`. If `read` throws a DamagedValue that may still be repaired, yields that error and calls `read` again in
- * the next step. The caller should wait for the error's `onChange` before it resumes the generator.
+ * the next step. The caller should wait for the error's `onNextRepairChange` before it resumes the generator.
  */
 export function* retryAfterRepair<R>(read: () => R): Generator<DamagedValue, R, void> {
   for (;;) {

@@ -23,12 +23,12 @@ import {
 import { MAX_CACHED_RESPONSE_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
 import { encodeShortResult } from "./txn/result-codec.ts";
 import { RetryWindow } from "./retries/retry-window.ts";
-import { StateHash } from "./state/state-hash.ts";
+import { IncrementalStateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
 import { DamagedValue } from "./damaged-values.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
 import type { PinEvictionHandler } from "./store/pins.ts";
-import { textOfValue } from "./store/stored-version.ts";
+import { readValueAsString } from "./store/stored-version.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
@@ -153,7 +153,7 @@ export class KvStateMachine {
   /** Returns a key's value, or undefined if the key does not exist. */
   get(key: ByteString): ByteString | undefined {
     const version = this.#store.get(key);
-    return version === null ? undefined : textOfValue(version, true);
+    return version === null ? undefined : readValueAsString(version, true);
   }
 
   /** Returns whether a command is known to repeat an earlier one, so that it would change nothing. */
@@ -161,7 +161,7 @@ export class KvStateMachine {
     const isRouted =
       command.routed !== null &&
       this.#retries.sessions.duplicateStatus(command.routed, this.#hasClientSessions) !== "new";
-    return isRouted || this.#retries.hasRequest(command);
+    return isRouted || this.#retries.isDuplicateRequest(command);
   }
 
   /** Returns whether a call may have been applied at `sinceRevision` or later, and then evicted from the retry window. */
@@ -277,9 +277,9 @@ export class KvStateMachine {
   }
 
   /** Starts hashing a frozen view of the state. Only valid between two entries. */
-  hash(hasKeys: boolean = true): StateHash {
+  hash(hasKeys: boolean = true): IncrementalStateHash {
     const { store, auth, clusterInfo, retries } = this.state;
-    return new StateHash(
+    return new IncrementalStateHash(
       { store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retries.freeze() },
       hasKeys,
     );
@@ -319,7 +319,7 @@ export class KvStateMachine {
     const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
     if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
       // Do not record the request id, so that a retry can take effect after the alarm is cleared.
-      return this.#retries.hasRequest(command)
+      return this.#retries.isDuplicateRequest(command)
         ? REPEATED
         : { kind: "refused", why: isCorrupt ? "corrupt" : "noSpace" };
     }

@@ -4,7 +4,7 @@ import type { LeaseRecord } from "../kv/leases.ts";
 import type { StateReader } from "../kv/state-reader.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { Node } from "../node/node.ts";
-import { SavedTtls } from "./saved-ttls.ts";
+import { LeaseTtlSaver } from "./saved-ttls.ts";
 import { LeaseDeadlines, type LeaseDeadline } from "./lease-times.ts";
 import { PendingRevocations } from "./pending-revocations.ts";
 
@@ -35,7 +35,7 @@ export class LeaseClock {
   readonly #node: Pick<Node, "status" | "execute" | "entryAt">;
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
-  readonly #savedTtls: SavedTtls;
+  readonly #ttlSaver: LeaseTtlSaver;
   readonly #revocations: PendingRevocations;
   /** The time of the last expiry check. A long gap after it counts as a process stall, during which leases do not age. */
   #lastCheckAtMs = Infinity;
@@ -55,7 +55,7 @@ export class LeaseClock {
     this.#node = node;
     this.#machine = machine;
     this.#clock = clock;
-    this.#savedTtls = new SavedTtls(node);
+    this.#ttlSaver = new LeaseTtlSaver(node);
     this.#revocations = new PendingRevocations(node);
   }
 
@@ -104,7 +104,7 @@ export class LeaseClock {
     const lease = this.#machine.store.leases.get(id);
     if (lease === null) return 0;
     const time = times.deadlineOf(lease);
-    if (time.endsAtMs <= this.#nowMs()) return 0;
+    if (time.endsAtMs <= this.#nowExcludingStallsMs()) return 0;
     times.setExpiry(time, lease.ttlSeconds);
     return lease.ttlSeconds;
   }
@@ -119,7 +119,7 @@ export class LeaseClock {
     if (term === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
     const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).saveSchedule;
-    return saving === null ? null : this.#savedTtls.clear(saving);
+    return saving === null ? null : this.#ttlSaver.clear(saving);
   }
 
   /** Returns the remaining TTL in whole seconds. The caller must have confirmed its leadership. */
@@ -131,14 +131,14 @@ export class LeaseClock {
   #scheduleCheck(delayMs: number): void {
     this.#lastCheckAtMs = this.#clock.nowMs();
     this.#timer = this.#clock.setTimer(delayMs, () => {
-      this.#totalStallMs = this.#clock.nowMs() - this.#nowMs();
+      this.#totalStallMs = this.#clock.nowMs() - this.#nowExcludingStallsMs();
       this.#lastCheckAtMs = this.#clock.nowMs();
       const isLeader = this.#termIfLeader() !== null;
       if (!isLeader) this.#discardDeadlines();
       const hasMore = isLeader && this.#currentDeadlines().scheduleExisting(LEASES_PER_STEP);
       this.#revokeExpired();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
-      const isSaving = savesTimes && this.#savedTtls.saveDue(this.#currentDeadlines());
+      const isSaving = savesTimes && this.#ttlSaver.saveDue(this.#currentDeadlines());
       this.#scheduleCheck(hasMore || isSaving ? STEP_PAUSE_MS : EXPIRY_CHECK_INTERVAL_MS);
     });
   }
@@ -176,12 +176,12 @@ export class LeaseClock {
   }
 
   /** Returns the monotonic time, excluding process stalls. */
-  #nowMs(): number {
+  #nowExcludingStallsMs(): number {
     return Math.min(this.#clock.nowMs(), this.#lastCheckAtMs + MAX_AGING_PER_CHECK_MS) - this.#totalStallMs;
   }
 
   #remainingMs(lease: LeaseRecord): number {
-    return this.#currentDeadlines().deadlineOf(lease).endsAtMs - this.#nowMs();
+    return this.#currentDeadlines().deadlineOf(lease).endsAtMs - this.#nowExcludingStallsMs();
   }
 
   /**
@@ -199,7 +199,7 @@ export class LeaseClock {
     const { leases } = this.#machine.store;
     if (currentTerm !== this.#term || leases !== this.#deadlines?.leases) this.#discardDeadlines();
     this.#term = currentTerm;
-    return (this.#deadlines ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowMs() }));
+    return (this.#deadlines ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowExcludingStallsMs() }));
   }
 
   #discardDeadlines(): void {

@@ -13,15 +13,15 @@ import type { TtlSaveSchedule, LeaseDeadlines } from "./lease-times.ts";
 /** The maximum number of leases per log entry. A full entry has about 20 KB, and takes 1 to 2 ms to apply. */
 const MAX_LEASES_PER_ENTRY = 1000;
 
-interface ResetBatch {
+interface TtlResetBatch {
   readonly savedTtls: SavedTtl[];
   readonly isCommitted: Promise<boolean>;
 }
 
-export class SavedTtls {
+export class LeaseTtlSaver {
   readonly #node: Pick<Node, "execute">;
   /** The leases renewed in this turn whose saved TTLs must be cleared. One log entry clears them all. */
-  #resetBatch: ResetBatch | null = null;
+  #resetBatch: TtlResetBatch | null = null;
   /** The number of saved TTLs in the entry that is in flight. */
   #ttlsInFlight = 0;
 
@@ -62,7 +62,7 @@ export class SavedTtls {
    * Starts a batch of saved TTLs to clear. It is proposed in a microtask, so the term cannot change between the
    * renewals and the proposal.
    */
-  #startResetBatch(): ResetBatch {
+  #startResetBatch(): TtlResetBatch {
     const savedTtls: SavedTtl[] = [];
     const isCommitted = Promise.resolve().then(() => {
       if (this.#resetBatch?.savedTtls === savedTtls) this.#resetBatch = null;

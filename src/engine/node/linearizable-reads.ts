@@ -58,7 +58,7 @@ const UNCONFIRMED: LeadershipConfirmation = { majority: RESOLVED_FALSE, applied:
  */
 export const READ_APPLY_TIMEOUT_MS = 2000;
 
-export interface ReadsParts {
+export interface LinearizableReadsDependencies {
   readonly clock: Pick<Clock, "nowMs" | "setTimer">;
   readonly raft: Pick<Raft, "read" | "readIndexFor" | "awaitedBy" | "status" | "learnCommitted" | "termAt">;
   readonly transport: Transport;
@@ -95,7 +95,7 @@ interface ConfirmedReadGroup extends RequestedReadGroup {
 }
 
 export class LinearizableReads {
-  readonly #parts: ReadsParts;
+  readonly #parts: LinearizableReadsDependencies;
   /** The reads that have not requested a read index yet. */
   #nextGroup = emptyGroup();
   /** The groups that wait for a read index from the local Raft core. */
@@ -110,7 +110,7 @@ export class LinearizableReads {
   #isStopped = false;
   #lowestReadIndex: LogIndex = Infinity;
 
-  constructor(parts: ReadsParts) {
+  constructor(parts: LinearizableReadsDependencies) {
     this.#parts = parts;
     this.#pipeline = new Pipeline(parts.clock, parts.wake);
   }

@@ -20,7 +20,7 @@ export class Ticker {
   readonly #clock: Clock;
   readonly #tickMs: number;
   readonly #onTick: () => void;
-  readonly #onStall: () => void;
+  readonly #onProcessPause: () => void;
   readonly #ticksToSleep: (lateTicks: number) => number;
   #timer: Timer | null = null;
   /** The length of the current sleep, in ticks. */
@@ -44,7 +44,7 @@ export class Ticker {
     this.#clock = clock;
     this.#tickMs = tickMs;
     this.#onTick = onTick;
-    this.#onStall = onStall;
+    this.#onProcessPause = onStall;
   }
 
   start(): void {
@@ -101,7 +101,7 @@ export class Ticker {
     this.#tickedUntilMs = isStall ? nowMs : this.#tickedUntilMs + ticks * this.#tickMs;
     this.#wasLastTickSkipped = isStall && !this.#wasLastTickSkipped;
     this.#plannedSleepTicks = 1;
-    if (isStall) this.#onStall();
+    if (isStall) this.#onProcessPause();
     for (let i = 0; i < counted; i += 1) this.#onTick();
   }
 }

@@ -16,7 +16,7 @@ interface IndexedConfiguration {
  */
 export class ConfigurationHistory {
   /** The configurations by ascending log index. The list is never empty. */
-  #versions: IndexedConfiguration[];
+  #configurations: IndexedConfiguration[];
 
   /**
    * Starts with the recovered configuration. Its index is that of the last configuration entry that the snapshot
@@ -26,16 +26,16 @@ export class ConfigurationHistory {
     const entries = configurationsOf(log);
     const entry = entries.findLast(({ index }) => index <= snapshot.index);
     const latestPossible = snapshot.index === 0 ? configurationFrom : log.base.index;
-    this.#versions = [indexedConfiguration(entry?.index ?? latestPossible, configuration)];
+    this.#configurations = [indexedConfiguration(entry?.index ?? latestPossible, configuration)];
     this.append(entries.filter(({ index }) => index > snapshot.index));
   }
 
   get #first(): IndexedConfiguration {
-    return defined(this.#versions[0], "a configuration");
+    return defined(this.#configurations[0], "a configuration");
   }
 
   get #latest(): IndexedConfiguration {
-    return defined(this.#versions.at(-1), "a configuration");
+    return defined(this.#configurations.at(-1), "a configuration");
   }
 
   get latest(): Configuration {
@@ -54,7 +54,7 @@ export class ConfigurationHistory {
 
   /** Returns the configuration in effect at `index`, or an empty one where it is not known. */
   at(index: LogIndex): Configuration {
-    return this.#versions.findLast((version) => version.index <= index)?.configuration ?? [];
+    return this.#configurations.findLast((version) => version.index <= index)?.configuration ?? [];
   }
 
   /** Adds the configurations among entries that were appended to the log. */
@@ -64,24 +64,26 @@ export class ConfigurationHistory {
       // members, but receives the log from its beginning.
       if (payload.kind !== "configuration" || index <= this.#first.index) continue;
       assert(index > this.latestIndex, `configuration ${index} after ${this.latestIndex}`);
-      this.#versions.push(indexedConfiguration(index, payload.configuration));
+      this.#configurations.push(indexedConfiguration(index, payload.configuration));
     }
   }
 
   /** Removes the configurations at `from` and after it, as the log does. */
   truncate(from: LogIndex): void {
-    this.#versions = this.#versions.filter((version) => version === this.#first || version.index < from);
+    this.#configurations = this.#configurations.filter(
+      (version) => version === this.#first || version.index < from,
+    );
   }
 
   /** Forgets the configurations that were replaced before `index`, the position of a snapshot. */
   compact(index: LogIndex): void {
-    const inEffect = this.#versions.findLastIndex((version) => version.index <= index);
-    this.#versions = this.#versions.slice(Math.max(0, inEffect));
+    const inEffect = this.#configurations.findLastIndex((version) => version.index <= index);
+    this.#configurations = this.#configurations.slice(Math.max(0, inEffect));
   }
 
   /** Replaces everything by the configuration of a leader's snapshot at `index`. */
   reset(index: LogIndex, configuration: Configuration): void {
-    this.#versions = [indexedConfiguration(index, configuration)];
+    this.#configurations = [indexedConfiguration(index, configuration)];
   }
 }
 

@@ -54,7 +54,7 @@ export function hardStateAfterDiskLoss(highestTerm: Term, id: MemberId): HardSta
 }
 
 /** Returns the hard state of a member that rejoins with a new data directory. `entry` is the committed entry that admitted it. */
-export function hardStateOfIncarnation(entry: SnapshotPosition, id: MemberId): HardState {
+export function hardStateAfterRejoin(entry: SnapshotPosition, id: MemberId): HardState {
   return { currentTerm: entry.term, votedFor: id, abstainsUntil: entry };
 }
 

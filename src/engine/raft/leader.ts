@@ -64,7 +64,7 @@ export function sendHeartbeats(state: RaftState, leader: LeaderRole): void {
   leader.reads.begin();
   if (leader.transfer !== null) leader.transfer.isTimeoutNowDue = true;
   for (const [peer, progress] of leader.progress) {
-    progress.lastHeartbeat = heartbeat(state, leader, progress);
+    progress.lastHeartbeat = buildHeartbeat(state, leader, progress);
     sendAppendEntries(state, peer, progress, progress.lastHeartbeat);
   }
 }
@@ -82,13 +82,13 @@ export function readRoundVoters(state: RaftState, leader: LeaderRole): ReturnTyp
 /** Sends heartbeats to just enough voters to confirm leadership for the pending reads. */
 export function sendReadRound(state: RaftState, leader: LeaderRole): void {
   for (const [voter, progress] of readRoundVoters(state, leader)) {
-    sendAppendEntries(state, voter, progress, heartbeat(state, leader, progress));
+    sendAppendEntries(state, voter, progress, buildHeartbeat(state, leader, progress));
   }
 }
 
 /** Builds an empty AppendEntries. Its prevLogIndex is known to match the follower's log, so the follower will accept it. */
-function heartbeat(state: RaftState, leader: LeaderRole, progress: Progress): AppendEntries {
-  return appendEntries(state, leader, heartbeatPrevLogIndex(state, progress), 0);
+function buildHeartbeat(state: RaftState, leader: LeaderRole, progress: Progress): AppendEntries {
+  return buildAppendEntries(state, leader, heartbeatPrevLogIndex(state, progress), 0);
 }
 
 /**
@@ -100,7 +100,7 @@ function heartbeatPrevLogIndex(state: RaftState, { matchIndex }: Progress): LogI
 }
 
 /** Returns an AppendEntries with at most `maxEntries` entries after `prevLogIndex`. */
-function appendEntries(
+function buildAppendEntries(
   state: RaftState,
   leader: LeaderRole,
   prevLogIndex: LogIndex,
@@ -164,7 +164,7 @@ export function replicate(
       // In the "probe" state, AppendEntries is sent even without entries, to find out whether the logs match.
       if (progress.state !== "probe" && progress.nextIndex > lastIndex) break;
       const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
-      const request = appendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
+      const request = buildAppendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
       const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
       if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull && !isDue) break;
       if (
@@ -191,7 +191,7 @@ export function replicate(
       progress.sentCommit < Math.min(state.commitIndex, heartbeatPrevLogIndex(state, progress))
     ) {
       progress.commitSentTick = state.nowTick;
-      sendAppendEntries(state, peer, progress, heartbeat(state, leader, progress));
+      sendAppendEntries(state, peer, progress, buildHeartbeat(state, leader, progress));
     }
   }
 }

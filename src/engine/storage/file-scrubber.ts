@@ -112,7 +112,7 @@ export class FileScrubber {
   }
 
   /** Records that a checkpoint is damaged. Public, because other readers of the file can find damage too. */
-  checkpointDamaged(path: string): Promise<void> {
+  reportCheckpointDamage(path: string): Promise<void> {
     const isReplaced = (): boolean => this.#files.checkpoint()?.path !== path;
     return this.#reportDamage({ what: "checkpoint", path, requiredCompactionIndex: () => 0, isReplaced });
   }
@@ -194,7 +194,7 @@ export class FileScrubber {
         check.add(bytes);
         return true;
       });
-      if (!isIntact) return await this.checkpointDamaged(path);
+      if (!isIntact) return await this.reportCheckpointDamage(path);
       if (check.size === size) return;
       yield length;
     }

@@ -77,8 +77,8 @@ export interface StorageParts {
  */
 export class RunningStorage implements Storage {
   readonly fileScrubber: FileScrubber;
-  readonly #parts: Omit<StorageParts, "snapshot">;
-  readonly #scrubber: Scrubber;
+  readonly #dependencies: Omit<StorageParts, "snapshot">;
+  readonly #segmentScrubber: Scrubber;
   readonly #readBackVerifier: ReadBackVerifier;
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** A snapshot of this server's own state that is fully written, but not yet recorded in the state file. */
@@ -91,9 +91,9 @@ export class RunningStorage implements Storage {
 
   constructor({ snapshot, ...parts }: StorageParts) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
-    this.#parts = parts;
+    this.#dependencies = parts;
     const onError = (path: string, error: unknown): boolean => parts.valueFiles.reportDamage(path, error);
-    this.#scrubber = new Scrubber(parts.fs, onError);
+    this.#segmentScrubber = new Scrubber(parts.fs, onError);
     this.#readBackVerifier = new ReadBackVerifier(parts.fs, onError);
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
     this.fileScrubber = new FileScrubber({
@@ -115,48 +115,48 @@ export class RunningStorage implements Storage {
   }
 
   get logBytes(): number {
-    return this.#parts.log.byteLength;
+    return this.#dependencies.log.byteLength;
   }
 
   get replacedFiles(): ReplacedFiles {
-    return this.#parts.replacedFiles;
+    return this.#dependencies.replacedFiles;
   }
 
   firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex {
-    return this.#parts.log.firstIndexWithin(index, maxBytes);
+    return this.#dependencies.log.firstIndexWithin(index, maxBytes);
   }
 
   readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
-    return this.#parts.log.read(from, limits);
+    return this.#dependencies.log.read(from, limits);
   }
 
   spill(segments: SegmentSet): Promise<void> {
-    return this.#parts.valueFiles.spill(segments);
+    return this.#dependencies.valueFiles.spill(segments);
   }
 
   writeBack(minBytes: number): Promise<void> {
-    return this.#parts.valueFiles.writeBack(minBytes);
+    return this.#dependencies.valueFiles.writeBack(minBytes);
   }
 
   lookUpSpareCopy(name: ValueIdentity): CopyLookup {
-    return this.#parts.spareCopies.lookUp(name);
+    return this.#dependencies.spareCopies.lookUp(name);
   }
 
   async scrub(): Promise<boolean> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return true;
-    const release = this.#parts.valueFiles.retainSegments(snapshot.segmentNumbers);
-    return this.#scrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
+    const release = this.#dependencies.valueFiles.retainSegments(snapshot.segmentNumbers);
+    return this.#segmentScrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
   }
 
   get hasDamagedValues(): boolean {
-    return this.#parts.valueFiles.hasDamage;
+    return this.#dependencies.valueFiles.hasDamage;
   }
 
   async verifyWrittenSegments(): Promise<LogIndex | null> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return 0;
-    const release = this.#parts.valueFiles.retainSegments(snapshot.segmentNumbers);
+    const release = this.#dependencies.valueFiles.retainSegments(snapshot.segmentNumbers);
     const isDone = await this.#readBackVerifier.step(this.#segmentFilesOf(snapshot)).finally(release);
     return isDone ? snapshot.info.position.index : null;
   }
@@ -166,7 +166,7 @@ export class RunningStorage implements Storage {
     this.#isPersisting = true;
     if (hardState !== null) await this.#saveHardState(hardState);
     for (const write of writes) await this.#write(write);
-    const { log, endMark } = this.#parts;
+    const { log, endMark } = this.#dependencies;
     await log.sync();
     endMark.advance({ index: log.lastIndex, term: log.lastTerm });
     this.#checkNextFileExists();
@@ -178,7 +178,7 @@ export class RunningStorage implements Storage {
     coversServed: boolean,
     syncsEndMark: boolean = true,
   ): Promise<void> {
-    const { commitFiles, endMark } = this.#parts;
+    const { commitFiles, endMark } = this.#dependencies;
     // The commit index can be ahead of the synced log, for example when the server stops on a full disk. Do not record
     // it then, because the next start would report the missing entries as lost.
     if (!isLessUpToDate(endMark.end, position)) await commitFiles.save(position, coversServed);
@@ -186,7 +186,7 @@ export class RunningStorage implements Storage {
   }
 
   async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
-    const { fs, directory, stateFile, valueFiles } = this.#parts;
+    const { fs, directory, stateFile, valueFiles } = this.#dependencies;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${preparedSnapshotName(position.index)}`;
     const version = clusterVersionAt(stateFile.current.raisedAt, position.index);
@@ -222,10 +222,10 @@ export class RunningStorage implements Storage {
   }
 
   async receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot> {
-    const { directory, stateFile } = this.#parts;
+    const { directory, stateFile } = this.#dependencies;
     const { clusterId } = stateFile.current.identity;
     const path = `${directory}/${receivedSnapshotName(info.position.index)}`;
-    const received = await IncomingSnapshotFile.create({ ...this.#parts, clusterId }, path, info);
+    const received = await IncomingSnapshotFile.create({ ...this.#dependencies, clusterId }, path, info);
     this.#incomingSnapshot = received;
     return received;
   }
@@ -233,7 +233,7 @@ export class RunningStorage implements Storage {
   async openSnapshot(): Promise<SnapshotSource | null> {
     for (let snapshot = this.#snapshot; snapshot !== null; snapshot = this.#snapshot) {
       try {
-        return await this.#openStream(snapshot, `${this.#parts.directory}/${snapshot.name}`);
+        return await this.#openStream(snapshot, `${this.#dependencies.directory}/${snapshot.name}`);
       } catch (error) {
         // Retry only if a newer snapshot has replaced this one meanwhile.
         if (this.#snapshot === snapshot) throw error;
@@ -243,7 +243,7 @@ export class RunningStorage implements Storage {
   }
 
   async openPreparedSnapshot(): Promise<SnapshotSource | null> {
-    const { fs, directory } = this.#parts;
+    const { fs, directory } = this.#dependencies;
     const prepared = this.#preparedSnapshot;
     if (prepared === null) return null;
     // A pending "compact" write may or may not have renamed the file yet, so try both names.
@@ -258,7 +258,7 @@ export class RunningStorage implements Storage {
   }
 
   async #openStream(snapshot: Snapshot, path: string): Promise<SnapshotSource> {
-    const { fs, valueFiles } = this.#parts;
+    const { fs, valueFiles } = this.#dependencies;
     const release = valueFiles.retainSegments(snapshot.segmentNumbers);
     try {
       const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
@@ -269,7 +269,7 @@ export class RunningStorage implements Storage {
         files,
         release,
         (file, error) => void valueFiles.reportDamage(file, error),
-        () => this.fileScrubber.checkpointDamaged(path),
+        () => this.fileScrubber.reportCheckpointDamage(path),
       );
     } catch (error) {
       await release();
@@ -279,11 +279,13 @@ export class RunningStorage implements Storage {
 
   async close(keepsValues = false): Promise<void> {
     // Release the files only once, because a shutdown and a failure may both call `close`.
-    await this.#parts.valueFiles.close(keepsValues).finally(() => (this.#closePromise ??= this.#release()));
+    await this.#dependencies.valueFiles
+      .close(keepsValues)
+      .finally(() => (this.#closePromise ??= this.#closeFilesAndUnlock()));
   }
 
-  #release(): Promise<void> {
-    const { log, replacedFiles, endMark, lock } = this.#parts;
+  #closeFilesAndUnlock(): Promise<void> {
+    const { log, replacedFiles, endMark, lock } = this.#dependencies;
     return log
       .close()
       .finally(() => replacedFiles.close())
@@ -294,14 +296,14 @@ export class RunningStorage implements Storage {
   #segmentFilesOf({ segments, segmentNumbers }: Snapshot): readonly StreamedFile[] {
     return (segments ?? []).flatMap((info, at) =>
       SEGMENT_PARTS.map((part) => ({
-        path: this.#parts.valueFiles.pathOf(segmentNumbers[at] ?? 0, part),
+        path: this.#dependencies.valueFiles.pathOf(segmentNumbers[at] ?? 0, part),
         sum: info[part],
       })),
     );
   }
 
   async #saveHardState(next: HardState): Promise<void> {
-    const { stateFile } = this.#parts;
+    const { stateFile } = this.#dependencies;
     const { currentTerm, votedFor, abstainsUntil } = stateFile.current.hardState;
     assert(next.currentTerm >= currentTerm, "currentTerm never falls");
     const keepsVote = next.currentTerm > currentTerm || votedFor === null || next.votedFor === votedFor;
@@ -314,7 +316,7 @@ export class RunningStorage implements Storage {
   async #write(write: LogWrite): Promise<void> {
     switch (write.kind) {
       case "append": {
-        const { log, stateFile } = this.#parts;
+        const { log, stateFile } = this.#dependencies;
         const raisedAt = versionRaisesAfter(stateFile.current.raisedAt, write.entries);
         if (raisedAt !== stateFile.current.raisedAt) await stateFile.save({ raisedAt });
         await log.append(write.entries);
@@ -325,8 +327,8 @@ export class RunningStorage implements Storage {
         return;
       }
       case "truncate":
-        await this.#parts.endMark.moveBackTo(this.#parts.log.positionBefore(write.from));
-        return this.#parts.log.truncate(write.from);
+        await this.#dependencies.endMark.moveBackTo(this.#dependencies.log.positionBefore(write.from));
+        return this.#dependencies.log.truncate(write.from);
       case "compact":
         return this.#compact(write.snapshot, write.through);
       case "install":
@@ -337,7 +339,7 @@ export class RunningStorage implements Storage {
   }
 
   async #compact(snapshot: SnapshotPosition, through: LogIndex): Promise<void> {
-    const { log, stateFile } = this.#parts;
+    const { log, stateFile } = this.#dependencies;
     assert(through <= snapshot.index, "the snapshot covers the entries that are removed");
     assert(snapshot.index <= log.lastIndex, "the log has the last entry that the snapshot covers");
     // Sync first, because recovery treats a log that ends before its snapshot as damaged.
@@ -350,7 +352,7 @@ export class RunningStorage implements Storage {
   }
 
   async #install(snapshot: SnapshotPosition): Promise<void> {
-    const { log, stateFile } = this.#parts;
+    const { log, stateFile } = this.#dependencies;
     const { content, segmentNumbers, path, release, version } = defined(
       this.#incomingSnapshot,
       "a snapshot was received",
@@ -360,12 +362,12 @@ export class RunningStorage implements Storage {
     // The snapshot may end before the conflicting log that it replaces. Move the recorded end of the log back first, so
     // that a restart does not report lost entries.
     if (isLessUpToDate(snapshot, { index: log.lastIndex, term: log.lastTerm }))
-      await this.#parts.endMark.moveBackTo(snapshot);
+      await this.#dependencies.endMark.moveBackTo(snapshot);
     const received = { ...snapshotOf(content, segmentNumbers), path, release };
     await this.#activateSnapshot(received, snapshot, (named, syncName) =>
       log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
     );
-    this.#parts.spareCopies.clearCachedMisses();
+    this.#dependencies.spareCopies.clearCachedMisses();
   }
 
   /**
@@ -377,7 +379,7 @@ export class RunningStorage implements Storage {
     position: SnapshotPosition,
     save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncReferencedFiles) => Promise<void>,
   ): Promise<void> {
-    const { retryingFs, directory, valueFiles, replacedFiles } = this.#parts;
+    const { retryingFs, directory, valueFiles, replacedFiles } = this.#dependencies;
     const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
     const { info, segments, segmentNumbers } = snapshot;
     assert(
@@ -411,7 +413,7 @@ export class RunningStorage implements Storage {
   #checkNextFileExists(): void {
     this.#persistCount += 1;
     if (this.#persistCount % WRITES_PER_EXISTENCE_CHECK !== 0) return;
-    const { fs, directory, stateFile } = this.#parts;
+    const { fs, directory, stateFile } = this.#dependencies;
     const { snapshot, log } = stateFile.current;
     const names = snapshot === null ? log : [snapshot, ...log];
     const name = names[(this.#persistCount / WRITES_PER_EXISTENCE_CHECK) % (names.length + 1)];

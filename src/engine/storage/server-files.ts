@@ -37,7 +37,7 @@ export function serverFiles(stateDir: string, serverId: MemberId): ServerFiles {
 
 /** Returns the server whose state file has this name; null if it is not the name of a state file. */
 export function serverIdOfStateFile(name: string): MemberId | null {
-  const digits = STATE_FILE_NAME.exec(name)?.[1];
+  const digits = STATE_FILE_PATTERN.exec(name)?.[1];
   return digits === undefined ? null : Number(digits);
 }
 
@@ -56,13 +56,13 @@ export function firstIndexOfLogFile(name: string): LogIndex {
  * keep the name unique.
  */
 export function snapshotName(index: LogIndex, previous: string | null = null): string {
-  const [, previousIndex, repetition = "1"] = SNAPSHOT_NAME.exec(previous ?? "") ?? [];
+  const [, previousIndex, repetition = "1"] = SNAPSHOT_FILE_PATTERN.exec(previous ?? "") ?? [];
   return `snapshot-${index}${Number(previousIndex) === index ? `-${Number(repetition) + 1}` : ""}.jsonl`;
 }
 
 /** Returns the index of a finished snapshot; null for any other name. */
 export function snapshotIndexOf(name: string): LogIndex | null {
-  const index = name.endsWith(".jsonl") ? SNAPSHOT_NAME.exec(name)?.[1] : undefined;
+  const index = name.endsWith(".jsonl") ? SNAPSHOT_FILE_PATTERN.exec(name)?.[1] : undefined;
   return index === undefined ? null : Number(index);
 }
 
@@ -127,8 +127,8 @@ export function valueFileName(number: number, part: SegmentPart): string {
   return `segment-${String(number).padStart(8, "0")}.${part}`;
 }
 
-export function isValueFile(name: string): boolean {
-  return VALUE_FILE_NAME.test(name);
+export function isSegmentFile(name: string): boolean {
+  return SEGMENT_FILE_PATTERN.test(name);
 }
 
 /** Returns the name of a snapshot while the server writes it. */
@@ -163,31 +163,31 @@ export const DIVERGED_MARKER_FILE = "other-history";
 export function isServerData(name: string): boolean {
   return (
     isLogFile(name) ||
-    isValueFile(name) ||
-    SNAPSHOT_NAME.test(name) ||
+    isSegmentFile(name) ||
+    SNAPSHOT_FILE_PATTERN.test(name) ||
     name === CORRUPT_MARKER_FILE ||
     isFormat1Data(name)
   );
 }
 
 export function isLogFile(name: string): boolean {
-  return LOG_FILE_NAME.test(name);
+  return LOG_FILE_PATTERN.test(name);
 }
 
-const STATE_FILE_NAME = /^server_(0|[1-9][0-9]{0,8})\.json$/;
+const STATE_FILE_PATTERN = /^server_(0|[1-9][0-9]{0,8})\.json$/;
 const DAMAGED_COPY_PATTERN = /^(damaged|damaged-running)-([0-9]+)-/;
 export const LOCK_NAME = "lock";
-const LOG_FILE_NAME = /^log-[0-9]{16}\.bin$/;
-const SNAPSHOT_NAME = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;
-const VALUE_FILE_NAME = /^segment-[0-9]{8,}\.(?:keys|values)$/;
+const LOG_FILE_PATTERN = /^log-[0-9]{16}\.bin$/;
+const SNAPSHOT_FILE_PATTERN = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;
+const SEGMENT_FILE_PATTERN = /^segment-[0-9]{8,}\.(?:keys|values)$/;
 
-const SERVER_DIRECTORY = /^server_(0|[1-9][0-9]{0,8})$/;
+const SERVER_DIRECTORY_PATTERN = /^server_(0|[1-9][0-9]{0,8})$/;
 
 /** Returns the ids of the servers that have a state file or a directory in `stateDir`, ascending. */
 export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
   const ids = new Set<MemberId>();
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-    const id = serverIdOfStateFile(name) ?? SERVER_DIRECTORY.exec(name)?.[1];
+    const id = serverIdOfStateFile(name) ?? SERVER_DIRECTORY_PATTERN.exec(name)?.[1];
     if (id !== undefined) ids.add(Number(id));
   }
   return [...ids].toSorted((left, right) => left - right);

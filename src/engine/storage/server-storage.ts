@@ -89,7 +89,7 @@ import {
   DIVERGED_MARKER_FILE,
   isEventOrMetricsFile,
 } from "./server-files.ts";
-import { readServer, requireServer } from "./recovery/server-recovery.ts";
+import { readServer, requireServerFilesExist } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import { encodeStateFile, StateFile, type ServerState, writeStateCopy } from "./state-file.ts";
 import type { RecoveredStorage, Storage } from "./storage.ts";
@@ -183,7 +183,7 @@ export async function openServerStorage(
   const files = serverFiles(stateDir, serverId);
   const { reserve, windowBytes = Infinity } = options;
   const fs = reserve?.wrapFileSystem(plainFs) ?? plainFs;
-  await requireServer(fs, files, serverId);
+  await requireServerFilesExist(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
   let valueFiles: ValueFiles | null = null;
   try {
@@ -315,11 +315,11 @@ async function truncateSegmentFiles(
 export async function eraseServer(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<void> {
   const files = serverFiles(stateDir, serverId);
   const names = await fs.listDirectory(files.directory);
-  if (names === null) return removeState(fs, files);
+  if (names === null) return removeStateFile(fs, files);
   const lock = await takeLock(fs, files, serverId);
   try {
     await removeMarkerFiles(fs, files, names);
-    await removeState(fs, files);
+    await removeStateFile(fs, files);
     if (names.includes(FORMAT_1_RESERVE_FILE))
       await removeFile(fs, `${files.directory}/${FORMAT_1_RESERVE_FILE}`, "noData");
     for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "requested");
@@ -382,7 +382,7 @@ async function removeMarkerFiles(
 }
 
 /** Deletes the state file durably. From then on the server counts as erased, even if its other files remain. */
-async function removeState(fs: FileSystem, files: ServerFiles): Promise<void> {
+async function removeStateFile(fs: FileSystem, files: ServerFiles): Promise<void> {
   if ((await fs.listDirectory(files.stateDir)) === null) return;
   await removeFile(fs, files.stateFileTemporary, "noData");
   await removeFile(fs, files.stateFile, "requested");

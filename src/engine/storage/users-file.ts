@@ -21,9 +21,9 @@ import { readsWithoutDamage } from "./read-outcome.ts";
 import type { ServerIdentity } from "./identity.ts";
 
 /** The server that a users file belongs to. */
-type Owner = Pick<ServerIdentity, "clusterId" | "serverId">;
+type ClusterAndServerId = Pick<ServerIdentity, "clusterId" | "serverId">;
 
-interface Content {
+interface UsersFileJson {
   readonly clusterId: string;
   readonly users: readonly (readonly [AuthSection, readonly unknown[]])[];
 }
@@ -39,11 +39,11 @@ const FILE_NAME = /^users_(?:0|[1-9][0-9]{0,8})\.jsonl$/;
 export async function saveUsers(
   fs: FileSystem,
   stateDir: string,
-  { clusterId, serverId }: Owner,
+  { clusterId, serverId }: ClusterAndServerId,
   auth: AuthState,
 ): Promise<void> {
   const users = authSectionItems(auth).map(([section, items]) => [section, items.flat()] as const);
-  const content: Content = { clusterId, users };
+  const content: UsersFileJson = { clusterId, users };
   await replaceFile(fs, usersPath(stateDir, serverId), encodeTextRecord(JSON.stringify(content)));
 }
 
@@ -55,9 +55,9 @@ export async function saveUsers(
 export async function savedUsers(
   fs: FileSystem,
   stateDir: string,
-  { clusterId, serverId }: Owner,
+  { clusterId, serverId }: ClusterAndServerId,
 ): Promise<AuthState> {
-  const saved = await read(fs, usersPath(stateDir, serverId));
+  const saved = await readUsersFile(fs, usersPath(stateDir, serverId));
   return saved?.clusterId === clusterId ? saved.auth : latestUsers(fs, stateDir, clusterId);
 }
 
@@ -73,7 +73,7 @@ export async function latestUsers(
 ): Promise<AuthState> {
   let latest = new AuthState();
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-    const saved = FILE_NAME.test(name) ? await read(fs, `${stateDir}/${name}`) : null;
+    const saved = FILE_NAME.test(name) ? await readUsersFile(fs, `${stateDir}/${name}`) : null;
     if (saved === null || (clusterId !== null && saved.clusterId !== clusterId)) continue;
     if (saved.auth.revision > latest.revision) latest = saved.auth;
   }
@@ -86,7 +86,7 @@ export function usersFileForScrubber(
   path: string,
   save: () => Promise<void>,
 ): RewritableFile {
-  const isIntact = (): Promise<boolean> => readsWithoutDamage(() => read(fs, path));
+  const isIntact = (): Promise<boolean> => readsWithoutDamage(() => readUsersFile(fs, path));
   return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };
 }
 
@@ -94,7 +94,7 @@ export function usersPath(stateDir: string, serverId: number): string {
   return `${stateDir}/users_${serverId}.jsonl`;
 }
 
-async function read(fs: FileSystem, path: string): Promise<SavedUsers | null> {
+async function readUsersFile(fs: FileSystem, path: string): Promise<SavedUsers | null> {
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
   const saved = decode(Buffer.from(bytes));
@@ -106,7 +106,7 @@ function decode(bytes: Buffer): SavedUsers | null {
   const json = decodeTextRecord(bytes, 0, bytes.length - 1);
   if (json === null) return null;
   // The checksum matches, so RaftKV wrote the record, and its shape needs no validation.
-  const { clusterId, users } = JSON.parse(json) as Content;
+  const { clusterId, users } = JSON.parse(json) as UsersFileJson;
   const loader = new AuthLoader();
   for (const [section, values] of users) loader.add(section, values);
   return { clusterId, auth: loader.finish() ?? new AuthState() };

@@ -58,7 +58,7 @@ export class ChangeList {
   }
 
   /** Returns an empty list with the same store and compacted revision. */
-  empty(): ChangeList {
+  emptyCopy(): ChangeList {
     return new ChangeList(this.store, this.#compactedRevision);
   }
 
@@ -69,7 +69,7 @@ export class ChangeList {
   sinceRevision(revision: Revision): ChangeList {
     if (this.firstRevision >= revision) return this;
     const first = this.store.history.firstChangeSince(revision);
-    const rest = this.empty();
+    const rest = this.emptyCopy();
     for (let at = 0; at < this.#changeRanges.length; at += 2) {
       const end = this.#changeRanges[at + 1] as ChangeNumber;
       if (end > first) rest.add(Math.max(first, this.#changeRanges[at] as ChangeNumber), end);
@@ -90,7 +90,7 @@ export class ChangeList {
   }
 
   /** Yields the id of the key version that each change created. */
-  *ids(): Generator<VersionId, void, undefined> {
+  *versionIds(): Generator<VersionId, void, undefined> {
     const { history } = this.store;
     for (let at = 0; at < this.#changeRanges.length; at += 2) {
       const end = this.#changeRanges[at + 1] as ChangeNumber;
@@ -100,6 +100,6 @@ export class ChangeList {
   }
 
   *[Symbol.iterator](): Generator<KeyVersion, void, undefined> {
-    for (const id of this.ids()) yield this.store.version(id);
+    for (const id of this.versionIds()) yield this.store.version(id);
   }
 }

@@ -18,7 +18,7 @@ const MAX_CHECKS_AFTER_COMPACTION = 5;
  */
 export class ClientPin {
   readonly store: StoreReader;
-  readonly #machine: Pick<StateReader, "store">;
+  readonly #stateMachine: Pick<StateReader, "store">;
   readonly #clock: Pick<Clock, "setTimer"> | null;
   #revision: Revision;
   #unpin: (() => void) | null;
@@ -33,7 +33,7 @@ export class ClientPin {
     revision: Revision,
   ) {
     this.store = machine.store;
-    this.#machine = machine;
+    this.#stateMachine = machine;
     this.#clock = clock;
     this.#revision = revision;
     this.#unpin = this.store.pin(revision, this.#onEvict);
@@ -65,7 +65,8 @@ export class ClientPin {
   }
 
   #checkExpiry(): void {
-    const isOverdue = this.store !== this.#machine.store || this.#revision < this.store.compactedRevision;
+    const isOverdue =
+      this.store !== this.#stateMachine.store || this.#revision < this.store.compactedRevision;
     this.#checksSinceCompaction = isOverdue ? this.#checksSinceCompaction + 1 : 0;
     if (this.#checksSinceCompaction > MAX_CHECKS_AFTER_COMPACTION) return this.release();
     this.#scheduleExpiryCheck();

@@ -61,9 +61,9 @@ export class WatchHub {
    */
   readonly fullCopyListeners = new Set<() => void>();
   #fullCopyCount: number;
-  readonly #machine: StateReader;
+  readonly #stateMachine: StateReader;
   readonly #scheduler: WatchScheduler | null;
-  readonly #index = new RangeIndex<Watches>();
+  readonly #syncedWatchesByRange = new RangeIndex<Watches>();
   /** All changes up to this revision have been delivered. */
   #deliveredRevision: Revision;
   #delivery: Delivery | null = null;
@@ -78,7 +78,7 @@ export class WatchHub {
     maxSliceBytes = MAX_EVENT_BATCH_BYTES,
     turns: WatchScheduler | null = null,
   ) {
-    this.#machine = machine;
+    this.#stateMachine = machine;
     this.#scheduler = turns;
     this.maxBatchBytes = maxSliceBytes;
     this.#deliveredRevision = machine.revision;
@@ -87,20 +87,20 @@ export class WatchHub {
 
   /** Registers a watch as synced. It must already have received every change in the store. */
   add(watch: HubWatch): void {
-    const same = this.#index.get(watch.range);
+    const same = this.#syncedWatchesByRange.get(watch.range);
     if (same?.has(watch) !== true) this.counts.inStep += 1;
-    if (same === null) this.#index.add(watch.range, new Set([watch]));
+    if (same === null) this.#syncedWatchesByRange.add(watch.range, new Set([watch]));
     else same.add(watch);
   }
 
   remove(watch: HubWatch): void {
-    const same = this.#index.get(watch.range);
+    const same = this.#syncedWatchesByRange.get(watch.range);
     if (same?.delete(watch) === true) this.counts.inStep -= 1;
-    if (same?.size === 0) this.#index.delete(watch.range);
+    if (same?.size === 0) this.#syncedWatchesByRange.delete(watch.range);
   }
 
   get store(): StoreReader {
-    return this.#machine.store;
+    return this.#stateMachine.store;
   }
 
   /** The last revision delivered to all synced watches. */
@@ -113,7 +113,7 @@ export class WatchHub {
    * of each changed key.
    */
   pinChanges(first: Revision): ClientPin {
-    return new ClientPin(this.#machine, this.#scheduler?.clock ?? null, first - 1);
+    return new ClientPin(this.#stateMachine, this.#scheduler?.clock ?? null, first - 1);
   }
 
   /** Calls `action` once the store's current revision has been delivered to all synced watches. */
@@ -125,12 +125,12 @@ export class WatchHub {
   /** Starts delivering new changes. Called after each turn that applied entries, and before a compaction. */
   onEntriesApplied(): void {
     const { store } = this;
-    const loads = this.#machine.clusterInfo.standby?.loads ?? 0;
+    const loads = this.#stateMachine.clusterInfo.standby?.loads ?? 0;
     if (loads !== this.#fullCopyCount) this.#resetAfterFullCopy(loads);
     if (this.#delivery !== null || store.revision === this.#deliveredRevision) return;
-    if (this.#index.isEmpty) return this.#markDelivered(store.revision);
+    if (this.#syncedWatchesByRange.isEmpty) return this.#markDelivered(store.revision);
     this.#delivery = { store, steps: this.#deliver(store) };
-    this.#step();
+    this.#continueDelivery();
   }
 
   #resetAfterFullCopy(loads: number): void {
@@ -142,7 +142,7 @@ export class WatchHub {
     for (const [, action] of this.#deliveryWaiters.splice(0)) action();
   }
 
-  #step(): void {
+  #continueDelivery(): void {
     while (this.#delivery !== null) {
       if (this.#delivery.store !== this.store) {
         this.#delivery.steps.return();
@@ -150,7 +150,8 @@ export class WatchHub {
         return this.onEntriesApplied();
       }
       if (this.#delivery.steps.next().done === true) this.#delivery = null;
-      else if (this.#scheduler !== null) return this.#scheduler.add({ run: () => this.#step() }, this);
+      else if (this.#scheduler !== null)
+        return this.#scheduler.add({ run: () => this.#continueDelivery() }, this);
     }
   }
 
@@ -207,7 +208,7 @@ export class WatchHub {
       const id = history.versionIdOf(change);
       const key = store.keyOf(id);
       matches = 0;
-      this.#index.find(key, found);
+      this.#syncedWatchesByRange.find(key, found);
       if (matches > 0) bytes += key.length + store.numericField(id, "valueLength");
       if (pace.spend(1 + matches / 4)) yield;
     }
@@ -215,7 +216,7 @@ export class WatchHub {
   }
 
   *#markAllUnsynced(revision: Revision, pace: WorkBudget): Steps<void> {
-    for (const watches of this.#index.values()) {
+    for (const watches of this.#syncedWatchesByRange.values()) {
       for (const watch of Array.from(watches)) {
         if (!watches.has(watch)) continue;
         this.remove(watch);

@@ -52,14 +52,14 @@ export type TreeNodeStream<R> = Generator<TreeNode | null, R, void>;
 
 /** Assigns consecutive page ids to the nodes of one or more trees. Children come before their parent. */
 export class TreeLayout {
-  readonly #yieldPacer: WorkBudget;
+  readonly #workBudget: WorkBudget;
   #nextPage: number;
   /** For each tree level, the nodes that have no parent yet. Level 0 holds the leaves. */
   #parentlessNodesByLevel: BranchChild[][] = [];
 
   constructor(firstPage: number, pace: WorkBudget) {
     this.#nextPage = firstPage;
-    this.#yieldPacer = pace;
+    this.#workBudget = pace;
   }
 
   get nextPage(): number {
@@ -72,7 +72,7 @@ export class TreeLayout {
     let leaf: BoltEntry[] = [];
     let bytes = PAGE_HEADER_BYTES;
     for (const entry of entries) {
-      if (entry === null || this.#yieldPacer.spend(1 / 4)) yield null;
+      if (entry === null || this.#workBudget.spend(1 / 4)) yield null;
       if (entry === null) continue;
       const added = ELEMENT_BYTES + entry.keyBytes + entry.valueBytes;
       const empty = pagesFor(bytes) * PAGE_BYTES - bytes;

@@ -73,7 +73,7 @@ export async function replaceCluster(
     if (keepsOldFiles) aside = await prepareReplacedCluster(fs, stateDirectory, new Date());
     await commitRecord();
   } catch (error) {
-    await restart(local, running);
+    await restartStoppedServers(local, running);
     // Restore the old cluster.json. The new file may already have replaced it, if only the directory sync failed.
     if (old !== null) {
       await local.saveClusterRecord(old).catch((reason: unknown) => {
@@ -103,7 +103,10 @@ export async function replaceCluster(
 }
 
 /** Starts servers again without waiting until they serve. */
-async function restart(local: LocalServers, stopped: readonly SupervisedProcess[]): Promise<void> {
+async function restartStoppedServers(
+  local: LocalServers,
+  stopped: readonly SupervisedProcess[],
+): Promise<void> {
   const running = await local.processes.find();
   for (const { id } of stopped) {
     if (running.some((server) => server.id === id)) continue;

@@ -34,7 +34,7 @@ export async function inspectStateDirectory(
 ): Promise<DirectoryInspection> {
   const record = await readClusterRecord(fs, stateDir).catch(toFileFault);
   const cluster = record instanceof FileFault ? null : record;
-  const ids = new Set([...localServers(cluster), ...(await listServers(fs, stateDir))]);
+  const ids = new Set([...expectedLocalServerIds(cluster), ...(await listServers(fs, stateDir))]);
   if (ids.size === 0 && record === null) {
     const advice = "name a state directory, such as raft_state, or a snapshot file";
     throw new RaftKvError(
@@ -63,7 +63,7 @@ export async function inspectStateDirectory(
  * Returns the ids of servers that must have files in this directory. A member with an explicit address is left out,
  * because it may run on another machine.
  */
-function localServers(cluster: SupervisedClusterRecord | null): readonly MemberId[] {
+function expectedLocalServerIds(cluster: SupervisedClusterRecord | null): readonly MemberId[] {
   if (cluster?.state !== "started") return [];
   return cluster.members.filter(({ address }) => address === "").map(({ id }) => id);
 }

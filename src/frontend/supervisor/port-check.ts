@@ -2,7 +2,7 @@ import { connect } from "node:net";
 import { nodeLookup } from "../../net/dialing/os-network.ts";
 
 /** The timeout for connecting to a port. A timeout counts as "in use", because a hung process still holds its port. */
-const ACCEPT_TIMEOUT_MS = 500;
+const CONNECT_TIMEOUT_MS = 500;
 
 /** Returns whether any process listens on the port, at one of the hosts. */
 export async function isPortTaken(hosts: readonly string[], port: number): Promise<boolean> {
@@ -17,7 +17,7 @@ function hasListener(host: string, port: number): Promise<boolean> {
       socket.destroy();
       resolve(isTaken);
     };
-    const timer = setTimeout(() => settle(true), ACCEPT_TIMEOUT_MS);
+    const timer = setTimeout(() => settle(true), CONNECT_TIMEOUT_MS);
     socket.on("connect", () => settle(true));
     socket.on("error", () => settle(false));
   });

@@ -157,7 +157,7 @@ export class Supervisor {
    * Rejects with RaftKvError; a server that misses the deadline keeps running.
    */
   startServer(id: MemberId, deadline: Deadline): Promise<boolean> {
-    return this.#waitUntilServing(id, null, deadline);
+    return this.#ensureServing(id, null, deadline);
   }
 
   /** Stops server `id` if it is running. With `kill`, sends SIGKILL at once. Rejects with RaftKvError. */
@@ -214,7 +214,7 @@ export class Supervisor {
         const cluster = ["--cluster-id", clusterId, "--peers", formatPeers(voters)];
         return this.#localServers.launch(id, "--rejoin", ...cluster);
       });
-      await this.#waitUntilServing(id, launched, deadline);
+      await this.#ensureServing(id, launched, deadline);
     } catch (error) {
       if (aside === null || !(error instanceof RaftKvError)) throw error;
       throw new RaftKvError(error.code, `${error.message}; its old files are in ${aside}`, { cause: error });
@@ -282,11 +282,7 @@ export class Supervisor {
    * Waits until server `id` serves, and starts it if it is not running. `launched` is its process if the caller has
    * just started it. Resolves to whether the process is new. A paused server counts as serving.
    */
-  async #waitUntilServing(
-    id: MemberId,
-    launched: LaunchedServer | null,
-    deadline: Deadline,
-  ): Promise<boolean> {
+  async #ensureServing(id: MemberId, launched: LaunchedServer | null, deadline: Deadline): Promise<boolean> {
     const { clusterId } = await this.#runExclusive(async () => this.#requireClusterForLocalServer(id));
     const address = this.#localServers.addressOf(id);
     const clients = new ServerClients(

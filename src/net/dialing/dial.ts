@@ -47,7 +47,7 @@ export class Dial {
   readonly #connections: ClientConnection[] = [];
   #unsubscribeLookup: (() => void) | null = null;
   #timer: Timer | null = null;
-  #isOver = false;
+  #isFinished = false;
 
   constructor(network: Network, plan: DialPlan) {
     this.#network = network;
@@ -62,12 +62,12 @@ export class Dial {
     this.#stop(null);
   }
 
-  get #hasOneAddress(): boolean {
+  get #needsNoDnsLookup(): boolean {
     return this.#plan.route.reverseConnection !== null || this.#network.resolver.isAddress(this.#host);
   }
 
   #refreshDns(): void {
-    if (this.#hasOneAddress) return;
+    if (this.#needsNoDnsLookup) return;
     this.#unsubscribeLookup ??= this.#network.resolver.refresh(this.#host, () => {
       this.#unsubscribeLookup = null;
       this.#dialNextOrFinish();
@@ -77,11 +77,11 @@ export class Dial {
   /** Tries the next address, or waits, or ends the attempt. */
   #dialNextOrFinish(): void {
     const { resolver, clock } = this.#network;
-    const lookupWaitMs = this.#hasOneAddress ? 0 : resolver.remainingWaitMs(this.#host);
+    const lookupWaitMs = this.#needsNoDnsLookup ? 0 : resolver.remainingWaitMs(this.#host);
     // Without an identity check, wait for the DNS lookup: a cached address may now belong to another process.
     const resolved =
       this.#plan.expectedMember === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
-    const candidates = this.#hasOneAddress ? [this.#host] : this.#plan.candidateIps(resolved);
+    const candidates = this.#needsNoDnsLookup ? [this.#host] : this.#plan.candidateIps(resolved);
     const next = candidates.find((ip) => !this.#outcomeByIp.has(ip));
     this.#timer?.cancel();
     if (next !== undefined) this.#dialIp(next);
@@ -90,7 +90,7 @@ export class Dial {
       this.#timer = clock.setTimer(0, () =>
         this.#end(this.#unverifiedConnection() ?? this.#combinedFailure()),
       );
-    } else if (!this.#hasOneAddress) {
+    } else if (!this.#needsNoDnsLookup) {
       this.#timer = clock.setTimer(Math.min(NEXT_ADDRESS_DELAY_MS, lookupWaitMs || Infinity), () => {
         this.#refreshDns();
         this.#dialNextOrFinish();
@@ -140,12 +140,12 @@ export class Dial {
   }
 
   #recordOutcome(ip: string, outcome: DialSuccess | PeerDialFailure): void {
-    if (this.#isOver) return;
+    if (this.#isFinished) return;
     this.#outcomeByIp.set(ip, outcome);
     if ("cause" in outcome) {
-      if (outcome.actualMember !== undefined && !this.#hasOneAddress)
+      if (outcome.actualMember !== undefined && !this.#needsNoDnsLookup)
         this.#plan.onWrongMember(outcome.actualMember, ip);
-      if (outcome.cause === "tls" && !this.#hasOneAddress) this.#plan.onTlsFailure(ip);
+      if (outcome.cause === "tls" && !this.#needsNoDnsLookup) this.#plan.onTlsFailure(ip);
     } else if (
       this.#plan.expectedMember === null ||
       (outcome.processId !== null && outcome.connection.canOpen)
@@ -188,7 +188,7 @@ export class Dial {
   }
 
   #stop(kept: ClientConnection | null): void {
-    this.#isOver = true;
+    this.#isFinished = true;
     this.#timer?.cancel();
     this.#unsubscribeLookup?.();
     for (const connection of this.#connections)

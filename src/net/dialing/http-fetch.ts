@@ -7,7 +7,7 @@ const TIMEOUT_MS = 1000;
  * Sends a GET, or a POST if `body` is given. Resolves to the response body for any HTTP status, and to "" if the
  * request fails.
  */
-export async function fetchFrom(
+export async function fetchBodyOrEmpty(
   address: string,
   path: string,
   tlsFiles: TlsFiles | null,

@@ -6,7 +6,7 @@ import { defined } from "../../base/assert.ts";
 import type { CallEnd } from "../grpc/client/client-call.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
 import { UnaryResponse } from "../grpc/client/unary-call.ts";
-import { NEEDS_HTTP2, STATUS } from "../grpc/status.ts";
+import { HTTP2_REQUIRED_ERROR, STATUS } from "../grpc/status.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";
 import type { Network } from "./network.ts";
@@ -58,7 +58,7 @@ function classifyStatusError({ error }: CallEnd): IdentityCheckResult | PeerDial
   // A server answers UNAUTHENTICATED to every call on a connection that violates its TLS settings, so this status means
   // a TLS failure.
   if (error?.status === STATUS.unauthenticated) return { cause: "tls", detail: error.message };
-  if (error === NEEDS_HTTP2) return { cause: "refused", detail: error.message };
+  if (error === HTTP2_REQUIRED_ERROR) return { cause: "refused", detail: error.message };
   if (error?.status === STATUS.deadlineExceeded) return { cause: "silent", detail: error.message };
   return { processId: null };
 }

@@ -12,16 +12,16 @@ import { Peers } from "./peer.ts";
 import { Resolver } from "./resolver.ts";
 import { SystemNameResolver } from "./system-names.ts";
 
-const names = new SystemNameResolver();
-const resolver = new Resolver(names, systemClock);
+const systemNameResolver = new SystemNameResolver();
+const resolver = new Resolver(systemNameResolver, systemClock);
 
 export const OS_NETWORK: Network = {
   clock: systemClock,
   resolver,
   peers: new Peers(systemClock),
   connect: (route, ip, settings, timeoutMs, done) =>
-    new SocketConnection(open(route, ip), route.address, settings, timeoutMs, done),
-  openIdleConnection: (route, ip, onEnd) => monitorIdleConnection(open(route, ip), onEnd),
+    new SocketConnection(openByteStream(route, ip), route.address, settings, timeoutMs, done),
+  openIdleConnection: (route, ip, onEnd) => monitorIdleConnection(openByteStream(route, ip), onEnd),
   newCall: (handler, options, maxMessageBytes, onTimeout) =>
     new ClientCall(handler, options, maxMessageBytes, onTimeout),
 };
@@ -33,7 +33,8 @@ export const OS_NAME_SERVICE: NameService = {
   addressesOf: async (name) => (name === "localhost" ? ["127.0.0.1", "::1"] : resolver.resolve(name)),
   namesOf(address) {
     const found =
-      reverseLookups.get(address) ?? names.namesOf(address).finally(() => reverseLookups.delete(address));
+      reverseLookups.get(address) ??
+      systemNameResolver.namesOf(address).finally(() => reverseLookups.delete(address));
     reverseLookups.set(address, found);
     return found;
   },
@@ -53,6 +54,6 @@ export function nodeLookup(): LookupFunction {
   };
 }
 
-function open({ address, tls, reverseConnection }: DialRoute, ip: string): ByteStream {
+function openByteStream({ address, tls, reverseConnection }: DialRoute, ip: string): ByteStream {
   return reverseConnection ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
 }

@@ -115,7 +115,7 @@ export class Peer {
     }
   }
 
-  check(nowMs: number): void {
+  checkConnections(nowMs: number): void {
     for (const watched of this.#connections) {
       const { connection, pingedAtMs } = watched;
       if (connection.isClosed) this.#connections.delete(watched);
@@ -175,7 +175,7 @@ export class Peers {
   readonly #clock: Clock;
   readonly #byAddress = new Map<string, Peer>();
   readonly #byIdentity = new Map<string, Peer>();
-  #isChecking = false;
+  #isCheckScheduled = false;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -206,12 +206,12 @@ export class Peers {
   }
 
   #scheduleCheck(): void {
-    if (this.#isChecking) return;
-    this.#isChecking = true;
+    if (this.#isCheckScheduled) return;
+    this.#isCheckScheduled = true;
     this.#clock.setTimer(msUntilNextPoll(this.#clock, CHECK_INTERVAL_MS), () => {
-      this.#isChecking = false;
+      this.#isCheckScheduled = false;
       for (const peer of this.#byAddress.values()) {
-        peer.check(this.#clock.nowMs());
+        peer.checkConnections(this.#clock.nowMs());
         if (peer.isConnected) this.#scheduleCheck();
       }
     });

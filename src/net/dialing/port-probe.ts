@@ -1,7 +1,7 @@
 /** Checks whether a process listens on a port, by connecting without sending any data. */
 import type { Socket } from "bun";
 import { localhostToIpv4, splitAddress } from "../grpc/client/client-socket.ts";
-import { connectError } from "../grpc/socket-problem.ts";
+import { explainConnectError } from "../grpc/socket-problem.ts";
 import { OS_NETWORK } from "./os-network.ts";
 
 /** "refused" means that nothing listens on the port. "unknown" means that the machine did not respond. */
@@ -40,7 +40,7 @@ function tryConnect(hostname: string, port: number): Promise<PortState | "noRout
       opened.close();
     },
     connectError(_: Socket, error: Error): void {
-      if (connectError(error, hostname, isSent).code === "ECONNREFUSED") resolve("refused");
+      if (explainConnectError(error, hostname, isSent).code === "ECONNREFUSED") resolve("refused");
       else resolve(isSent ? "unknown" : "noRoute");
     },
   };

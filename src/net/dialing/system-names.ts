@@ -38,7 +38,7 @@ export class SystemNameResolver implements NameSource {
   }
 
   async lookUp(name: string): Promise<LookupResult> {
-    if (process.platform === "darwin") return askMacOs(name);
+    if (process.platform === "darwin") return lookUpOnMacOs(name);
     const files = this.#readFiles();
     const listed = files.hosts.filter(({ names }) => names.includes(normalizeHostName(name)));
     if (listed.length > 0) return listed.map(({ address }) => address);
@@ -47,10 +47,10 @@ export class SystemNameResolver implements NameSource {
     if (isIP(normalised) !== 0) return [normalised];
     if (/(?:^|\.)localhost$/.test(normalizeHostName(name))) return ["127.0.0.1"];
     const result = await queryNameServers(files, (client) =>
-      search(applySearchDomains(name, files), (each) => addressesOf(client, each)),
+      queryUntilFound(applySearchDomains(name, files), (each) => addressesOf(client, each)),
     );
     return typeof result === "string" && files.hasOtherNameServices
-      ? ((await askGetent(name)) ?? result)
+      ? ((await lookUpWithGetent(name)) ?? result)
       : result;
   }
 
@@ -61,7 +61,7 @@ export class SystemNameResolver implements NameSource {
   async lookUpSrvTargets(service: string): Promise<readonly string[] | string> {
     const files = this.#readFiles();
     const result = await queryNameServers(files, (client) =>
-      search(applySearchDomains(service, files), (each) => srvTargetsOf(client, each)),
+      queryUntilFound(applySearchDomains(service, files), (each) => srvTargetsOf(client, each)),
     );
     return result === NO_SUCH_NAME ? [] : result;
   }
@@ -121,7 +121,7 @@ async function queryNameServers(
  * Queries `names` in order, and resolves to the first records found. Like libc, it continues with the next name after
  * SERVFAIL or REFUSED.
  */
-async function search(
+async function queryUntilFound(
   names: readonly string[],
   ask: (name: string) => Promise<readonly string[]>,
 ): Promise<readonly string[]> {
@@ -165,7 +165,7 @@ function emptyIfNoRecords(error: unknown): readonly string[] {
  * Resolves a name with the `getent` command, so that libc's blocking lookup runs in another process. Null if it finds
  * nothing.
  */
-async function askGetent(name: string): Promise<readonly string[] | null> {
+async function lookUpWithGetent(name: string): Promise<readonly string[] | null> {
   try {
     const { stdout } = Bun.spawn(["getent", "ahosts", "--", name], {
       stderr: "ignore",
@@ -183,7 +183,7 @@ async function askGetent(name: string): Promise<readonly string[] | null> {
  * Resolves a name with the system resolver of macOS, which blocks no thread. The name servers cannot be queried
  * directly, because macOS does not list them in /etc.
  */
-function askMacOs(name: string): Promise<LookupResult> {
+function lookUpOnMacOs(name: string): Promise<LookupResult> {
   return lookup(name, { all: true }).then(
     (found) => found.map(({ address }) => address),
     (error: unknown) => (NO_RECORD_CODES.has(Object(error).code) ? NO_SUCH_NAME : String(Object(error).code)),

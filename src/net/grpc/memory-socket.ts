@@ -52,7 +52,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
 }
 
 /** Creates a connected pair of in-memory sockets. The server's socket reports the client address and certificate of `origin`. */
-export function memoryConnection(origin: Origin): {
+export function createMemorySocketPair(origin: Origin): {
   readonly client: ByteStream;
   readonly server: ByteStream;
 } {

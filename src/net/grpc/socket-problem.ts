@@ -30,7 +30,7 @@ export class TlsError extends Error {}
  * Returns a clearer error for a failure of `Bun.connect`, which reports ECONNREFUSED even for an unreachable machine or
  * network. `isSent` is true if the error arrived asynchronously. Only such an error can come from the remote machine.
  */
-export function connectError(
+export function explainConnectError(
   cause: NodeJS.ErrnoException,
   host: string,
   isSent: boolean,

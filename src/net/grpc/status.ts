@@ -96,7 +96,7 @@ export function decodeStatusMessage(text: string): string {
 }
 
 /** The error for HTTP status 505, with which RaftKV answers a gRPC call that a proxy has downgraded to HTTP/1. */
-export const NEEDS_HTTP2: GrpcError = new GrpcError(
+export const HTTP2_REQUIRED_ERROR: GrpcError = new GrpcError(
   STATUS.unavailable,
   "a proxy forwards gRPC calls as HTTP/1, but they need HTTP/2: configure it to forward TCP or HTTP/2",
 );

@@ -5,7 +5,7 @@
 import type { X509Certificate } from "node:crypto";
 import { EventEmitter } from "node:events";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions } from "bun";
-import { connectError } from "./socket-problem.ts";
+import { explainConnectError } from "./socket-problem.ts";
 
 /** An open connection, such as a TLS socket. It emits "data", "drain", "end", "error" and "close" as a `Duplex` does. */
 export interface ByteStream extends EventEmitter {
@@ -163,7 +163,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
  */
 const KEEPALIVE_MS = 30_000;
 
-const HANDLER: SocketHandler<TcpSocket> = {
+const BASE_SOCKET_HANDLER: SocketHandler<TcpSocket> = {
   data: ({ data }, bytes) => void data.emit("data", bytes),
   drain: ({ data }) => data.flush(),
   end: ({ data }) => void data.emit("end"),
@@ -184,11 +184,11 @@ export function connectTcp(host: string, port: number, tls?: TlsConnectOptions):
   let isSent = false;
   // Defer the error, because Bun reports some errors synchronously, before the caller has added its listeners.
   const fail = (error: Error): void => {
-    const explained = connectError(error, host, isSent);
+    const explained = explainConnectError(error, host, isSent);
     setImmediate(() => connection.failed(explained));
   };
   const handler: SocketHandler<TcpSocket> = {
-    ...HANDLER,
+    ...BASE_SOCKET_HANDLER,
     ...tls?.handler,
     open: (socket) => {
       socket.setNoDelay(true);
@@ -219,7 +219,7 @@ export function listenTcp(
   adapt: (handler: SocketHandler<TcpSocket>) => SocketHandler<TcpSocket> = (handler) => handler,
 ): TCPSocketListener {
   const handler: SocketHandler<TcpSocket> = {
-    ...HANDLER,
+    ...BASE_SOCKET_HANDLER,
     open: (socket) => {
       socket.setNoDelay(true);
       socket.setKeepAlive(true, KEEPALIVE_MS);

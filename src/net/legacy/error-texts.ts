@@ -1,7 +1,7 @@
 /** Infers an error's `Reason` from its message, because etcd and releases 0.1 and 0.2 send no reason trailer. */
 import { ETCD_ERRORS, type Reason } from "../wire/etcd-errors.ts";
 
-const PREFIX = "etcdserver: ";
+const ETCD_ERROR_PREFIX = "etcdserver: ";
 
 const ETCD_TEXTS = new Map<string, readonly [number, Reason?]>(Object.entries(ETCD_ERRORS));
 
@@ -14,8 +14,8 @@ const REASON_BY_MESSAGE: ReadonlyMap<string, Reason> = new Map<string, Reason>([
 ]);
 
 export function reasonOfText(message: string): Reason | null {
-  if (!message.startsWith(PREFIX)) return REASON_BY_MESSAGE.get(message) ?? null;
-  return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
+  if (!message.startsWith(ETCD_ERROR_PREFIX)) return REASON_BY_MESSAGE.get(message) ?? null;
+  return ETCD_TEXTS.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
 }
 
 /** Infers `ClusterStatus.changing` from the message, because releases 0.1 and 0.2 lack that field. */

@@ -54,15 +54,15 @@ export const TXN: RequestFormat<TxnOperation> = {
 };
 
 /** LeaseGrant and LeaseRevoke count as writes by their user, although they name no key. */
-export const LEASE_CHANGE: RequestFormat<SchemaDecodedRequest> = { keys: () => ({ operation: null }) };
+export const LEASE_CHANGE_FORMAT: RequestFormat<SchemaDecodedRequest> = { keys: () => ({ operation: null }) };
 
-type Candidate = Etcd["CampaignRequest"];
+type LockOrCampaignRequest = Etcd["CampaignRequest"];
 
 interface LeaderKey extends Omit<Etcd["LeaderKey"], "rev"> {
   readonly rev: Revision;
 }
 
-export const LOCK: RequestFormat<Candidate> = {
+export const LOCK: RequestFormat<LockOrCampaignRequest> = {
   decode: (bytes) => ({
     ...decodeWithinLimits(bytes, messageDecoder("LockRequest")),
     value: "",
@@ -70,7 +70,7 @@ export const LOCK: RequestFormat<Candidate> = {
   keys: candidateKeyAccess,
 };
 
-export const CAMPAIGN: RequestFormat<Candidate> = {
+export const CAMPAIGN: RequestFormat<LockOrCampaignRequest> = {
   decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("CampaignRequest")),
   keys: candidateKeyAccess,
 };
@@ -80,7 +80,7 @@ export const UNLOCK: RequestFormat<ByteString> = {
   keys: (key) => toKeyAccess(singleKeyDeleteOperation(key)),
 };
 
-export const PROCLAIM: RequestFormat<LeaderKey & Candidate> = {
+export const PROCLAIM: RequestFormat<LeaderKey & LockOrCampaignRequest> = {
   decode(bytes) {
     const { leader, value } = decodeWithinLimits(bytes, messageDecoder("ProclaimRequest"));
     return { ...requireLeaderKey(leader), value };
@@ -94,7 +94,7 @@ export const RESIGN: RequestFormat<LeaderKey> = {
 };
 
 /** The format of Leader and Observe requests, which decode to the election's name. */
-export const ELECTION: RequestFormat<ByteString> = {
+export const ELECTION_QUERY_FORMAT: RequestFormat<ByteString> = {
   decode: (bytes) => decodeWithinLimits(bytes, fieldDecoder("LeaderRequest", "name")),
   keys: (name) => ({ name, operation: plainRangeOperation(waiterKeyRange(name)) }),
 };
@@ -111,7 +111,7 @@ export function waiterKeyForLease(name: ByteString, lease: LeaseId): ByteString 
   return `${name}/${lease.toString(16)}`;
 }
 
-function candidateKeyAccess({ name, lease, value }: Candidate): KeyAccess {
+function candidateKeyAccess({ name, lease, value }: LockOrCampaignRequest): KeyAccess {
   const operation = putNeedingReadAccess(waiterKeyForLease(name, lease), value, lease);
   return { name, operation, ...(lease === NO_LEASE && { within: waiterKeyRange(name) }) };
 }

@@ -15,9 +15,11 @@ import { singleKey } from "../../engine/kv/key-range.ts";
 
 export const FRONTEND_GET_FORMAT: RequestFormat<GetKey> = { keys: ({ key }) => readAccessOf(key) };
 export const MEMBER_GET_FORMAT: RequestFormat<StringArg> = { keys: ({ arg }) => readAccessOf(arg) };
-export const PUT_ONE: RequestFormat<KeyValue> = { keys: (write) => ({ operation: putOperationOf(write) }) };
+export const NATIVE_PUT_FORMAT: RequestFormat<KeyValue> = {
+  keys: (write) => ({ operation: putOperationOf(write) }),
+};
 
-export const PUT_MANY: RequestFormat<PutManyArgs> = {
+export const PUT_MANY_FORMAT: RequestFormat<PutManyArgs> = {
   keys({ writes }) {
     const success = writes.map((bytes) => putOperationOf(splitKeyAndValue(bytes)));
     return { operation: { kind: "transaction", compare: [], success, failure: [] } };

@@ -4,7 +4,7 @@ import { fillPrefix, PREFIX_BYTES } from "../grpc/message.ts";
 import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
 import { schemaFromJson } from "./etcd-schema.ts";
 import { MAX_PUT_MANY_WRITES } from "./arguments.ts";
-import { firstWrites } from "../../engine/kv/commands/write-codec.ts";
+import { truncateEncodedWrites } from "../../engine/kv/commands/write-codec.ts";
 import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
 import { BYTES_FIELDS, CURSOR_FIELD } from "../../../proto/field-types.ts";
 import type { ServedRpc } from "./rpc.ts";
@@ -86,6 +86,6 @@ function withPutManyDecodeLimit(service: FramedRpcs): FramedRpcs {
   const method = service["PutMany"];
   if (method === undefined) return service;
   const requestDeserialize = (bytes: Buffer): object =>
-    method.requestDeserialize(firstWrites(bytes, MAX_PUT_MANY_WRITES + 1));
+    method.requestDeserialize(truncateEncodedWrites(bytes, MAX_PUT_MANY_WRITES + 1));
   return { ...service, PutMany: { ...method, requestDeserialize } };
 }

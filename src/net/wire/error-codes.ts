@@ -7,10 +7,10 @@ import type { WireCode } from "./wire.ts";
 
 type Status = keyof typeof STATUS;
 
-interface ErrorRow {
+interface ErrorWireMapping {
   /**
    * The `Code` that represents the error in a raft.proto reply. If several errors share a `Code`, the receiver assumes
-   * the first one in `ERRORS`.
+   * the first one in `ERROR_WIRE_MAPPINGS`.
    */
   readonly wire: Exclude<WireCode, "OK">;
   readonly status: Status;
@@ -23,7 +23,7 @@ interface ErrorRow {
   readonly reason?: Reason;
 }
 
-export const ERRORS: Readonly<Record<ErrorCode, ErrorRow>> = {
+export const ERROR_WIRE_MAPPINGS: Readonly<Record<ErrorCode, ErrorWireMapping>> = {
   invalidArgument: {
     wire: "INVALID_ARGUMENT",
     status: "invalidArgument",
@@ -56,8 +56,8 @@ export const ERRORS: Readonly<Record<ErrorCode, ErrorRow>> = {
   io: { wire: "INTERNAL", status: "internal" },
 };
 
-function findErrorCode(has: (row: ErrorRow) => boolean): ErrorCode | undefined {
-  return (Object.keys(ERRORS) as ErrorCode[]).find((code) => has(ERRORS[code]));
+function findErrorCode(has: (row: ErrorWireMapping) => boolean): ErrorCode | undefined {
+  return (Object.keys(ERROR_WIRE_MAPPINGS) as ErrorCode[]).find((code) => has(ERROR_WIRE_MAPPINGS[code]));
 }
 
 export function codeOfReply(code: WireCode): ErrorCode {

@@ -33,7 +33,7 @@ const CLUSTER_ID_FIELD = 16;
 /** Messages with more fields than this fall back to MessageCodec. Even a full batch of log entries stays below the limit. */
 const MAX_FIELDS = 2048;
 const NO_BYTES = Buffer.alloc(0);
-const NONE: readonly never[] = [];
+const EMPTY_LIST: readonly never[] = [];
 
 /** The fields of the last message that was scanned. */
 class ScannedFields {
@@ -75,7 +75,7 @@ class ScannedFields {
   /** Returns the repeated field and drops the reference to it, so that the message's buffer can be freed. */
   takeRepeatedField(): readonly MessageCursor[] {
     const { repeatedField } = this;
-    if (repeatedField.length === 0) return NONE;
+    if (repeatedField.length === 0) return EMPTY_LIST;
     this.repeatedField = [];
     return repeatedField;
   }
@@ -291,7 +291,7 @@ const leaderReply: FastCodec<WireLeaderReply> = {
       status: 0,
       error: "",
       reason: "",
-      withheld: NONE,
+      withheld: EMPTY_LIST,
     };
   },
 };

@@ -25,7 +25,7 @@ import type {
 export const HISTORY_CHANGES_RPC: ServedRpc<ChangesQuery, ChangesPage> = {
   path: "/raft.History/Changes",
   requestSerialize: ({ range, ...rest }) =>
-    raftCodecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
+    raftCodecOf("raft.ChangesArgs").encode({ ...rest, ...rangeToWire(range) }),
   requestDeserialize: (bytes) => {
     const { key, rangeEnd, ...rest } = raftCodecOf("raft.ChangesArgs").decode(bytes);
     for (const name of ["firstRevision", "lastRevision", "limit"] as const)
@@ -37,7 +37,7 @@ export const HISTORY_CHANGES_RPC: ServedRpc<ChangesQuery, ChangesPage> = {
   responseSerialize: ({ changes, isPartial, ...rest }) =>
     raftCodecOf("raft.ChangesReply").encode({
       ...rest,
-      changes: changes.map(wireChange),
+      changes: changes.map(changeToWire),
       partial: isPartial,
     }),
   responseDeserialize: (bytes) => {
@@ -59,14 +59,14 @@ export const REVISION_TIME_RPC: ServedRpc<RevisionTimeQuery, RevisionTime> = {
   responseDeserialize: (bytes) => raftCodecOf("raft.MomentReply").decode(bytes),
 };
 
-function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {
+function rangeToWire({ start, end }: KeyRange): Outgoing<ChangesArgs> {
   // A KeyRange that ends at "" or "\0" is empty. On the wire, however, a `rangeEnd` of "" means a single key, and "\0"
   // means no upper bound. So send a different empty range.
   if (end === "" || end === "\0") return { key: "\x01", rangeEnd: "\x01" };
   return { key: start, rangeEnd: end ?? "\0" };
 }
 
-function wireChange({
+function changeToWire({
   key,
   stamp,
   previous,

@@ -30,7 +30,7 @@ export interface LimitList {
   readonly silentMembers: readonly string[];
 }
 
-function changeRpc(path: string): ServedRpc<Limit, LimitChange> {
+function limitChangeRpc(path: string): ServedRpc<Limit, LimitChange> {
   return {
     path,
     requestSerialize: (limit) => raftCodecOf("raft.Limit").encode(limitToWire(limit)),
@@ -44,8 +44,8 @@ function changeRpc(path: string): ServedRpc<Limit, LimitChange> {
   };
 }
 
-export const SET_LIMIT: ServedRpc<Limit, LimitChange> = changeRpc("/raft.Limits/SetLimit");
-export const REMOVE_LIMIT: ServedRpc<Limit, LimitChange> = changeRpc("/raft.Limits/RemoveLimit");
+export const SET_LIMIT: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/SetLimit");
+export const REMOVE_LIMIT: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/RemoveLimit");
 
 export const LIST_LIMITS: ServedRpc<ListLimitsArgs, LimitList> = {
   path: "/raft.Limits/ListLimits",

@@ -15,7 +15,7 @@ import type { ListWriter, Outgoing } from "./wire.ts";
 import { invalid } from "../../base/received.ts";
 
 /** The two protobuf wire types that the schemas use. */
-const INTEGER = 0;
+const VARINT_WIRE_TYPE = 0;
 const LENGTH_DELIMITED = 2;
 
 /** The name of a schema option for bytes fields. A field with this option is decoded as a MessageCursor, which avoids a copy. */
@@ -27,14 +27,14 @@ type Message = Record<string, unknown>;
  * How a decoded field is represented in TypeScript. "unsigned" is a non-negative bigint, and "decimal" is an integer as
  * a string of digits.
  */
-type Kind = IntegerKind | "string" | "byteString" | "bytes" | "cursor" | "message";
+type FieldRepresentation = IntegerKind | "string" | "byteString" | "bytes" | "cursor" | "message";
 
 const INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"] as const;
 type IntegerKind = (typeof INTEGER_KINDS)[number];
 
 export interface CodecOptions {
   /** The kind for each scalar type of protobuf, and for "enum". */
-  readonly kinds: Readonly<Record<string, Kind>>;
+  readonly kinds: Readonly<Record<string, FieldRepresentation>>;
   /** The decoder refuses a message with more fields. Each element of a repeated field counts. */
   readonly maxFields: number;
   /** Hand-written fast codecs for frequent messages, by full message name. */
@@ -45,14 +45,14 @@ export interface CodecOptions {
  * The codec options for raft.proto. Valid messages have at most 5,000 fields. Without `maxFields`, an AppendEntries
  * could hold 8 million empty entries, and decoding each million would take 0.7 s and 370 MB.
  */
-export const RAFT_OPTIONS: CodecOptions = {
+export const RAFT_PROTO_CODEC_OPTIONS: CodecOptions = {
   kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFields: 10_000,
   shortcuts: FAST_CODECS,
 };
 
 /** What a received message has in place of an absent field. */
-const DEFAULT_VALUES: Readonly<Record<Kind, unknown>> = {
+const DEFAULT_VALUES: Readonly<Record<FieldRepresentation, unknown>> = {
   number: 0,
   bigint: 0n,
   unsigned: 0n,
@@ -69,7 +69,7 @@ const DEFAULT_VALUES: Readonly<Record<Kind, unknown>> = {
 interface Field {
   readonly name: string;
   readonly tag: number;
-  readonly kind: Kind;
+  readonly kind: FieldRepresentation;
   readonly isRepeated: boolean;
   /** The decoded value of an absent field. If undefined, the property is omitted. */
   readonly defaultValue: unknown;
@@ -96,7 +96,7 @@ export class MessageCodec<M extends object = object> {
   /** Returns the codec of a message, whose generated type is `M`. */
   static of<M extends object = object>(
     type: protobuf.Type,
-    options: CodecOptions = RAFT_OPTIONS,
+    options: CodecOptions = RAFT_PROTO_CODEC_OPTIONS,
   ): MessageCodec<M> {
     return (codecs.get(options)?.get(type) ?? new MessageCodec(type, options)) as MessageCodec<M>;
   }
@@ -122,7 +122,7 @@ export class MessageCodec<M extends object = object> {
 
   /** Encodes a message, leaving `freeBytes` in front of it for the caller to fill. */
   encode(message: Outgoing<M>, freeBytes = 0): Buffer {
-    this.#writeWhole(message);
+    this.#writeTopLevelMessage(message);
     return writer.toBuffer(freeBytes);
   }
 
@@ -131,7 +131,7 @@ export class MessageCodec<M extends object = object> {
    * caller must not modify them.
    */
   frameZeroCopy(message: Outgoing<M>): Buffer | ByteChain {
-    this.#writeWhole(message);
+    this.#writeTopLevelMessage(message);
     writePrefix(writer);
     return writer.toChain();
   }
@@ -175,7 +175,7 @@ export class MessageCodec<M extends object = object> {
     );
   }
 
-  #writeWhole(message: Outgoing<M>): void {
+  #writeTopLevelMessage(message: Outgoing<M>): void {
     writer.clear();
     if (this.#fastCodec?.write(writer, message) !== true) this.#write(message as Message);
   }
@@ -272,12 +272,12 @@ function describeField(field: protobuf.Field, options: CodecOptions): Field {
   assert(hasLength || !field.repeated || field.name === "filters", `${field.fullName} is a packed list`);
   const names = values?.valuesById ?? {};
   let absent = kind === "enum" ? names[0] : DEFAULT_VALUES[kind];
-  if (field.repeated) absent = NONE;
+  if (field.repeated) absent = EMPTY_LIST;
   // The field is optional, or part of a oneof.
   else if (field.partOf !== null) absent = undefined;
   return {
     name: field.name,
-    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED : INTEGER),
+    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED : VARINT_WIRE_TYPE),
     kind,
     isRepeated: field.repeated,
     defaultValue: absent,
@@ -287,4 +287,4 @@ function describeField(field: protobuf.Field, options: CodecOptions): Field {
   };
 }
 
-const NONE: readonly unknown[] = [];
+const EMPTY_LIST: readonly unknown[] = [];

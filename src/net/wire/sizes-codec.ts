@@ -1,8 +1,8 @@
 /** Codecs that convert the request and response of the Sizes service to and from their raft.proto messages. */
 import { invalid } from "../../base/received.ts";
 import {
-  DEFAULT_CHILDREN,
-  MAX_CHILDREN,
+  DEFAULT_LISTED_CHILDREN,
+  MAX_LISTED_CHILDREN,
   type Sizes,
   type SizesQuery,
 } from "../../engine/kv/sizes/size-types.ts";
@@ -15,17 +15,18 @@ import type { ServedRpc } from "./rpc.ts";
  */
 const MAX_SEARCH_PATTERN_BYTES = 1024;
 
-const ARGS = raftCodecOf("raft.ChildrenArgs");
-const REPLY = raftCodecOf("raft.ChildrenReply");
+const REQUEST_CODEC = raftCodecOf("raft.ChildrenArgs");
+const REPLY_CODEC = raftCodecOf("raft.ChildrenReply");
 
 export const CHILD_SIZES_RPC: ServedRpc<SizesQuery, Sizes> = {
   path: "/raft.Sizes/Children",
   requestSerialize: ({ range, ...rest }) =>
-    ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
+    REQUEST_CODEC.encode({ ...rest, start: range.start, end: range.end ?? "" }),
   requestDeserialize: (bytes) => {
-    const args = ARGS.decode(bytes);
+    const args = REQUEST_CODEC.decode(bytes);
     const { limit, byName, withoutDeleted } = args;
-    if (limit < 0 || limit > MAX_CHILDREN) throw invalid(`limit must be from 0 to ${MAX_CHILDREN}`);
+    if (limit < 0 || limit > MAX_LISTED_CHILDREN)
+      throw invalid(`limit must be from 0 to ${MAX_LISTED_CHILDREN}`);
     for (const name of ["containing", "separator"] as const) {
       if (args[name].length > MAX_SEARCH_PATTERN_BYTES)
         throw invalid(`${name} must have at most ${MAX_SEARCH_PATTERN_BYTES} bytes`);
@@ -35,14 +36,14 @@ export const CHILD_SIZES_RPC: ServedRpc<SizesQuery, Sizes> = {
       range: { start: args.start.toString("latin1"), end: args.end.toString("latin1") || null },
       containing: args.containing.toString("latin1"),
       separator: args.separator.toString("latin1") || "/",
-      limit: limit || DEFAULT_CHILDREN,
+      limit: limit || DEFAULT_LISTED_CHILDREN,
       byName,
       withoutDeleted,
     };
   },
-  responseSerialize: (sizes) => REPLY.encode(sizes),
+  responseSerialize: (sizes) => REPLY_CODEC.encode(sizes),
   responseDeserialize: (bytes) => {
-    const sizes = REPLY.decode(bytes);
+    const sizes = REPLY_CODEC.decode(bytes);
     const children = sizes.children.map(({ name, isPrefix, stem, size }) => {
       return { name: name.toString("latin1"), isPrefix, stem: stem.toString("latin1"), size };
     });

@@ -15,7 +15,7 @@ type SnapshotInfo = SnapshotChunk["info"];
 /** A sanity limit on the announced size of a snapshot. */
 const MAX_SNAPSHOT_BYTES = 2 ** 40;
 
-const CHECKSUM = /^[0-9a-f]{8}$/;
+const CHECKSUM_PATTERN = /^[0-9a-f]{8}$/;
 
 export function chunkToWire(chunk: SnapshotChunk, clusterId: string): Outgoing<InstallSnapshotArgs> {
   const { term, leaderId, info, offset, data } = chunk;
@@ -92,6 +92,6 @@ export function snapshotInfoFromWire({ index, term, totalBytes, checksum }: Wire
   if (requireUnsignedInteger("totalBytes", totalBytes) < 1 || totalBytes > MAX_SNAPSHOT_BYTES) {
     throw invalid(`totalBytes is ${totalBytes}; it must be from 1 to ${MAX_SNAPSHOT_BYTES}`);
   }
-  if (!CHECKSUM.test(checksum)) throw invalid("the checksum must be 8 lowercase hex digits");
+  if (!CHECKSUM_PATTERN.test(checksum)) throw invalid("the checksum must be 8 lowercase hex digits");
   return { position, totalBytes, checksum };
 }

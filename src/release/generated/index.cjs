@@ -411,7 +411,7 @@ var WIRE_LENGTH_DELIMITED = 2;
 var WIRE_START_GROUP = 3;
 var WIRE_END_GROUP = 4;
 var WIRE_FIXED32 = 5;
-var MAX_INTEGER = 2 ** 63 - 1024;
+var MAX_INT64_AS_DOUBLE = 2 ** 63 - 1024;
 var INT64_SCRATCH = new BigInt64Array(1);
 var INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
 function integerTag(field) {
@@ -470,19 +470,19 @@ class MessageCursor {
       const group = byte & 127;
       value += group * scale;
       if (byte < 128)
-        return Math.min(value, MAX_INTEGER);
+        return Math.min(value, MAX_INT64_AS_DOUBLE);
       complement += (127 - group) * scale;
     }
     const sign = this.#readByte();
     if (sign > 1)
-      throw malformed("an integer has more than 64 bits");
-    return sign === 0 ? Math.min(value, MAX_INTEGER) : -complement - 1;
+      throw malformedMessageError("an integer has more than 64 bits");
+    return sign === 0 ? Math.min(value, MAX_INT64_AS_DOUBLE) : -complement - 1;
   }
   text() {
     const start = this.#skipBytes();
     const text = decodeTextAt(this.bytes, start, this.at);
     if (text === null)
-      throw malformed("a string is not valid UTF-8");
+      throw malformedMessageError("a string is not valid UTF-8");
     return text;
   }
   byteString() {
@@ -509,7 +509,7 @@ class MessageCursor {
       INT64_SCRATCH_HALVES[1] = high;
       return INT64_SCRATCH[0];
     }
-    throw malformed("an integer has more than 64 bits");
+    throw malformedMessageError("an integer has more than 64 bits");
   }
   exactInteger() {
     const start = this.at;
@@ -525,7 +525,7 @@ class MessageCursor {
   }
   advance(byteLength) {
     if (byteLength < 0 || byteLength > this.end - this.at)
-      throw malformed("a field ends after the message");
+      throw malformedMessageError("a field ends after the message");
     this.at = this.at + byteLength | 0;
   }
   skip(wireType) {
@@ -544,7 +544,7 @@ class MessageCursor {
       else if (type === WIRE_END_GROUP && openGroups > 0)
         openGroups -= 1;
       else
-        throw malformed(`there is no wire type ${type}`);
+        throw malformedMessageError(`there is no wire type ${type}`);
       if (openGroups === 0)
         return;
     }
@@ -557,14 +557,14 @@ class MessageCursor {
   }
   #readByte() {
     if (this.at >= this.end)
-      throw malformed("it ends within a field");
+      throw malformedMessageError("it ends within a field");
     return this.bytes[this.at++] ?? 0;
   }
 }
 
 class MalformedMessage extends RaftKvError {
 }
-function malformed(why) {
+function malformedMessageError(why) {
   return new MalformedMessage("invalidArgument", `a message is malformed: ${why}`);
 }
 
@@ -794,7 +794,7 @@ var STREAM_FRAMES = new Set([
 ]);
 var CONNECTION_FRAMES = new Set([FRAME.settings, FRAME.ping, FRAME.goAway]);
 var PRIORITY_BYTES = 5;
-var PAYLOAD_BYTES = new Map([
+var FIXED_PAYLOAD_SIZES = new Map([
   [FRAME.priority, PRIORITY_BYTES],
   [FRAME.resetStream, 4],
   [FRAME.ping, 8],
@@ -839,7 +839,7 @@ class GrpcError extends Error {
   }
 }
 var CORRUPT_MEMBER_ERROR = new GrpcError(STATUS.dataLoss, "this member stops, because a file of it is damaged", [], "damaged");
-var NEEDS_HTTP2 = new GrpcError(STATUS.unavailable, "a proxy forwards gRPC calls as HTTP/1, but they need HTTP/2: configure it to forward TCP or HTTP/2");
+var HTTP2_REQUIRED_ERROR = new GrpcError(STATUS.unavailable, "a proxy forwards gRPC calls as HTTP/1, but they need HTTP/2: configure it to forward TCP or HTTP/2");
 
 // src/net/grpc/message.ts
 var PREFIX_BYTES = 5;
@@ -858,7 +858,7 @@ var MIN_ZERO_COPY_FRACTION = 7 / 8;
 var CLUSTER_ID_FIELD = 16;
 var MAX_FIELDS = 2048;
 var NO_BYTES = Buffer.alloc(0);
-var NONE = [];
+var EMPTY_LIST = [];
 
 class ScannedFields {
   clusterId = "";
@@ -895,7 +895,7 @@ class ScannedFields {
   takeRepeatedField() {
     const { repeatedField } = this;
     if (repeatedField.length === 0)
-      return NONE;
+      return EMPTY_LIST;
     this.repeatedField = [];
     return repeatedField;
   }
@@ -1099,7 +1099,7 @@ var leaderReply = {
       status: 0,
       error: "",
       reason: "",
-      withheld: NONE
+      withheld: EMPTY_LIST
     };
   }
 };
@@ -1163,11 +1163,11 @@ function invalid(message) {
 }
 
 // src/net/wire/message-codec.ts
-var INTEGER = 0;
+var VARINT_WIRE_TYPE = 0;
 var LENGTH_DELIMITED = 2;
 var AS_CURSOR = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
-var RAFT_OPTIONS = {
+var RAFT_PROTO_CODEC_OPTIONS = {
   kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFields: 1e4,
   shortcuts: FAST_CODECS
@@ -1194,7 +1194,7 @@ class MessageCodec {
   #defaults;
   #maxFields;
   #fastCodec;
-  static of(type, options = RAFT_OPTIONS) {
+  static of(type, options = RAFT_PROTO_CODEC_OPTIONS) {
     return codecs.get(options)?.get(type) ?? new MessageCodec(type, options);
   }
   constructor(type, options) {
@@ -1209,11 +1209,11 @@ class MessageCodec {
     this.#defaults = Object.fromEntries(this.#fields.filter(({ defaultValue }) => defaultValue !== undefined).map(({ name, defaultValue }) => [name, defaultValue]));
   }
   encode(message, freeBytes = 0) {
-    this.#writeWhole(message);
+    this.#writeTopLevelMessage(message);
     return writer2.toBuffer(freeBytes);
   }
   frameZeroCopy(message) {
-    this.#writeWhole(message);
+    this.#writeTopLevelMessage(message);
     writePrefix(writer2);
     return writer2.toChain();
   }
@@ -1250,7 +1250,7 @@ class MessageCodec {
   #fieldByName(name) {
     return defined(this.#fields.find((field) => field.name === name), "the generated types are stale");
   }
-  #writeWhole(message) {
+  #writeTopLevelMessage(message) {
     writer2.clear();
     if (this.#fastCodec?.write(writer2, message) !== true)
       this.#write(message);
@@ -1357,12 +1357,12 @@ function describeField(field, options) {
   const names = values?.valuesById ?? {};
   let absent = kind === "enum" ? names[0] : DEFAULT_VALUES[kind];
   if (field.repeated)
-    absent = NONE2;
+    absent = EMPTY_LIST2;
   else if (field.partOf !== null)
     absent = undefined;
   return {
     name: field.name,
-    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED : INTEGER),
+    tag: 8 * field.id + (hasLength ? LENGTH_DELIMITED : VARINT_WIRE_TYPE),
     kind,
     isRepeated: field.repeated,
     defaultValue: absent,
@@ -1371,7 +1371,7 @@ function describeField(field, options) {
     message
   };
 }
-var NONE2 = [];
+var EMPTY_LIST2 = [];
 
 // src/client-core/rpcs.ts
 var SCALAR_FIELD_KINDS = {
@@ -1389,14 +1389,14 @@ var NATIVE_CODEC_OPTIONS = {
   kinds: { ...SCALAR_FIELD_KINDS, int64: "number" },
   maxFields: Infinity
 };
-var raftSchema = null;
+var cachedNativeSchema = null;
 function typedRpc(service, name) {
   return rpcByName(service, name, ETCD_CODEC_OPTIONS);
 }
 function rpcByName(service, name, options) {
   const isNative = service.startsWith("raft.");
   const codecOf = (side) => {
-    const schema = isNative ? raftSchema ??= schemaFromJson(RAFT_SCHEMA) : etcdSchema();
+    const schema = isNative ? cachedNativeSchema ??= schemaFromJson(RAFT_SCHEMA) : etcdSchema();
     const type = resolveSchemaMethod(schema, service, name)[side];
     return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
   };
@@ -1885,7 +1885,7 @@ function errorNameOf(message) {
 }
 
 // src/net/legacy/error-texts.ts
-var PREFIX = "etcdserver: ";
+var ETCD_ERROR_PREFIX = "etcdserver: ";
 var ETCD_TEXTS = new Map(Object.entries(ETCD_ERRORS));
 var REASON_BY_MESSAGE = new Map([
   ["context deadline exceeded", "notProposed"],
@@ -1895,9 +1895,9 @@ var REASON_BY_MESSAGE = new Map([
   ["mutex: session is expired", "verdict"]
 ]);
 function reasonOfText(message) {
-  if (!message.startsWith(PREFIX))
+  if (!message.startsWith(ETCD_ERROR_PREFIX))
     return REASON_BY_MESSAGE.get(message) ?? null;
-  return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
+  return ETCD_TEXTS.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
 }
 
 // src/net/wire/error-codes.ts
@@ -2211,8 +2211,8 @@ function clusterChanged() {
 
 // src/sdk/locks.ts
 var RETRY_DELAY_MS = 100;
-function acquire(contender, budget) {
-  return acquireWithStrategy(waitForTurn, contender, budget);
+function acquireQueuedLock(contender, budget) {
+  return acquireWithStrategy(joinQueueAndWait, contender, budget);
 }
 async function acquireIfFree(contender, budget) {
   const { kvs } = await contender.connection.read(RPCS.range, { ...lockQueueRange(contender.name), limit: 1, keys_only: true }, budget);
@@ -2276,7 +2276,7 @@ async function joinEmptyQueue({ connection, name, value }, queue, lease, budget)
     throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
   return [{ key, fencingToken: Number(created) }, responseRevision(response)];
 }
-async function waitForTurn({ connection, name, value }, queue, lease, budget) {
+async function joinQueueAndWait({ connection, name, value }, queue, lease, budget) {
   const key = contenderKey(name, lease);
   const put = { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id };
   const guard = {
@@ -2336,7 +2336,7 @@ function newHeldLock(connection, lease, guard, revision) {
   };
 }
 async function readQueueHead(connection, name, options) {
-  requireName(name);
+  requireLockName(name);
   requireKnownOptions(options);
   const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 };
   const response = await connection.read(RPCS.range, request, connection.newBudget(options));
@@ -2372,7 +2372,7 @@ async function waitForNextChange(connection, range, after, signal) {
       falseIfTransient(error);
   }
 }
-function requireName(name) {
+function requireLockName(name) {
   if (typeof name !== "string" || name === "")
     throw invalidArgument("the name of a lock or an election must be a string that is not empty");
 }
@@ -3103,13 +3103,13 @@ class LiveMirror {
   #markFreshAt(moment) {
     if (moment.monotonicMs > this.#lastKnownFreshAt.monotonicMs)
       this.#lastKnownFreshAt = moment;
-    this.#scheduleStaleness();
+    this.#resetStalenessTimer();
   }
-  #scheduleStaleness() {
+  #resetStalenessTimer() {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
     if (remainingMs > 0 && !this.#sessionController.signal.aborted)
-      this.#stalenessTimer = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
+      this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
   async #catchUpTo(revision, budget) {
@@ -3421,7 +3421,7 @@ function newClient(connection) {
   const { closing } = resources;
   const updateQueues = new UpdateQueues;
   const contenderOf = (name, value, { ttl }) => {
-    requireName(name);
+    requireLockName(name);
     return { connection, name, value, newLease: (budget) => resources.newLease(ttl, budget) };
   };
   const forwardAborts = (lock, { signal }) => {
@@ -3438,7 +3438,7 @@ function newClient(connection) {
   };
   const waitForLock = async (name, value, options) => {
     const contender = contenderOf(name, value, options);
-    const lock = await resources.runUntilClose(newTimeBudget(options, Infinity), (budget) => acquire(contender, budget));
+    const lock = await resources.runUntilClose(newTimeBudget(options, Infinity), (budget) => acquireQueuedLock(contender, budget));
     return forwardAborts(lock, options);
   };
   const campaign = async (name, value, options = {}) => {
@@ -3683,7 +3683,7 @@ class SilenceDetector {
   probeStarted() {
     this.#silentMs = 0;
   }
-  check(receivedBytes) {
+  updateSilentTime(receivedBytes) {
     const newBytes = receivedBytes - this.#receivedBytes;
     const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#endedUploadBytes > 0;
     const isDownloading = newBytes > CONTROL_FRAME_BYTES_PER_CHECK + CONTROL_FRAME_BYTES_PER_CALL * this.#callsSinceCheck;
@@ -3861,7 +3861,7 @@ class Endpoint {
     this.#silenceDetector.recordAnswer();
   }
   #checkLiveness() {
-    this.#silenceDetector.check(this.#channel.receivedBytes);
+    this.#silenceDetector.updateSilentTime(this.#channel.receivedBytes);
     if (this.#isProbing && this.#silenceDetector.hasTimedOut)
       return this.abandon();
     const nowMs = performance.now();
@@ -4041,7 +4041,7 @@ class WriteIdAllocator {
 var RETRY_BACKOFF4 = { firstMs: 10, maxMs: 250 };
 var OVERLOAD_RETRY_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 };
 var OLD_CLUSTER_BACKOFF = { firstMs: 1000, maxMs: 60000 };
-var OLD_CLUSTER_TIMEOUT_MS = 5000;
+var CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 class FailoverConnection {
   startingWatches = new Set;
@@ -4319,7 +4319,7 @@ class FailoverConnection {
       await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_BACKOFF, polls)).unref());
       if (signal.aborted)
         return;
-      await this.read(RPCS.members, {}, newTimeBudget({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
     }
   }
   #closeSuccessor() {
@@ -4375,7 +4375,7 @@ var grpc = __toESM(require("@grpc/grpc-js"), 1);
 // src/client-core/channel.ts
 var import_node_stream = require("node:stream");
 var RESOLVER_SCHEME = "raftkv";
-var RESOLVE_OPTION = "raftkv.resolve";
+var DNS_LOOKUP_CHANNEL_OPTION = "raftkv.resolve";
 var DEFAULT_CHANNEL_OPTIONS = {
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
   "grpc.max_receive_message_length": -1,
@@ -4405,7 +4405,7 @@ class SocketChannel {
           throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
-        socket: withByteCount(await this.#trackAndSecure(plain)),
+        socket: withByteCount(await this.#registerSocketAndHandshake(plain)),
         secure: settings.tlsHandshake !== null
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
@@ -4414,7 +4414,7 @@ class SocketChannel {
     this.client = new grpc.Client(`${RESOLVER_SCHEME}:${address}`, credentials, {
       ...DEFAULT_CHANNEL_OPTIONS,
       ...settings.options,
-      [RESOLVE_OPTION]: () => this.#resolve(address).catch((error) => grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }))
+      [DNS_LOOKUP_CHANNEL_OPTION]: () => this.#resolve(address).catch((error) => grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }))
     });
   }
   get receivedBytes() {
@@ -4451,7 +4451,7 @@ class SocketChannel {
     });
     return { ok: true, value: endpoints };
   }
-  async #trackAndSecure(plain) {
+  async #registerSocketAndHandshake(plain) {
     this.#sockets.add(plain.on("error", () => {}));
     if (this.#settings.tlsHandshake === null)
       return plain;
@@ -4500,7 +4500,7 @@ class ChannelResolver {
   #listener;
   #isStarted = false;
   constructor(_, listener, options) {
-    this.#resolve = options[RESOLVE_OPTION];
+    this.#resolve = options[DNS_LOOKUP_CHANNEL_OPTION];
     this.#listener = listener;
   }
   static getDefaultAuthority({ path }) {
@@ -4538,14 +4538,14 @@ function dialSettingsFor(tls) {
   return {
     grpc,
     dial: (address, round) => new SocketChannel(grpc, address, {
-      lookUp,
+      lookUp: resolveHostAddresses,
       dialRound: round,
       tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
     })
   };
 }
 var pendingDnsLookups = new Map;
-async function lookUp(host) {
+async function resolveHostAddresses(host) {
   if (import_node_net.isIP(host) !== 0)
     return [host];
   const ips = pendingDnsLookups.get(host) ?? import_promises.lookup(host, { all: true }).then((found) => found.map(({ address }) => address)).finally(() => pendingDnsLookups.delete(host));

@@ -15,7 +15,7 @@ import type {
   WatchOptions,
 } from "../types.ts";
 import { decodeKeyChange, decodeKeyValue, skipIfInvalidValue, type Codec } from "../values.ts";
-import { ResumingWatch, type RawEvent } from "../watch.ts";
+import { ResumingWatch, type RawWatchEvent } from "../watch.ts";
 
 export function watch<Value>(
   connection: FailoverConnection,
@@ -40,7 +40,7 @@ async function* decodeWatchEvents<Value>(
   options: WatchOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<WatchEvent<Value>> {
-  const decode = (event: RawEvent): Promise<Change<Value>> =>
+  const decode = (event: RawWatchEvent): Promise<Change<Value>> =>
     options.previous === true ? decodeWithPreviousValue(event, codec) : decodeKeyChange(event.kv, codec);
   for await (const { events } of source.revisions()) {
     // Decode all events of the revision before yielding any. Events with invalid values may be skipped, so
@@ -65,7 +65,7 @@ async function* decodeWatchEvents<Value>(
 }
 
 async function decodeWithPreviousValue<Value>(
-  { kv, prev_kv: old }: RawEvent,
+  { kv, prev_kv: old }: RawWatchEvent,
   codec: Codec<Value, never>,
 ): Promise<Change<Value>> {
   const revision = Number(kv.mod_revision);

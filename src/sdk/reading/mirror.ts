@@ -343,14 +343,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   #markFreshAt(moment: DualClockTime): void {
     if (moment.monotonicMs > this.#lastKnownFreshAt.monotonicMs) this.#lastKnownFreshAt = moment;
-    this.#scheduleStaleness();
+    this.#resetStalenessTimer();
   }
 
-  #scheduleStaleness(): void {
+  #resetStalenessTimer(): void {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
     if (remainingMs > 0 && !this.#sessionController.signal.aborted)
-      this.#stalenessTimer = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
+      this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
 

@@ -11,7 +11,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
 import { markPlaceholderDbNeeded } from "../../etcd-files/member-directory.ts";
 import { callMemberOnce } from "../../net/probe.ts";
-import type { Conversion, MemberOptions } from "../options.ts";
+import type { PendingEtcdConversion, MemberOptions } from "../options.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { ForcedStartMarker } from "./facts/force-mark.ts";
 import { writeMembershipRecord, setMemberFilesAside } from "./facts/own-files.ts";
@@ -38,7 +38,7 @@ import { type ForceAnnouncer, forceClusterForRecovery, forceNewCluster } from ".
 import { bootstrapAlone, registerClusterOnPlatform } from "./steps/platform-bootstrap.ts";
 import { join } from "./steps/joining.ts";
 import { persistDecision } from "./steps/marking.ts";
-import { type NewServer, checkDisk } from "./steps/new-server.ts";
+import { type NewServer, checkDiskIsWritable } from "./steps/new-server.ts";
 import { refuseStart } from "./steps/refusing.ts";
 import { rejoin } from "./steps/rejoin.ts";
 import { RestoreReceiver } from "./steps/restore-transfer.ts";
@@ -79,7 +79,11 @@ export class StepRunner {
       case "found":
         return this.#bootstrapAlone(step.order, facts);
       case "record":
-        return registerClusterOnPlatform(this.#member.server(), asAutomaticIntent(facts.intent), facts);
+        return registerClusterOnPlatform(
+          this.#member.stepDependencies(),
+          asAutomaticIntent(facts.intent),
+          facts,
+        );
       case "force":
         return this.#forceNewCluster(step.isCopy, facts);
       case "putAway":
@@ -87,9 +91,9 @@ export class StepRunner {
       case "giveUp":
       case "fence":
       case "refuseOrder":
-        return persistDecision(this.#member.server(), step, facts);
+        return persistDecision(this.#member.stepDependencies(), step, facts);
       case "refuse":
-        return refuseStart(this.#member.server(), step, facts);
+        return refuseStart(this.#member.stepDependencies(), step, facts);
       default:
         return unreachable(step);
     }
@@ -100,17 +104,17 @@ export class StepRunner {
       ? { handlers: this.#member.incomingClusterHandlers(), isBootstrapPaused: isHeld }
       : null;
     const calledBy = this.#member.incomingClusterCalls.lastCallingClusterId;
-    const { log } = this.#member.process(step.id);
+    const { log } = this.#member.processComponents(step.id);
     if (calledBy !== null)
       log.warn("another cluster has called this address: check the data directory and DNS", { calledBy });
     await this.#createMemberFiles(step.id, (server) => bootstrap(server, step, stop, calls));
   }
 
   /** Returns the Restore RPC handler, through which a waiting member receives the backup for a recovery order. */
-  handlers(): Partial<Handlers<"KeyValueStore">> {
+  restoreRpcHandlers(): Partial<Handlers<"KeyValueStore">> {
     return {
       Restore: async (args, call) => {
-        if (!this.#member.process().authenticator.isFromServer(call))
+        if (!this.#member.processComponents().authenticator.isFromServer(call))
           throw new RaftKvError("permissionDenied", "only a member's certificate may send a backup");
         await this.#backupReceiver.receive(args);
         return {};
@@ -124,9 +128,9 @@ export class StepRunner {
       await this.#backupReceiver.discardBackupUnlessFor(recoveryOrderText(facts));
   }
 
-  async #convertEtcdFiles(conversion: Conversion): Promise<void> {
+  async #convertEtcdFiles(conversion: PendingEtcdConversion): Promise<void> {
     const { intent, stop, stateDirectory } = this.#options;
-    const server = this.#member.server(conversion.serverId);
+    const server = this.#member.stepDependencies(conversion.serverId);
     if (intent.kind === "manual" && intent.force !== null)
       await new ForcedStartMarker(server.fs, stateDirectory, server.id).throwIfRefusedBefore();
     await convert(server, conversion, stop);
@@ -149,7 +153,7 @@ export class StepRunner {
       await rejoin(server, step);
     });
     if (asksForRestore && intent.kind === "manual")
-      this.#member.process().incidents.recordIgnoredRestore("flag");
+      this.#member.processComponents().incidents.recordIgnoredRestore("flag");
   }
 
   /**
@@ -159,15 +163,15 @@ export class StepRunner {
   #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, asksForRestore } = this.#options;
     if (!prefersExistingCluster(intent)) return;
-    const { log } = this.#member.process(id);
+    const { log } = this.#member.processComponents(id);
     if (way !== null) log.warn(`this member has no data, and will ${way} its cluster`, { id });
     if (asksForRestore) log.warn("nothing was restored: the data comes from the running cluster");
   }
 
   async #requestToJoinAsLearner(clusterId: string, leader: string): Promise<void> {
     const { name, url: peerUrl } = asAutomaticIntent(this.#options.intent).self;
-    const server = this.#member.server();
-    await checkDisk(server);
+    const server = this.#member.stepDependencies();
+    await checkDiskIsWritable(server);
     await fetchSecret(server, leader);
     try {
       await callMemberOnce(
@@ -193,7 +197,7 @@ export class StepRunner {
     const found = (origin: ClusterOrigin): Promise<void> => {
       const id = bootstrapMemberId(intent);
       // `#createMemberFiles` is a callback, so that the current files are set aside only after the backup has been opened.
-      return bootstrapAlone(this.#member.server(id), intent.self, order, origin, (create) =>
+      return bootstrapAlone(this.#member.stepDependencies(id), intent.self, order, origin, (create) =>
         this.#createMemberFiles(id, create),
       );
     };
@@ -213,7 +217,7 @@ export class StepRunner {
 
   async #requireBackup(order: string, { address }: PeerName): Promise<void> {
     this.#throwRecentFailure(order);
-    await checkDisk(this.#member.server());
+    await checkDiskIsWritable(this.#member.stepDependencies());
     await this.#backupReceiver.expectBackupFor(order);
     if (this.#backupReceiver.isComplete) return;
     const send = `raftkv snapshot restore ARCHIVE --to ${address} --order ${order} --tls DIRECTORY`;
@@ -226,7 +230,7 @@ export class StepRunner {
   async #forceNewCluster(isCopy: boolean, facts: Facts): Promise<void> {
     const { intent } = facts;
     const { id, condition } = requireOwnFiles(facts);
-    const server = this.#member.server(id);
+    const server = this.#member.stepDependencies(id);
     const announce: ForceAnnouncer = (former, notice) =>
       announceForce(server, former, notice, prefersExistingCluster(intent));
     const force = async (): Promise<void> => {
@@ -248,7 +252,7 @@ export class StepRunner {
 
   async #setFilesAside(facts: Facts): Promise<void> {
     const own = requireOwnFiles(facts);
-    const server = this.#member.server();
+    const server = this.#member.stepDependencies();
     const { backupPath, archive, bump } = asAutomaticIntent(facts.intent).origin;
     // These files are still in use, so check that the backup is readable before they are set aside for a restore.
     if (isActiveMembership(own) && backupPath !== null) {
@@ -270,7 +274,7 @@ export class StepRunner {
   /** Prepares the directory for the files of member `id`, which `create` writes. */
   async #createMemberFiles(id: MemberId, create: (server: NewServer) => Promise<void>): Promise<void> {
     const { intent, stateDirectory, hasPlaceholderDb } = this.#options;
-    const server = this.#member.server(id);
+    const server = this.#member.stepDependencies(id);
     const { fs } = server;
     this.#member.stopReportingState();
     if (intent.kind === "automatic") {
@@ -278,7 +282,7 @@ export class StepRunner {
       const local = await readLocalState(server, intent);
       if ((await listServers(fs, stateDirectory)).length > 0)
         await setMemberFilesAside(server, local.kind === "files" ? local : null);
-      await checkDisk(server);
+      await checkDiskIsWritable(server);
       if (hasPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
     } else if (intent.force !== null) {
       // Ignore --force-new-cluster on a member without data. Its flags may have been copied from the member that forced

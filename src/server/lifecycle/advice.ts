@@ -169,7 +169,7 @@ function remedyText(advice: RecoveryAdvice, facts: Facts): string {
         "Otherwise stop all members of that cluster, move their files away, and start them again: this member then prints an order."
       );
     case "scale":
-      return `The wanted size leaves voters out. Run ${kubectl(intent.self, `scale statefulset ${statefulSetName(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
+      return `The wanted size leaves voters out. Run ${kubectlCommand(intent.self, `scale statefulset ${statefulSetName(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
     case "force": {
       const force = `${recoveryOrderInstructions(intent, view, remedy)} to go on with`;
       if (facts.local.kind === "files" && isFromOtherInstallation(intent, facts.local))
@@ -198,7 +198,7 @@ function stuckRolloutAdvice({ intent, survey }: Facts): string {
   const silent = new Set(peers.filter(({ kind }) => kind === "silent").map(({ address }) => address));
   const stuck = desiredMembers.filter(({ name, address }) => outdated.includes(name) && silent.has(address));
   if (stuck.length === 0 || outdated.includes(self.name)) return "";
-  const command = kubectl(self, `delete pod ${stuck.map(({ name }) => name).join(" ")}`);
+  const command = kubectlCommand(self, `delete pod ${stuck.map(({ name }) => name).join(" ")}`);
   return `Pods with earlier settings do not answer, and Kubernetes does not replace them while no pod is ready. Run ${command}, which keeps their volume claims.`;
 }
 
@@ -262,13 +262,21 @@ function forceOrRestoreAdvice(
       return { ...manualRestoreInstructions(location, null), restoreSteps: restore };
     }
     const archive = view.archive?.[0] === location ? view.archive : [location];
-    const save = kubectl(intent.self, `exec ${survivor.name}`, "--", "raftkv", "snapshot", "save", "-");
+    const save = kubectlCommand(
+      intent.self,
+      `exec ${survivor.name}`,
+      "--",
+      "raftkv",
+      "snapshot",
+      "save",
+      "-",
+    );
     const volumes = replicas.map(({ name }) => `pvc/data-${name} pod/${name}`).join(" ");
     return {
       statusCommand: backupAgentCommand(intent, "exec", "backup", "status", ...archive, "--json"),
       restoreSteps:
         `check it with ${backupAgentCommand(intent, "exec", "backup", "verify", ...archive)}, save the output of ${save} to a file, ` +
-        `and run ${kubectl(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
+        `and run ${kubectlCommand(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
     };
   };
   return forceOrRestoreText(
@@ -285,7 +293,7 @@ function allFilesLostText(
 ): string {
   const how = restoreInstructions(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
-  const anew = ` To restore the source of ${view.order} instead, run ${kubectl(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
+  const anew = ` To restore the source of ${view.order} instead, run ${kubectlCommand(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
     `Go on only if they are lost for good. ${how}${view.order === `${NO_CLUSTER_ID}:restore` ? anew : ""}`
@@ -334,7 +342,7 @@ function recoveryOrderInstructions(
       order.kind === "force" && intent.origin.backupPath !== null ? " and without --restore" : "";
     return `start the members with ${quotedCommand("--replace-cluster", formatRecoveryOrder(order))}${leftOver}`;
   }
-  return `run ${kubectl(intent.self, `annotate statefulset ${statefulSetName(intent)}`, "--overwrite", `raftkv/recover=${formatRecoveryOrder(order)}`)}`;
+  return `run ${kubectlCommand(intent.self, `annotate statefulset ${statefulSetName(intent)}`, "--overwrite", `raftkv/recover=${formatRecoveryOrder(order)}`)}`;
 }
 
 function backupAgentCommand(
@@ -342,7 +350,7 @@ function backupAgentCommand(
   exec: "exec" | "exec -it",
   ...args: readonly string[]
 ): string {
-  return kubectl(intent.self, `${exec} ${statefulSetName(intent)}-backup-0`, "--", "raftkv", ...args);
+  return kubectlCommand(intent.self, `${exec} ${statefulSetName(intent)}-backup-0`, "--", "raftkv", ...args);
 }
 
 function statefulSetName({ self }: AutomaticIntent): string {
@@ -350,7 +358,7 @@ function statefulSetName({ self }: AutomaticIntent): string {
 }
 
 /** Builds a kubectl command. The namespace comes from the pod's host name, STATEFULSET-N.SERVICE.NAMESPACE.svc. */
-function kubectl({ address }: PeerName, action: string, ...args: readonly string[]): string {
+function kubectlCommand({ address }: PeerName, action: string, ...args: readonly string[]): string {
   const namespace = address.replace(/:\d+$/, "").split(".")[2];
   const location = namespace === undefined ? [] : ["-n", namespace];
   return quotedCommand("kubectl", ...action.split(" "), ...location, ...args);

@@ -70,7 +70,11 @@ class MemberLoop {
     const { options } = member;
     this.#member = member;
     this.#options = options;
-    this.#factCollector = new FactCollector(options, () => member.process(), member.incomingClusterCalls);
+    this.#factCollector = new FactCollector(
+      options,
+      () => member.processComponents(),
+      member.incomingClusterCalls,
+    );
     this.#stepRunner = new StepRunner(member);
     this.#log = new RepeatingLog(options.system.createLogger("server"), options.system.clock);
     this.#hasEtcdFiles = options.conversion !== null;
@@ -92,12 +96,12 @@ class MemberLoop {
 
   async #decide(): Promise<Decision> {
     if (this.#hasEtcdFiles) return this.#factCollector.decide({ kind: "etcd" });
-    const local = await this.#readLocal();
+    const local = await this.#readLocalState();
     const { intent } = this.#options;
     if (local.kind === "files" && !this.#hasCheckedFlags) {
-      await loadSavedAddresses(this.#member.process(local.id));
+      await loadSavedAddresses(this.#member.processComponents(local.id));
       if (intent.kind === "manual")
-        await checkFlagsAgainstFiles(this.#member.server(local.id), intent, local);
+        await checkFlagsAgainstFiles(this.#member.stepDependencies(local.id), intent, local);
     }
     this.#hasCheckedFlags = true;
     // Open the ports and report an empty directory first, because other starting members may be surveying this one at
@@ -107,7 +111,7 @@ class MemberLoop {
     return this.#factCollector.decide(local);
   }
 
-  async #readLocal(): Promise<NoFiles | OwnFiles> {
+  async #readLocalState(): Promise<NoFiles | OwnFiles> {
     const { intent, system, stateDirectory } = this.#options;
     const location = { fs: system.fileSystem(), stateDirectory };
     if (intent.kind === "automatic") await finishSettingAside(location);
@@ -141,7 +145,7 @@ class MemberLoop {
   async #readLogSummary(local: OwnFiles): Promise<void> {
     this.#learnedFileState = {
       ...this.#learnedFileState,
-      log: await readLogSummary(this.#member.server(), local),
+      log: await readLogSummary(this.#member.stepDependencies(), local),
     };
   }
 
@@ -155,7 +159,7 @@ class MemberLoop {
   }
 
   async #reportStateToPeers(peerState: PeerState, why?: string): Promise<void> {
-    await this.#member.reportStateToPeers(peerState, this.#stepRunner.handlers(), why);
+    await this.#member.reportStateToPeers(peerState, this.#stepRunner.restoreRpcHandlers(), why);
     this.#factCollector.startWaitTimer();
   }
 
@@ -187,7 +191,7 @@ class MemberLoop {
     }
     if (step.advice !== null) this.#log.warn(ignoredRecoveryOrderText(step.advice, facts));
     this.#member.stopReportingState();
-    const process = this.#member.process(local.id);
+    const process = this.#member.processComponents(local.id);
     try {
       const files = await this.#openFiles(process, local);
       this.#learnedFileState = {};
@@ -209,7 +213,7 @@ class MemberLoop {
       const { step, facts } = await this.#factCollector.decide(repairing);
       if (step.kind === "serve" && step.advice !== null) this.#log.warn(leaderlessText(step.advice, facts));
       if (step.kind !== "examine") return step.kind === "serve";
-      const log = await readLogSummary(this.#member.server(), repairing).catch(nullIfExpected);
+      const log = await readLogSummary(this.#member.stepDependencies(), repairing).catch(nullIfExpected);
       repairing = { ...repairing, log: log ?? "unread" };
       return true;
     };
@@ -259,9 +263,11 @@ class MemberLoop {
     const isAboutFiles =
       intent.kind === "manual" || decision?.step.kind === "serve" || decision?.step.kind === "refuse";
     const mayRetry = intent.kind === "automatic" || (await this.#mayRejoinLater(intent, error, decision));
-    const advised = isAboutFiles ? await appendOperatorAdvice(this.#member.process(), error) : error.message;
+    const advised = isAboutFiles
+      ? await appendOperatorAdvice(this.#member.processComponents(), error)
+      : error.message;
     if (!mayRetry) throw Object.assign(error, { message: advised });
-    const local = await this.#readLocal().catch(nullIfExpected);
+    const local = await this.#readLocalState().catch(nullIfExpected);
     const why = withoutAdvice(advised);
     await this.#reportStateToPeers(
       decision && local ? peerStateWhileWaiting({ ...decision.facts, local }, null) : UNKNOWN_PEER_STATE,

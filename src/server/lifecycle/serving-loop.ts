@@ -2,7 +2,7 @@
  * Calls `decide` periodically while a member serves. If the chosen step would change the data files, the process
  * restarts and carries out the step at startup. While the cluster has a leader, only the leader surveys the peers.
  */
-import { notifyListedMember } from "../../api/peer/peer-check.ts";
+import { sendClaimToMember } from "../../api/peer/peer-check.ts";
 import { assert, defined } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
@@ -172,7 +172,7 @@ export class ServingLoop implements MemberSupervision {
       status !== null &&
       (status.clusterId !== clusterId || status.id !== member.id)
     )
-      notifyListedMember(this.#server, clusterId, configuration, member).catch(nullIfExpected);
+      sendClaimToMember(this.#server, clusterId, configuration, member).catch(nullIfExpected);
     return false;
   }
 

@@ -56,7 +56,7 @@ export class StartingMember {
    * Returns the process's components, and recreates them if the id has changed: a joining member learns its id from the
    * cluster.
    */
-  process(id: MemberId = this.#id): MemberProcess {
+  processComponents(id: MemberId = this.#id): MemberProcess {
     if (this.#process === null || id !== this.#id) {
       this.unwatchCertificates();
       this.#id = id;
@@ -68,19 +68,25 @@ export class StartingMember {
     return this.#process;
   }
 
-  /** Discards the components of a failed start, so that `process` creates new ones. */
+  /** Discards the components of a failed start, so that `processComponents` creates new ones. */
   discardComponents(): void {
     this.#process = null;
   }
 
   /** Returns what the steps need to create or change the files of member `id`. */
-  server(id: MemberId = this.#id): NewServer & MemberProcess {
+  stepDependencies(id: MemberId = this.#id): NewServer & MemberProcess {
     const { listening, stateDirectory, system } = this.options;
     const fs = system.fileSystem();
     const reserve = new DiskReserve(fs, serverFiles(stateDirectory, id).directory, () =>
       freeDiskBytes(system, stateDirectory),
     );
-    return { ...this.process(id), ...listening, fs: reserve.wrapFileSystem(fs), stateDirectory, id };
+    return {
+      ...this.processComponents(id),
+      ...listening,
+      fs: reserve.wrapFileSystem(fs),
+      stateDirectory,
+      id,
+    };
   }
 
   /**
@@ -99,12 +105,12 @@ export class StartingMember {
     const handlers: PeerHandlers = {
       ...further,
       ...this.incomingClusterHandlers(),
-      Status: async () => this.#status(),
+      Status: async () => this.#handleStatusRpc(),
       ReadFile: async (request, call) => {
         const replica = this.#reportedState?.kind === "holder" ? this.#reportedState : null;
         if (replica !== null && request.name === REPLICA_STATE_FILE)
           return { data: encodeTextRecord(JSON.stringify(replica)) };
-        const { fs, stateDirectory, id, authenticator } = this.server();
+        const { fs, stateDirectory, id, authenticator } = this.stepDependencies();
         if (replica === null || !this.servesFilesToPeers)
           throw new RaftKvError("unavailable", `server ${id} supplies no files`);
         if (!authenticator.isFromServer(call))
@@ -112,7 +118,7 @@ export class StartingMember {
         return readFileHandler(fs, serverFiles(stateDirectory, id), replica.clusterId)(request, call);
       },
     };
-    await serveStartupHandlers(this.server(), this.ports, handlers, () => this.#whyWaiting).catch(
+    await serveStartupHandlers(this.stepDependencies(), this.ports, handlers, () => this.#whyWaiting).catch(
       (error: unknown) => {
         this.#reportedState = null;
         throw error;
@@ -139,7 +145,7 @@ export class StartingMember {
    * Answers the Status RPC, but only if this member has no usable files. The answer has no cluster id, which peers take
    * to mean that the member's data is lost.
    */
-  #status(): Partial<ServerStatus> {
+  #handleStatusRpc(): Partial<ServerStatus> {
     const kind = this.#reportedState?.kind;
     if (kind !== "empty" && kind !== "stopped")
       throw new GrpcError(STATUS.unavailable, this.#whyWaiting, [], MEMBER_STARTING_ERROR_REASON);

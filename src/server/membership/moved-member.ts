@@ -15,8 +15,8 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
 import { probe, callMemberOnce } from "../../net/probe.ts";
 
-const INTERVAL_MS = 1000;
-const TIMEOUT_MS = 1000;
+const ANNOUNCE_INTERVAL_MS = 1000;
+const RPC_TIMEOUT_MS = 1000;
 
 /** Reports this member's unlisted peer URL to the others, until `stop` is aborted. */
 export async function announceNewPeerUrl(
@@ -33,13 +33,15 @@ export async function announceNewPeerUrl(
    */
   let answeredAt: string | null = null;
   let hasWarned = false;
-  for (; !stop.aborted; await waitForNextPoll(clock, INTERVAL_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, ANNOUNCE_INTERVAL_MS)) {
     const members = urls.members();
     const self = members.find((member) => member.id === id);
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
     const url = unlistedUrl(urls.advertisedUrls, self.urls);
     if (url === null) continue;
-    if ((await probe(authenticator.dialer, self.address, id, clusterId, TIMEOUT_MS)).kind === "answered") {
+    if (
+      (await probe(authenticator.dialer, self.address, id, clusterId, RPC_TIMEOUT_MS)).kind === "answered"
+    ) {
       answeredAt = self.address;
       continue;
     }
@@ -54,7 +56,7 @@ export async function announceNewPeerUrl(
     // Earlier releases do not support this use of Publish. They refuse the request, because it has no member name.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
-      callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, TIMEOUT_MS),
+      callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, RPC_TIMEOUT_MS),
     );
   }
 }

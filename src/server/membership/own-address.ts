@@ -16,7 +16,7 @@ import { askStatus, callMemberOnce } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
 const POLL_MS = 500;
-const TIMEOUT_MS = 1000;
+const RPC_TIMEOUT_MS = 1000;
 
 /** The fatal error of a process that finds another process already running as the same member. */
 export class DuplicateMemberError extends RaftKvError {
@@ -62,7 +62,7 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
         address,
         "Claim",
         { clusterId, id },
-        TIMEOUT_MS,
+        RPC_TIMEOUT_MS,
       ).catch(nullIfExpected);
       throw new DuplicateMemberError(id, address);
     }
@@ -123,6 +123,6 @@ async function statusAt(
   { addresses, authenticator, clusterId }: AddressCheckContext,
   member: Member,
 ): Promise<ServerStatus | null> {
-  const status = await askStatus(authenticator.dialer, addresses.dialAddress(member), TIMEOUT_MS);
+  const status = await askStatus(authenticator.dialer, addresses.dialAddress(member), RPC_TIMEOUT_MS);
   return status instanceof RaftKvError || status.clusterId !== clusterId ? null : status;
 }

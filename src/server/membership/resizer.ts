@@ -41,7 +41,7 @@ const REMOVAL_DRAIN_DELAY_MS = 3000;
  */
 const MAX_LEARNER_LAG_ENTRIES = 4096;
 
-const ADVICE_INTERVAL_MS = 20_000;
+const VOTER_WARNING_INTERVAL_MS = 20_000;
 
 const TOO_FEW_VOTERS_MESSAGE =
   "a new cluster refuses clients until three members vote. If a pod cannot start because its node is lost, delete its volume claim " +
@@ -225,9 +225,9 @@ export class Resizer {
 
   #warnOfTooFewVoters(): void {
     const nowMs = this.#clock.nowMs();
-    this.#nextVoterWarningAtMs ??= nowMs + ADVICE_INTERVAL_MS;
+    this.#nextVoterWarningAtMs ??= nowMs + VOTER_WARNING_INTERVAL_MS;
     if (nowMs < this.#nextVoterWarningAtMs || this.#node.status().role !== "leader") return;
-    this.#nextVoterWarningAtMs = nowMs + ADVICE_INTERVAL_MS;
+    this.#nextVoterWarningAtMs = nowMs + VOTER_WARNING_INTERVAL_MS;
     this.#server.log.warn(TOO_FEW_VOTERS_MESSAGE, {
       joined: this.#members.list().map(({ address }) => address),
     });

@@ -21,7 +21,7 @@ export interface ResizeMember {
 /** The desired number of members: Infinity without a platform, and null if the platform does not respond. */
 export type WantedSize = number | null;
 
-export interface Resize {
+export interface ResizeAction {
   readonly kind: "promote" | "remove" | "transfer";
   readonly id: MemberId;
 }
@@ -51,7 +51,7 @@ export function nextResize(
   members: readonly ResizeMember[],
   leaderId: MemberId,
   size: WantedSize,
-): Resize | null {
+): ResizeAction | null {
   const voters = members.filter(({ voter }) => voter);
   const staying = members.filter((member) => member.isCaughtUp && !isBeyondDesiredSize(member, size));
   const [first, second] = staying.filter(({ voter, isAutoPromoted }) => !voter && isAutoPromoted);

@@ -70,7 +70,7 @@ function nextRootSetupStep({
 }
 
 /** Adds the user root and enables authentication, unless `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
-export async function addRoot(
+export async function setUpRootAuth(
   { options, system, log }: MemberProcess,
   { node, machine }: Engine,
   checkPeers: () => Promise<void>,

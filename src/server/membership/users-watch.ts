@@ -35,7 +35,7 @@ interface PeerUsersReply {
   readonly users: AuthState | "withheld" | null;
 }
 
-export class UsersWatch {
+export class PeerAuthPoller {
   readonly #server: MemberProcess;
   readonly #node: Node;
   readonly #machine: Engine["machine"];
@@ -71,7 +71,7 @@ export class UsersWatch {
     if (this.#isPollingPeers) return;
     this.#isPollingPeers = true;
     this.#usePeerUsersUntilCaughtUp(stop)
-      .catch(this.#server.end)
+      .catch(this.#server.exitWithError)
       .finally(() => (this.#isPollingPeers = false));
   }
 
@@ -79,7 +79,7 @@ export class UsersWatch {
     const caughtUp = new AbortController();
     const giveUp = (): void => this.#firstPollDone.resolve(false);
     stop.addEventListener("abort", giveUp);
-    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.end);
+    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.exitWithError);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
       await waitForNextPoll(this.#server.system.clock, LEADER_POLL_MS);
     // Keep the peers' users during shutdown, because the member still answers calls.

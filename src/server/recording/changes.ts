@@ -125,7 +125,10 @@ export type MemberChangeEvent = readonly [
 ];
 
 /** Describes the difference between two configurations, which is at most one member. Returns null if they are equal. */
-export function memberChange(before: Configuration, after: Configuration): MemberChangeEvent | null {
+export function describeMembershipChange(
+  before: Configuration,
+  after: Configuration,
+): MemberChangeEvent | null {
   for (const { id: member, address, voter, incarnation } of after) {
     const earlier = memberOf(before, member);
     if (earlier === null)

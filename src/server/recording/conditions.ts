@@ -1,7 +1,7 @@
 /** Records journal events for disk problems, clock jumps, process pauses and the health of continuous backups. */
 import { formatEventDuration } from "../../api/journal/event-texts.ts";
 import { archiveWarnings, archiveGapNote } from "../../health/archives.ts";
-import type { RecordingParts } from "./leadership.ts";
+import type { RecorderDependencies } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 
@@ -15,17 +15,17 @@ const MIN_CLOCK_JUMP_MS = 2000;
 const MIN_STATE_DURATION_MS = 5000;
 
 export class ConditionRecorder {
-  readonly #parts: RecordingParts;
+  readonly #parts: RecorderDependencies;
   #polledAtMs: number;
-  #timeOfDayMs: number;
+  #lastPollWallClockMs: number;
   /** When the disk was last seen full; null if the journal says that it has space. */
   #diskLastFullAtMs: number | null = null;
   /** The last seen state of each archive, by name. `sinceMs` is set to Infinity once the state has been recorded. */
   readonly #archives = new Map<string, { readonly cause: string; sinceMs: number }>();
 
-  constructor(parts: RecordingParts) {
+  constructor(parts: RecorderDependencies) {
     this.#parts = parts;
-    [this.#polledAtMs, this.#timeOfDayMs] = [parts.clock.nowMs(), parts.timeOfDay()];
+    [this.#polledAtMs, this.#lastPollWallClockMs] = [parts.clock.nowMs(), parts.timeOfDay()];
   }
 
   onNodeEvent(event: NodeEvent): void {
@@ -79,7 +79,7 @@ export class ConditionRecorder {
     const { journal, clock, timeOfDay } = this.#parts;
     const [nowMs, timeOfDayMs] = [clock.nowMs(), timeOfDay()];
     const elapsedMs = nowMs - this.#polledAtMs;
-    const jumpMs = timeOfDayMs - this.#timeOfDayMs - elapsedMs;
+    const jumpMs = timeOfDayMs - this.#lastPollWallClockMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_CLOCK_JUMP_MS) {
       const text = `had its clock jump ${formatEventDuration(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
       // Give the event the time before the jump. After a jump into the past, the new time could be outside the range
@@ -91,7 +91,7 @@ export class ConditionRecorder {
       const text = `did not run for about ${formatEventDuration(elapsedMs)}: its process was paused, or had no CPU time`;
       journal.record({ kind: "paused", atMs: this.#polledAtMs, lastMs: Math.round(timeOfDayMs), text });
     }
-    [this.#polledAtMs, this.#timeOfDayMs] = [nowMs, timeOfDayMs];
+    [this.#polledAtMs, this.#lastPollWallClockMs] = [nowMs, timeOfDayMs];
   }
 
   #pollArchive(archive: ArchiveStatus): void {

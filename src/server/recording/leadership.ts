@@ -1,7 +1,7 @@
 /** Records elections with their causes, the times without a leader, and the members that a leader cannot reach. */
 import type { Audit } from "../../api/journal/audit.ts";
 import {
-  causeText,
+  electionCauseText,
   electionText,
   formatEventDuration,
   type ElectionCause,
@@ -29,7 +29,7 @@ const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
   "added",
 ]);
 
-export interface RecordingParts {
+export interface RecorderDependencies {
   readonly node: Pick<Node, "status" | "health" | "feed">;
   readonly journal: Journal;
   readonly audit: Audit;
@@ -54,19 +54,19 @@ interface LeaderLoss {
 export class LeadershipRecorder {
   /** Set at shutdown, to suppress the events that the shutdown itself causes. */
   isStopping = false;
-  readonly #parts: RecordingParts;
+  readonly #parts: RecorderDependencies;
   /** The last leader that this member knew. */
-  #leader: { readonly id: MemberId; readonly term: Term } | null = null;
+  #lastKnownLeader: { readonly id: MemberId; readonly term: Term } | null = null;
   #leaderLoss: LeaderLoss | null;
   /**
    * This member's last election win. If the previous leader had stopped responding, `silent` maps its id to the time of
    * the last contact.
    */
-  #election: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
+  #lastElectionWon: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */
   readonly #isUnreachableByMember = new Map<MemberId, boolean>();
 
-  constructor(parts: RecordingParts) {
+  constructor(parts: RecorderDependencies) {
     this.#parts = parts;
     const atMs = parts.clock.nowMs();
     this.#leaderLoss = {
@@ -89,7 +89,7 @@ export class LeadershipRecorder {
       case "becameFollower":
         if (["diskFull", "gaveWay", "removed"].includes(event.reason)) this.#recordStepDown(event.term);
         return this.#onLeaderLost(
-          this.#leader?.id === this.#parts.node.status().id ? "noMajority" : "silent",
+          this.#lastKnownLeader?.id === this.#parts.node.status().id ? "noMajority" : "silent",
         );
       case "transferStarted":
         return this.#recordStepDown(event.term);
@@ -164,16 +164,16 @@ export class LeadershipRecorder {
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
       if (this.#leaderLoss.event !== undefined) journal.broadcastEvent(this.#leaderLoss.event);
-    } else if (term !== this.#leader?.term) this.#recordLeaderPortClosed();
-    [this.#leader, this.#leaderLoss] = [{ id, term }, null];
+    } else if (term !== this.#lastKnownLeader?.term) this.#recordLeaderPortClosed();
+    [this.#lastKnownLeader, this.#leaderLoss] = [{ id, term }, null];
   }
 
   #recordLeaderPortClosed(): void {
-    if (this.#leaderLoss?.cause !== "gone" || this.#leader === null) return;
+    if (this.#leaderLoss?.cause !== "gone" || this.#lastKnownLeader === null) return;
     const text = "stopped responding: its port was closed, as after a crash";
     this.#parts.journal.record({
       kind: "unreachable",
-      member: this.#leader.id,
+      member: this.#lastKnownLeader.id,
       cause: "gone",
       atMs: this.#leaderLoss.lastContactAtMs,
       text,
@@ -184,14 +184,14 @@ export class LeadershipRecorder {
     const { journal, clock, node } = this.#parts;
     const nowMs = clock.nowMs();
     const { cause = "start", lastContactAtMs = nowMs } = this.#leaderLoss ?? {};
-    const former = this.#leader;
+    const former = this.#lastKnownLeader;
     const election = {
       term,
       cause,
       ...(former && { formerLeader: former.id, leaderlessMs: Math.round(nowMs - lastContactAtMs) }),
     };
     journal.record({ kind: "elected", ...election, text: electionText(election) });
-    this.#election = {
+    this.#lastElectionWon = {
       atMs: nowMs,
       silent: new Map(former !== null && cause === "silent" ? [[former.id, lastContactAtMs]] : []),
     };
@@ -204,7 +204,7 @@ export class LeadershipRecorder {
     const { node, journal, audit } = this.#parts;
     const author = audit.authorOf({ kind: "transfer" });
     const cause = author === null ? causeOfResigning(node) : "requested";
-    const text = `began to give up its leadership: ${causeText(cause)}`;
+    const text = `began to give up its leadership: ${electionCauseText(cause)}`;
     const event = { kind: "resigned", term, cause, text } as const;
     if (author !== null) return void journal.record({ ...event, ...author });
     const first = journal.storeOrCountRepeat(`resigned ${term} ${cause}`, event);
@@ -215,7 +215,7 @@ export class LeadershipRecorder {
 
   #pollFollowers(): void {
     const { node, journal, clock, outageThresholdMs } = this.#parts;
-    const [nowMs, election] = [clock.nowMs(), this.#election];
+    const [nowMs, election] = [clock.nowMs(), this.#lastElectionWon];
     if (election === null) return;
     for (const [member, { silentMs, hasReplied }] of node.health.followers) {
       const isSilent = silentMs >= outageThresholdMs;
@@ -247,7 +247,7 @@ export class LeadershipRecorder {
   }
 }
 
-function causeOfResigning(node: RecordingParts["node"]): ElectionCause {
+function causeOfResigning(node: RecorderDependencies["node"]): ElectionCause {
   const { id, diskStalled, diskFull, hasRecentlyResigned, configuration } = node.status();
   if (memberOf(configuration, id)?.voter !== true) return "removed";
   if (diskStalled) return "diskStalled";

@@ -8,7 +8,7 @@ import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { EVENTS_FILE, serverFiles } from "../../engine/storage/server-files.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import { callMemberOnce, probeAll } from "../../net/probe.ts";
-import { changeEvent, memberChange } from "./changes.ts";
+import { changeEvent, describeMembershipChange } from "./changes.ts";
 import { ConditionRecorder, RECORDER_POLL_MS } from "./conditions.ts";
 import { LeadershipRecorder } from "./leadership.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
@@ -114,7 +114,7 @@ export class JournalRecorder {
   }
 
   /** Records why the member is stopping. Pass null for a clean stop. Later calls are ignored. */
-  end(failure: unknown): void {
+  recordStop(failure: unknown): void {
     if (this.#hasEnded || this.#pollingRecorders === null) return;
     this.#hasEnded = true;
     this.#timer?.cancel();
@@ -160,7 +160,7 @@ export class JournalRecorder {
    * the leader and by the member that received the request.
    */
   #recordMembershipChange(entry: Entry, before: Configuration, after: Configuration): void {
-    const [kind, event] = memberChange(before, after) ?? [];
+    const [kind, event] = describeMembershipChange(before, after) ?? [];
     if (kind === undefined || event === undefined) return;
     const { journal, audit, options } = this.#server;
     // Do not record a "rejoined" event for a new --auto-join learner. It gets its first files through the rejoin

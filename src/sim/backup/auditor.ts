@@ -19,7 +19,7 @@ import { statesBetween, ObservedStates, type ObservedState } from "./observed-st
 
 const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */
-const RECENT_REVISION_COUNT = 12;
+const REVISIONS_AFTER_ROLLBACK = 12;
 /**
  * How long the archive of an idle cluster may take to support a restore to the current time. The timeout is long
  * because, after a partition, the backup agent waits up to 30 s for replies that were lost.
@@ -57,12 +57,12 @@ export class RestoreAuditor {
     const { random } = this.#site.environment;
     const archiveReader = archive.openCopy();
     const present = await this.readServedState(this.#site.machines[0]);
-    await this.#restore(archiveReader, null, null);
+    await this.#restoreAndVerify(archiveReader, null, null);
     await this.#checkLineage(archiveReader);
     const last = present?.revision ?? 50;
     for (const revision of [
       random.int(2, last + 5),
-      random.int(Math.max(2, last - RECENT_REVISION_COUNT), last + 1),
+      random.int(Math.max(2, last - REVISIONS_AFTER_ROLLBACK), last + 1),
     ])
       await this.#checkRestoreAtRevision(archiveReader, revision);
     await this.#checkRestoresAtTimes(archiveReader, present, [
@@ -90,7 +90,7 @@ export class RestoreAuditor {
       if ((await readCatalogue(archiveReader.store)).some((history) => hasClockJumps(history, timeMs)))
         return;
       for (const id of (await listHistoryIds(archiveReader)).toReversed())
-        if ((await this.#restore(archiveReader, id, { kind: "time", timeMs })) === present) return;
+        if ((await this.#restoreAndVerify(archiveReader, id, { kind: "time", timeMs })) === present) return;
     }
     check("Green means proven", false, () => `${archive.name} does not cover the quiet time ${timeMs}`);
   }
@@ -101,12 +101,12 @@ export class RestoreAuditor {
    */
   async checkDamagedCopies(archive: SimArchive): Promise<void> {
     const present = await this.readServedState(this.#site.machines[0]);
-    const latest = await this.#restore(archive.openCopy(), null, null);
+    const latest = await this.#restoreAndVerify(archive.openCopy(), null, null);
     const names = [...archive.store.objects.keys()].filter((name) => /\/(?:base|log)\//.test(name));
     for (const name of names.slice(-MAX_DAMAGED_OBJECTS)) {
       this.#site.record(`harms ${name} in a copy`);
       const damaged = archive.openCopy((copy) => copy.damage(name));
-      const restored = await this.#restore(damaged, null, null);
+      const restored = await this.#restoreAndVerify(damaged, null, null);
       check("Restores are true", restored === null || restored === latest, () => {
         return `damage to ${name} changes the latest state from revision ${latest?.revision} to ${restored?.revision}`;
       });
@@ -126,8 +126,8 @@ export class RestoreAuditor {
     for (const [name, object] of logs.slice(0, MAX_DAMAGED_OBJECTS)) {
       this.#site.record(`adds ${name} to a copy`);
       const mixed = archive.openCopy((copy) => copy.objects.set(name, object));
-      await this.#restore(mixed, null, null);
-      await this.#restore(mixed, null, {
+      await this.#restoreAndVerify(mixed, null, null);
+      await this.#restoreAndVerify(mixed, null, {
         kind: "revision",
         revision: Math.max(2, (present?.revision ?? 0) - 2),
       });
@@ -140,9 +140,9 @@ export class RestoreAuditor {
    */
   async #checkRestoreAtRevision(archiveReader: ArchiveReadContext, revision: number): Promise<void> {
     const point: ArchivePoint = { kind: "revision", revision };
-    const chosen = await this.#restore(archiveReader, null, point);
+    const chosen = await this.#restoreAndVerify(archiveReader, null, point);
     for (const id of (await listHistoryIds(archiveReader)).slice(-2)) {
-      const named = await this.#restore(archiveReader, id, point);
+      const named = await this.#restoreAndVerify(archiveReader, id, point);
       check("Histories stay apart", chosen === null || named === null || named === chosen, () => {
         return `revision ${revision} is restored without a choice, but has other keys in ${id}`;
       });
@@ -155,7 +155,7 @@ export class RestoreAuditor {
     moments: readonly TimedState[],
   ): Promise<void> {
     for (const { timeMs, state } of moments) {
-      const restored = await this.#restore(archiveReader, null, { kind: "time", timeMs });
+      const restored = await this.#restoreAndVerify(archiveReader, null, { kind: "time", timeMs });
       // An archive cannot know of writes that were rolled back before an agent read them.
       const mayBeUnseen = present === null || statesBetween(state, present) === null;
       if (restored === null || (mayBeUnseen && statesBetween(restored, state) !== null)) continue;
@@ -179,7 +179,7 @@ export class RestoreAuditor {
     for (const history of (await readCatalogue(archiveReader.store)).slice(-2)) {
       const [id, index] = [`${history.clusterId}.${history.branch}`, lastCommonIndex(history, running)];
       if (index === 0 || history.clusterId !== running.clusterId) continue;
-      const restored = await this.#restore(archiveReader, id, { kind: "entry", index });
+      const restored = await this.#restoreAndVerify(archiveReader, id, { kind: "entry", index });
       check(
         "Restores are true",
         restored === null || statesBetween(restored, present) !== null,
@@ -200,7 +200,7 @@ export class RestoreAuditor {
     ids?: readonly (string | null)[],
   ): Promise<boolean> {
     for (const id of ids ?? [null, ...(await listHistoryIds(archiveReader)).toReversed()]) {
-      const restored = await this.#restore(archiveReader, id, null);
+      const restored = await this.#restoreAndVerify(archiveReader, id, null);
       if (restored === null) continue;
       if (statesBetween(present, restored) !== null) return true;
       if (statesBetween(restored, present)?.every(({ appliedMs }) => appliedMs >= untilMs)) return true;
@@ -220,7 +220,10 @@ export class RestoreAuditor {
       (each) => each.clusterId === this.#site.clusterId,
     );
     for (const history of own.toSorted((a, b) => b.branch - a.branch))
-      if ((await this.#restore(archiveReader, `${history.clusterId}.${history.branch}`, null)) === present)
+      if (
+        (await this.#restoreAndVerify(archiveReader, `${history.clusterId}.${history.branch}`, null)) ===
+        present
+      )
         return history;
     return null;
   }
@@ -229,7 +232,7 @@ export class RestoreAuditor {
    * Restores the archive to `point`, and checks that some member once had the resulting state. `id` selects one of the
    * archive's histories. Resolves to null if the restore is refused.
    */
-  async #restore(
+  async #restoreAndVerify(
     archiveReader: ArchiveReadContext,
     id: string | null,
     point: ArchivePoint | null,

@@ -21,7 +21,7 @@ import { SimArchive } from "./sim-archive.ts";
 
 /** The number of keys that `#writeRandomKeys` overwrites. `Clients` uses other keys, and writes each only once. */
 const OVERWRITTEN_KEY_COUNT = 24;
-const WRONG_ENCRYPTION_KEY = -1;
+const WRONG_ENCRYPTION_KEY_ID = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
 /** Faults that are injected three times as often as the others, because they exercise most of the archive's safeguards. */
 const FREQUENT_FAULTS = ["allRolledBack", "archivesMixed", "clockJump"] as const;
@@ -96,7 +96,7 @@ export class BackupRounds {
     await this.#writeRandomKeys();
     await this.#clients.put(site.machines[0]);
     const present = await auditor.readServedState(site.machines[0]);
-    if ((await archive.endAgents("SIGTERM")) && present !== null)
+    if ((await archive.stopAgents("SIGTERM")) && present !== null)
       check(
         "Green means proven",
         await auditor.archiveContainsWrites(archive.openCopy(), present, Infinity),
@@ -154,7 +154,7 @@ export class BackupRounds {
       archive.recordDamage();
     },
     agentDown: async (archive) => {
-      await archive.endAgents(this.#site.environment.random.pick(["SIGTERM", "SIGKILL"]));
+      await archive.stopAgents(this.#site.environment.random.pick(["SIGTERM", "SIGKILL"]));
       return () => archive.startAgent();
     },
     secondAgent: (archive) => {
@@ -164,7 +164,7 @@ export class BackupRounds {
     twoKeys: (archive) => {
       // The fault needs two agents: a single agent with another encryption key would be an ordinary key rotation.
       if (archive.noAgentSinceMs < Infinity) archive.startAgent();
-      archive.startAgent(WRONG_ENCRYPTION_KEY);
+      archive.startAgent(WRONG_ENCRYPTION_KEY_ID);
       return () => this.#restartAgent(archive, 0);
     },
     secondArchive: () => {
@@ -226,7 +226,7 @@ export class BackupRounds {
     const copies = await copyVolumes(site, site.machines);
     await this.#writeRandomKeys();
     const isAway = site.environment.random.chance(0.5);
-    if (isAway) await archive.endAgents("SIGTERM");
+    if (isAway) await archive.stopAgents("SIGTERM");
     await restoreVolumes(site, copies);
     await this.#writeRandomKeys();
     await this.#writeRandomKeys();
@@ -242,7 +242,7 @@ export class BackupRounds {
     const objects = archive.copyObjects();
     const copies = await copyVolumes(site, site.machines);
     await this.#writeRandomKeys();
-    await archive.endAgents("SIGTERM");
+    await archive.stopAgents("SIGTERM");
     const other = archive.mount(objects);
     await restoreVolumes(site, copies);
     archive.startAgent();
@@ -252,14 +252,14 @@ export class BackupRounds {
   }
 
   async #restartAgent(archive: SimArchive, newKeys: number): Promise<void> {
-    await archive.endAgents("SIGKILL");
+    await archive.stopAgents("SIGKILL");
     archive.encryptionKeyId += newKeys;
     archive.startAgent();
   }
 
   async #retireArchive(archive: SimArchive): Promise<void> {
     const site = this.#site;
-    await archive.endAgents("SIGKILL");
+    await archive.stopAgents("SIGKILL");
     await site.sleep(1000);
     this.#archives.pop();
     const client = new RpcClient("Backup", site.machines[0].address, site.authenticator.privilegedDialer);

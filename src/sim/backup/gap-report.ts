@@ -25,7 +25,7 @@ export async function checkGapReport(
 ): Promise<void> {
   let mistake: string | null = null;
   const isRight = await site.pollUntil(async () => {
-    mistake = await findReportError(site, auditor, archive);
+    mistake = await findGapReportMismatch(site, auditor, archive);
     if (mistake !== null) await site.sleep(POLL_INTERVAL_MS);
     return mistake === null;
   }, GAP_REPORT_TIMEOUT_MS);
@@ -36,7 +36,7 @@ export async function checkGapReport(
  * Resolves to a description of how `raftkv check` misreports the archive's gaps. Resolves to null if the report is
  * right, or if the archive has not caught up yet.
  */
-async function findReportError(
+async function findGapReportMismatch(
   site: Site,
   auditor: RestoreAuditor,
   archive: SimArchive,

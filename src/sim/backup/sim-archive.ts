@@ -95,7 +95,7 @@ export class SimArchive {
   }
 
   /** Stops all backup agents. Resolves to whether one of them reported that the archive has every write. */
-  async endAgents(signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
+  async stopAgents(signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
     let isComplete = false;
     for (const [agent, clock] of this.#agents) {
       if (signal === "SIGTERM" && (await agent.stop().catch(nullIfExpected)) !== null) isComplete = true;

@@ -59,7 +59,7 @@ export async function minimise(
   };
   for (;;) {
     const before = settings;
-    for (const reduce of REDUCTIONS) {
+    for (const reduce of SETTINGS_SHRINKERS) {
       for (let shrunk = true; shrunk;) shrunk = await anyStillFails(reduce(settings), stillFails);
     }
     if (settings === before) return { seed, settings, attempts };
@@ -75,7 +75,7 @@ async function anyStillFails(
 }
 
 /** Returns simpler settings to try next, the largest reduction first; none when the settings are simple enough. */
-type Reduction = (settings: SimulationSettings) => readonly SimulationSettings[];
+type SettingsShrinker = (settings: SimulationSettings) => readonly SimulationSettings[];
 
 const MIN_FAULT_PHASE_US = 250_000;
 const CONSTANT_LATENCY_US = 1000;
@@ -90,7 +90,7 @@ const FAULT_PROBABILITY_FIELDS: ReadonlySet<string> = new Set([
   "slow",
 ]);
 
-const REDUCTIONS: readonly Reduction[] = [
+const SETTINGS_SHRINKERS: readonly SettingsShrinker[] = [
   (settings) => settingsVariants(settings, "faultPhaseUs", shorterDurations(settings.faultPhaseUs)),
   (settings) => settingsVariants(settings, "faults", fewerFaults(settings.faults)),
   (settings) => settingsVariants(settings, "lifecycle", fewerFaults(settings.lifecycle ?? [])),

@@ -3,7 +3,7 @@ import { settingsFromSeed } from "../settings.ts";
 import { settingsDifference } from "../settings-text.ts";
 import type { SimulationResult } from "../result.ts";
 import { simulate } from "../simulation.ts";
-import { describeEvent, isRoutine } from "../trace-text.ts";
+import { describeEvent, isRoutineMessageEvent } from "../trace-text.ts";
 import { PHASE_EVENT_SUBJECT, type TraceEvent } from "../trace.ts";
 
 interface Phase {
@@ -29,7 +29,7 @@ export function recordRun(seed: number, settings: SimulationSettings, withTrace 
   const phases: Phase[] = [];
   const onTrace = (event: TraceEvent): void => {
     if (withTrace) trace.push(describeEvent(event));
-    if (!isRoutine(event)) lastEvents.add(event);
+    if (!isRoutineMessageEvent(event)) lastEvents.add(event);
     if (event.subject === PHASE_EVENT_SUBJECT) phases.push({ beginsUs: event.atUs, what: event.what });
   };
   const result = simulate({ seed, settings, onTrace });

@@ -47,13 +47,13 @@ export interface FaultTotal {
   readonly injected: number;
 }
 
-export interface PairTotal {
+export interface FaultPairTotal {
   readonly pair: FaultPair;
   /** In how many seeds the two faults happened together. */
   readonly seeds: number;
 }
 
-export interface Totals {
+export interface CampaignTotals {
   readonly events: number;
   readonly virtualUs: number;
   readonly elections: number;
@@ -76,7 +76,7 @@ export class CampaignTally {
   readonly #totalsByFault = new Map<FaultKind, { seedCount: number; injected: number }>();
   readonly #seedCountByFaultPair = new Map<FaultPair, number>();
   readonly #failures: SeedReport[] = [];
-  readonly #totals: { -readonly [Name in keyof Totals]: number } = {
+  readonly #totals: { -readonly [Name in keyof CampaignTotals]: number } = {
     events: 0,
     virtualUs: 0,
     elections: 0,
@@ -114,7 +114,7 @@ export class CampaignTally {
   get seedCount(): number {
     return this.#traceHashBySeed.size;
   }
-  get totals(): Totals {
+  get totals(): CampaignTotals {
     return this.#totals;
   }
 
@@ -133,7 +133,7 @@ export class CampaignTally {
   }
 
   /** Every pair of faults, the rarest first. */
-  get faultPairs(): readonly PairTotal[] {
+  get faultPairs(): readonly FaultPairTotal[] {
     return FAULT_PAIRS.map((pair) => ({ pair, seeds: this.#seedCountByFaultPair.get(pair) ?? 0 })).toSorted(
       (a, b) => a.seeds - b.seeds,
     );

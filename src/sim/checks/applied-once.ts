@@ -14,7 +14,7 @@ import { check } from "./violation.ts";
 
 type ApplyResultKind = ApplyResult["kind"];
 
-interface FrontendCalls {
+interface FrontendSessionModel {
   /** Maps the number of each call that took effect to its position among the applied calls of all frontends. */
   readonly applied: Map<number, number>;
   /** The lowest call number that the frontend may still retry. */
@@ -28,7 +28,7 @@ interface AllowedOutcomes {
 
 export class ExactlyOnceChecker {
   readonly #retryWindow: number;
-  readonly #frontends = new Map<number, FrontendCalls>();
+  readonly #frontends = new Map<number, FrontendSessionModel>();
   /** The last write under each pair (clientId, requestId). */
   readonly #lastWriteByRequest = new Map<string, string>();
   #appliedCallCount = 0;

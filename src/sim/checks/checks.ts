@@ -30,7 +30,7 @@ import { MembershipChecker } from "./raft/membership.ts";
 import {
   leaderAppendOnlyViolations,
   stateViolations,
-  stepViolations,
+  stateTransitionViolations,
   type ObservedNode,
 } from "./raft/raft-invariants.ts";
 import { ReadIndexChecker } from "./raft/read-confirmations.ts";
@@ -51,8 +51,8 @@ interface CheckOptions {
 export class Checks {
   readonly committedLog = new CommittedLog();
   /** The expected disk content of each server, by id. */
-  readonly #disks: ExpectedDisk[] = [];
-  readonly expectedDiskOf = (id: MemberId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
+  readonly #expectedDisks: ExpectedDisk[] = [];
+  readonly expectedDiskOf = (id: MemberId): ExpectedDisk => (this.#expectedDisks[id] ??= new ExpectedDisk());
   /** The last status of each running server. */
   readonly #statuses = new Map<MemberId, RaftStatus>();
   readonly configurations: ConfigurationTracker;
@@ -62,10 +62,10 @@ export class Checks {
   readonly stateMachine: StateMachineSafety;
   readonly #durability = new DurabilityChecker(this.committedLog, this.expectedDiskOf);
   readonly #exactlyOnce: ExactlyOnceChecker;
-  readonly answers: ClientResponseChecker;
+  readonly clientResponses: ClientResponseChecker;
   readonly reads = new ReadIndexChecker();
   readonly #membership: MembershipChecker;
-  readonly membershipAnswers: MembershipResponseChecker;
+  readonly membershipResponses: MembershipResponseChecker;
   readonly transfer = new LeadershipTransferChecker(this.expectedDiskOf);
   readonly timeouts: TimeoutChecker;
   readonly leases: LeaseChecker;
@@ -75,11 +75,11 @@ export class Checks {
     this.elections = new ElectionSafety(this.committedLog, this.configurations, this.expectedDiskOf);
     this.stateMachine = new StateMachineSafety(this.committedLog, retryWindow, firstVersion);
     this.#exactlyOnce = new ExactlyOnceChecker(retryWindow);
-    this.answers = new ClientResponseChecker(this.#exactlyOnce);
+    this.clientResponses = new ClientResponseChecker(this.#exactlyOnce);
     this.timeouts = new TimeoutChecker(timeline, this.configurations);
     this.leases = new LeaseChecker(timeline, this.stateMachine.model, leaseSpeed);
     this.#membership = new MembershipChecker(this.configurations, this.expectedDiskOf, this.timeouts);
-    this.membershipAnswers = new MembershipResponseChecker(this.committedLog, this.configurations);
+    this.membershipResponses = new MembershipResponseChecker(this.committedLog, this.configurations);
   }
 
   /** Checks the state that server `id` recovered at its start. `damaged` is true if its files were damaged since it last ran. */
@@ -136,7 +136,7 @@ export class Checks {
     this.configurations.forgetServer(id);
     this.elections.onDiskReplaced(id, hardState);
     this.elections.onServerJoined(id, committed);
-    this.#disks[id] = new ExpectedDisk(hardState);
+    this.#expectedDisks[id] = new ExpectedDisk(hardState);
   }
 
   /** Checks the position and the members of a snapshot that server `id` writes or installs. */
@@ -203,7 +203,7 @@ export class Checks {
     );
     if (before !== undefined) {
       throwFirstViolation("Leader Append-Only", id, leaderAppendOnlyViolations(before, status));
-      throwFirstViolation("Server invariants", id, stepViolations(before, status));
+      throwFirstViolation("Server invariants", id, stateTransitionViolations(before, status));
       this.transfer.afterStep(before, status);
     }
     this.#statuses.set(id, status);

@@ -23,7 +23,7 @@ export interface ReceivedWatchEvent {
  * Checks the events of one watch. It must receive each matching change once and in order, and no revision may be split
  * across responses.
  */
-export class ExpectedEvents {
+export class WatchEventChecker {
   readonly #model: StoreModel;
   readonly #filter: WatchFilter;
   #nextRevision: Revision;

@@ -30,7 +30,7 @@ interface LeaseLifetime {
   endedAt: (TimeAndRevision & { readonly hasExpired: boolean }) | null;
 }
 
-export interface TimeToLive {
+export interface ObservedLeaseTtl {
   /** The remaining TTL; -1 if the lease does not exist. */
   readonly remainingSeconds: number;
   readonly ttlSeconds: number;
@@ -92,7 +92,7 @@ export class LeaseChecker {
   /** Checks a LeaseTimeToLive response. */
   checkTimeToLive(
     lease: LeaseId,
-    { remainingSeconds, ttlSeconds, keys }: TimeToLive,
+    { remainingSeconds, ttlSeconds, keys }: ObservedLeaseTtl,
     sent: TimeAndRevision,
   ): void {
     const what = `is said to have ${remainingSeconds} of ${ttlSeconds} s left`;

@@ -15,7 +15,7 @@ export const START_WALL_TIME_MS = 1_800_000_000_000;
 /** The wrong times to which all clocks may jump together: five years ahead, or 1970. */
 export const CLOCK_JUMP_TARGETS_MS: readonly number[] = [START_WALL_TIME_MS + 1.6e11, 60_000];
 
-export class StampCheck {
+export class RevisionStampChecker {
   /**
    * Whether some revisions may lack their time and author. Stamps are stored like values, so they can be lost when a
    * member fails to repair a damaged value.

@@ -11,7 +11,7 @@ import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import { StoreModel } from "../model/store-model.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
 import { describeCommand, isSameCommand, isSameEntry } from "./raft/log-matching.ts";
-import { StampCheck } from "./stamps.ts";
+import { RevisionStampChecker } from "./stamps.ts";
 import { changesMatchModel, historyMatchesModel } from "./store-changes.ts";
 import { check } from "./violation.ts";
 import { stateDigest } from "./state-digest.ts";
@@ -37,7 +37,7 @@ export class StateMachineSafety {
   readonly #lostResponseIndexes = new Set<LogIndex>();
   readonly #initialClusterVersion: number | undefined;
   readonly model: StoreModel;
-  readonly stamps = new StampCheck();
+  readonly stamps = new RevisionStampChecker();
 
   constructor(committed: CommittedLog, retryWindow: number, firstVersion?: number) {
     this.#committedLog = committed;

@@ -10,7 +10,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { WriteRouting } from "../../routing/write-routing.ts";
 import { check } from "./violation.ts";
 
-interface WriteObserver {
+interface ResendCheckOptions {
   readonly id: MemberId;
   readonly clock: Clock;
   readonly linkTimeoutMs: number;
@@ -33,7 +33,7 @@ interface WaitingWrite {
  */
 export function observeWrites(
   writes: Pick<WriteRouting, "write">,
-  { id, clock, linkTimeoutMs, fail }: WriteObserver,
+  { id, clock, linkTimeoutMs, fail }: ResendCheckOptions,
 ): void {
   const all = new Set<WaitingWrite>();
   const write = writes.write.bind(writes);

@@ -9,7 +9,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, stripLogPadding } from "../../engine/storage/log/log-file.ts";
-import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
+import { isLogFile, isSegmentFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
@@ -67,7 +67,7 @@ export const flipBitAtLogEnd: DamageInjector = (parts) => {
 export const truncateFile: DamageInjector = (parts) =>
   changeFile(
     parts,
-    pickFile(parts, (name) => name !== lastLogFile(parts)),
+    pickFile(parts, (name) => name !== lastLogFileName(parts)),
     (bytes) => {
       const { random } = parts;
       // Half of the cuts are at a line end, so that every remaining line is valid.
@@ -137,7 +137,7 @@ export function areFilesValid(disk: SimDisk, id: MemberId): boolean {
 export function valueFilePaths(disk: SimDisk, id: MemberId): readonly string[] {
   const { directory } = serverFiles(STATE_DIRECTORY, id);
   const names = runSynchronously(() => disk.files.listDirectory(directory)) ?? [];
-  return names.filter(isValueFile).map((name) => `${directory}/${name}`);
+  return names.filter(isSegmentFile).map((name) => `${directory}/${name}`);
 }
 
 /** Returns the size of the files of all value segments. */
@@ -187,7 +187,7 @@ export const loseDisk: DamageInjector = ({ disk }) => {
  * Returns the last log file that the state file names. Any later files are leftovers that recovery ignores. Returns
  * null if the state file is damaged, because the name may be wrong then.
  */
-function lastLogFile({ disk, serverId }: DamageTarget): string | null {
+function lastLogFileName({ disk, serverId }: DamageTarget): string | null {
   const state = runSynchronously(() => disk.files.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
   try {
     return decodeStateFile("", state ?? new Uint8Array()).log.at(-1) ?? null;
@@ -198,7 +198,7 @@ function lastLogFile({ disk, serverId }: DamageTarget): string | null {
 }
 
 function lastLogFilePath(parts: DamageTarget): string | null {
-  const segment = lastLogFile(parts);
+  const segment = lastLogFileName(parts);
   return segment === null ? null : `${STATE_DIRECTORY}/server_${parts.serverId}/${segment}`;
 }
 
@@ -209,12 +209,12 @@ function lastLogFilePath(parts: DamageTarget): string | null {
  */
 function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): string | null {
   const { disk, serverId, random } = parts;
-  const last = lastLogFile(parts) ?? "";
+  const last = lastLogFileName(parts) ?? "";
   const directory = `${STATE_DIRECTORY}/server_${serverId}`;
   const names = runSynchronously(() => disk.files.listDirectory(directory)) ?? [];
   const allowed = names.filter(isAllowed);
   const snapshots = allowed.filter((name) => /^snapshot-[0-9-]+\.jsonl$/.test(name));
-  const values = allowed.filter(isValueFile);
+  const values = allowed.filter(isSegmentFile);
   const segments = allowed.filter((name) => name.startsWith("log-") && name <= last);
   const checkpoint = values.length > 0 && random.chance(0.5) ? values : snapshots;
   const [first, ...others] = checkpoint.length > 0 && random.chance(0.5) ? checkpoint : segments;

@@ -12,7 +12,7 @@ import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 const VALUE_BYTES = 400;
 /** The free space under the quota when the phase begins. */
 const FREE_QUOTA_BYTES = 3 * VALUE_BYTES;
-const EXPECTED_REVISION_COUNT = 8;
+const REVISIONS_PER_QUOTA_TEST = 8;
 
 export function fillQuota(healed: HealedCluster): void {
   const { cluster, leader, voters } = healed;
@@ -31,7 +31,7 @@ export function fillQuota(healed: HealedCluster): void {
     healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
   // Stamps (the time and author of each revision) are stored in blocks. A block that is completed during this test
   // could exhaust the quota by itself. Keep writing until the test's revisions fit in the current block.
-  while (blockStartOf(model.revision + EXPECTED_REVISION_COUNT) > model.revision) {
+  while (blockStartOf(model.revision + REVISIONS_PER_QUOTA_TEST) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });
     healed.converge("before the quota is set");
@@ -55,8 +55,8 @@ export function fillQuota(healed: HealedCluster): void {
   healed.converge("after a write was refused");
   check(
     "Alarms",
-    puts > 0 && model.alarms.size > 0,
-    () => `put ${puts} is refused, with ${model.alarms.size} alarms`,
+    puts > 0 && model.noSpaceAlarmMembers.size > 0,
+    () => `put ${puts} is refused, with ${model.noSpaceAlarmMembers.size} alarms`,
   );
 
   const range = keysWithPrefix("quota ");

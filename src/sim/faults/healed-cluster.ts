@@ -77,7 +77,7 @@ export class HealedCluster {
 
   /** Clears all NOSPACE alarms. A simulated administrator may have stopped before clearing the one that it raised. */
   clearAlarms(): void {
-    for (const member of this.cluster.checks.stateMachine.model.alarms) {
+    for (const member of this.cluster.checks.stateMachine.model.noSpaceAlarmMembers) {
       const change = { kind: "alarm", alarm: { member, type: NOSPACE }, isActive: false } as const;
       this.runUntilSettled(
         this.leader?.node.execute({ kind: "clusterInfo", change, request: null, routed: null }),
@@ -172,7 +172,7 @@ export class HealedCluster {
     change: ConfigurationChange,
   ): ConfigurationChangeOutcome | null {
     if (asked === null) return null;
-    return this.runUntilSettled(this.cluster.checks.membershipAnswers.requestChange(asked.server, change));
+    return this.runUntilSettled(this.cluster.checks.membershipResponses.requestChange(asked.server, change));
   }
 
   /** The leader of the highest term, or null. */

@@ -16,7 +16,7 @@ import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
 import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshots/snapshot-receiver.ts";
 import { MAX_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
-import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
+import { isLogFile, isSegmentFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
@@ -140,7 +140,7 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
           ? [`${valueFiles} files for ${segments.length} segments of server ${id}`]
           : []),
         ...(content?.leftOvers.names ?? []).filter(
-          (name) => !isValueFile(name) && !(mayHoldLog && isLogFile(name)),
+          (name) => !isSegmentFile(name) && !(mayHoldLog && isLogFile(name)),
         ),
       ];
     });

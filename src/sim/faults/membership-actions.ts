@@ -229,12 +229,12 @@ export class MembershipActions {
     const { random, checks, record } = this.#cluster;
     const { configuration = [], currentTerm = 0 } = server.node?.status() ?? {};
     if (!this.#damagedServers.hasIntactMajority(configurationAfter(configuration, change))) return null;
-    const answer = checks.membershipAnswers.requestChange(server, change);
+    const answer = checks.membershipResponses.requestChange(server, change);
     // Sometimes another operator asks for another change at the same time.
     const other: Change = { kind: "remove", id: server.id };
     const isRivalled =
       random.chance(0.1) && this.#damagedServers.hasIntactMajority(configurationAfter(configuration, other));
-    const rival = isRivalled ? checks.membershipAnswers.requestChange(server, other) : null;
+    const rival = isRivalled ? checks.membershipResponses.requestChange(server, other) : null;
     const outcome = await answer;
     const why = outcome !== null && "why" in outcome ? ` (${outcome.why})` : "";
     const what = `asks server ${server.id} to ${change.kind} server ${change.id}: ${outcome?.kind}${why}`;

@@ -65,11 +65,11 @@ export class OperatorActions {
   requestSnapshot({ id, node, isPaused }: SimServer): boolean {
     const { checks, fail } = this.#cluster;
     if (node === null || isPaused) return false;
-    const acknowledged = node.status().role === "leader" ? checks.answers.acknowledgedIndex : 0;
+    const acknowledged = node.status().role === "leader" ? checks.clientResponses.acknowledgedIndex : 0;
     const before = Math.max(node.appliedIndex, acknowledged);
     node.maintenance
       .takeSnapshot()
-      .then(({ position }) => checks.answers.checkRead(id, before, position.index))
+      .then(({ position }) => checks.clientResponses.checkRead(id, before, position.index))
       .catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) fail(error);
       });

@@ -237,7 +237,7 @@ export class RandomFaults {
 
   #fillDisk(server: SimServer, freeBytes: number): void {
     const { record } = this.#cluster;
-    if (server.disk.isFull) return;
+    if (server.disk.hasCapacityLimit) return;
     const subject = `server ${server.id}`;
     server.disk.fill(freeBytes);
     record({ subject, what: "has a full disk", detail: { freeBytes } });

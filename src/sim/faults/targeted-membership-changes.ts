@@ -24,7 +24,7 @@ const SETTLE_TIME_US = 1_200_000;
 /** Enough time for a few heartbeats. */
 const HEARTBEAT_WAIT_US = 300_000;
 /** The probability that a run tests any given scenario. Skipping the rest keeps runs short. */
-const CHANGE_CHANCE = 0.5;
+const SCENARIO_CHANCE = 0.5;
 /** With a slow network and slow disks, the first attempts may time out. */
 const MAX_ATTEMPTS = 5;
 
@@ -41,7 +41,7 @@ export function makeTargetedMembershipChanges(healed: HealedCluster): void {
   ];
   // Wait for a few heartbeats, so that the leader hears from any server that was silent while its disk was full.
   healed.run(HEARTBEAT_WAIT_US);
-  for (const change of healed.cluster.random.some(changes, CHANGE_CHANCE)) change(healed);
+  for (const change of healed.cluster.random.some(changes, SCENARIO_CHANCE)) change(healed);
 }
 
 function transferLeadership(healed: HealedCluster): void {
@@ -147,7 +147,7 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
   // Without a new entry there would be nothing to take a snapshot of.
   const put = { kind: "put", key: "end", value: "undone", request: null, routed: null } as const;
   healed.runUntilSettled(node.execute(put));
-  checks.membershipAnswers.requestChange(server, { kind: "remove", id }).catch(fail);
+  checks.membershipResponses.requestChange(server, { kind: "remove", id }).catch(fail);
   healed.isolate(server);
   const isReplaced = (): boolean => node.status().role !== "leader" && healed.leader !== null;
   check("Convergence", healed.runUntil(CONVERGENCE_TIMEOUT_US, isReplaced), () => {

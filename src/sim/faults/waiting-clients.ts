@@ -5,7 +5,11 @@ import { check } from "../checks/violation.ts";
 import { lock, unlock } from "../world/clients/contender.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { checkedOperation, checkedWrite } from "../world/clients/checked-calls.ts";
-import { grantWithAutoId, renew, timeToLive } from "../world/clients/leaseholder.ts";
+import {
+  grantWithAutoId,
+  checkedLeaseRenewal,
+  checkedLeaseTimeToLive,
+} from "../world/clients/leaseholder.ts";
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
@@ -70,13 +74,13 @@ function checkTimelyExpiry(healed: HealedCluster, client: DirectClient): void {
     return lease === null ? [] : [{ lease, seconds }];
   });
   for (const { lease, seconds } of random.some(granted, 0.3)) {
-    if (healed.runUntilSettled(renew(client, lease)) === null) ends.delete(lease);
+    if (healed.runUntilSettled(checkedLeaseRenewal(client, lease)) === null) ends.delete(lease);
     else ends.set(lease, timeline.nowUs + seconds * SLOWEST_CLOCK_SECOND_US);
   }
   for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
     // A renewal must fail once the TTL is over, even if the leader has not revoked the lease yet.
     healed.run(endUs - timeline.nowUs);
-    const seconds = random.chance(0.5) ? healed.runUntilSettled(renew(client, lease)) : null;
+    const seconds = random.chance(0.5) ? healed.runUntilSettled(checkedLeaseRenewal(client, lease)) : null;
     check("Leases", (seconds ?? 0) === 0, () => `lease ${lease} is renewed after its time`);
     const allowedUs =
       endUs + MAX_LEASE_EXPIRY_DELAY_US + 5 * healed.meanReplicationLatencyUs - timeline.nowUs;
@@ -102,7 +106,7 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
   const [idle = null, ...renewed] = leases;
   if (idle === null) return;
   healed.run((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * SLOWEST_CLOCK_SECOND_US);
-  const before = healed.runUntilSettled(timeToLive(client, idle));
+  const before = healed.runUntilSettled(checkedLeaseTimeToLive(client, idle));
   const savedSeconds = (): number =>
     checks.stateMachine.model.leases.get(idle)?.checkpointedTtlSeconds ?? Infinity;
   const maxSeconds = (before ?? LONG_TTL_SECONDS) + TTL_CHECKPOINT_SECONDS;
@@ -115,13 +119,13 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
   );
   // The second renewal must clear a remaining TTL that the previous leader has checkpointed.
   for (const lease of renewed.filter((each) => each !== null)) {
-    healed.runUntilSettled(renew(client, lease));
+    healed.runUntilSettled(checkedLeaseRenewal(client, lease));
     const { server } = healed.leader ?? {};
     server?.kill();
     server?.start();
     healed.converge("after the leader has restarted");
-    timeToLive(client, lease).catch(fail);
-    const after = healed.runUntilSettled(timeToLive(client, idle)) ?? 0;
+    checkedLeaseTimeToLive(client, lease).catch(fail);
+    const after = healed.runUntilSettled(checkedLeaseTimeToLive(client, idle)) ?? 0;
     check("Leases", after <= maxSeconds, () => `lease ${idle} had ${before} s left, and now ${after} s`);
   }
 }
@@ -168,7 +172,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
     healed.leader?.node.execute({ ...content, request: null, routed }).catch(fail);
   }
   while (timeline.nowUs < untilUs + MAX_LEASE_EXPIRY_DELAY_US) {
-    renew(client, lease).catch(fail);
+    checkedLeaseRenewal(client, lease).catch(fail);
     healed.run(RENEWAL_INTERVAL_US);
   }
   check(

@@ -53,7 +53,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     parent.remove(name);
     parent.sync();
   }),
-  lostWrites: withOptionalStop(loseLastSectors),
+  lostWrites: sometimesWhileStopped(loseLastSectors),
   /**
    * Cuts power under load, and loses synced writes that were only in the disk's cache. The `synced-end` file, which
    * records the last synced entry, may then be outdated too.
@@ -114,7 +114,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   EACCES: ioErrorFault("EACCES"),
   EROFS: ioErrorFault("EROFS"),
   EMFILE: ioErrorFault("EMFILE"),
-  ENOSPC: withOptionalStop(async ({ site, random }, { host, drive: { disk, volume } }) => {
+  ENOSPC: sometimesWhileStopped(async ({ site, random }, { host, drive: { disk, volume } }) => {
     // A member keeps a reserve file, which it releases when its disk is full. Sometimes empty that file, as if another
     // program had already taken the released space.
     const hasReserve = random.chance(0.7);
@@ -166,7 +166,7 @@ async function loseLastSectors(context: FaultContext, machine: SimMachine): Prom
   return () => {};
 }
 
-function withOptionalStop(fault: FaultInjector): FaultInjector {
+function sometimesWhileStopped(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
     if (context.random.chance(0.4)) return fault(context, machine);
     await stopOrKill(context, machine);
@@ -177,7 +177,7 @@ function withOptionalStop(fault: FaultInjector): FaultInjector {
 }
 
 function ioErrorFault(code: DriveError["code"]): FaultInjector {
-  return withOptionalStop(async ({ site, random }, { host, drive }) => {
+  return sometimesWhileStopped(async ({ site, random }, { host, drive }) => {
     const existing = new Set(drive.volume.files().map(({ file }) => file));
     const error = {
       existing,
@@ -197,7 +197,7 @@ function blockDamageFault(
   verb: string,
   change: (block: Block, context: FaultContext, machine: SimMachine) => void,
 ): FaultInjector {
-  return withOptionalStop(async (context, machine) => {
+  return sometimesWhileStopped(async (context, machine) => {
     const block = pickBlock(context.random, machine);
     if (block === null || context.machinesWithVolumeFault.has(machine)) return null;
     damageBlock(context, machine, verb, block, () => change(block, context, machine));

@@ -73,7 +73,7 @@ export class FaultRound {
     for (let left = random.int(1, 3); left > 0; left--) {
       if (random.chance(0.15)) await this.#inject(random.pick(OUTAGES), random.pick(site.machines));
       await this.#injectRandomFault();
-      await this.#pause();
+      await this.#sleepAfterFault();
       if (random.chance(0.15)) await this.#undoRandomFault();
     }
     await checkDuringFaults(this.#context);
@@ -170,7 +170,7 @@ export class FaultRound {
     await this.#site.sleep(random.pick([0, 0, 1500]));
   }
 
-  async #pause(): Promise<void> {
+  async #sleepAfterFault(): Promise<void> {
     const { random } = this.#context;
     const pauseMs = random.pick(PAUSE_CHOICES_MS);
     this.#clients.areWriting = random.chance(pauseMs > 5000 ? 0.3 : 0.9);

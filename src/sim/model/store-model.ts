@@ -58,7 +58,7 @@ export class StoreModel implements ModelState {
   readonly history = new KeyHistory();
   readonly leases = new Map<LeaseId, ModelLease>();
   /** The members that have the alarm NOSPACE. */
-  readonly alarms = new Set<string>();
+  readonly noSpaceAlarmMembers = new Set<string>();
   /** Every state that the users and roles have had, oldest first. */
   readonly authStateHistory: ModelAuthState[] = [INITIAL_STATE.users];
   /** The commands applied so far, without deduplicated retries. */
@@ -102,7 +102,7 @@ export class StoreModel implements ModelState {
   /** Applies the command of a log entry. The caller must leave out deduplicated retries. */
   apply(index: LogIndex, command: Command): ModelOutcome {
     const outcome =
-      this.alarms.size > 0 && addsData(command)
+      this.noSpaceAlarmMembers.size > 0 && addsData(command)
         ? "mvcc: database space exceeded"
         : this.#executeCommand(index, command);
     if (typeof outcome !== "string") this.history.add(outcome.changes);
@@ -159,7 +159,7 @@ export class StoreModel implements ModelState {
         const { change } = command;
         if (change.kind === "version") this.#clusterVersion = Math.max(this.#clusterVersion, change.version);
         if (change.kind === "alarm" && change.alarm.type === NOSPACE)
-          this.alarms[change.isActive ? "add" : "delete"](change.alarm.member);
+          this.noSpaceAlarmMembers[change.isActive ? "add" : "delete"](change.alarm.member);
         if (change.kind === "limit")
           this.#limits = [...withoutLimit(this.#limits, change.limit), change.limit];
         if (change.kind === "noLimit") this.#limits = withoutLimit(this.#limits, change.subject);

@@ -22,11 +22,11 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   namesUnknown: (context) => breakDns(context, "unknown"),
 
   deadAddressBeside(context) {
-    const { addresses } = context.site.network;
+    const { simDns } = context.site.network;
     for (const { host } of pickMembers(context))
-      addresses.dnsOverrides.set(host, [
+      simDns.dnsOverrides.set(host, [
         unusedIp(context),
-        ...(addresses.dnsOverrides.get(host) ?? [addresses.ipOf(host)]),
+        ...(simDns.dnsOverrides.get(host) ?? [simDns.ipOf(host)]),
       ]);
   },
 
@@ -46,7 +46,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
 
   async addressesSwapped(context) {
     const { machines, network, environment } = context.site;
-    const ips = machines.map(({ host }) => network.addresses.ipOf(host));
+    const ips = machines.map(({ host }) => network.simDns.ipOf(host));
     const shift = environment.random.int(1, ips.length - 1);
     await changeAddresses(
       context,
@@ -61,11 +61,11 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
     const machine = environment.random.pick(context.majority);
     if (context.hasAddressChanged) return;
     const moves = new Map([
-      [spareMachine, network.addresses.ipOf(machine.host)],
+      [spareMachine, network.simDns.ipOf(machine.host)],
       [machine, unusedIp(context)],
     ]);
     await changeAddresses(context, moves);
-    network.addresses.dnsOverrides.delete(spareMachine.host);
+    network.simDns.dnsOverrides.delete(spareMachine.host);
     spareMachine.flags = { ...machine.flags, state: "new", initialCluster: [spareMachine.address] };
     spareMachine.start();
   },
@@ -96,7 +96,7 @@ function unusedIp({ site }: NetworkFaultContext): string {
 /** Breaks DNS for some members. After an address change DNS is only slowed, because members may need it to find each other. */
 function breakDns(context: NetworkFaultContext, fault: DnsFault): void {
   if (context.hasAddressChanged && fault !== "slow") return;
-  for (const { host } of pickMembers(context)) context.site.network.addresses.dnsFaultByHost.set(host, fault);
+  for (const { host } of pickMembers(context)) context.site.network.simDns.dnsFaultByHost.set(host, fault);
 }
 
 /** Gives machines new IP addresses, with or without a reboot. DNS keeps returning their old addresses. */
@@ -107,8 +107,8 @@ async function changeAddresses(
   const { network, environment } = context.site;
   context.hasAddressChanged = true;
   for (const [{ host }, ip] of ips) {
-    network.addresses.dnsOverrides.set(host, [network.addresses.ipOf(host)]);
-    network.addresses.changedIpByHost.set(host, ip);
+    network.simDns.dnsOverrides.set(host, [network.simDns.ipOf(host)]);
+    network.simDns.changedIpByHost.set(host, ip);
     network.blackholeConnections(host);
   }
   if (environment.random.chance(0.7))
@@ -120,8 +120,8 @@ async function changeAddresses(
 
 async function restoreDns({ site }: NetworkFaultContext): Promise<void> {
   await site.sleep(STALE_DNS_DURATION_MS);
-  site.network.addresses.dnsOverrides.clear();
-  site.network.addresses.dnsFaultByHost.clear();
+  site.network.simDns.dnsOverrides.clear();
+  site.network.simDns.dnsFaultByHost.clear();
 }
 
 /** Cuts a machine's power without closing its connections, so peers get no reset. */

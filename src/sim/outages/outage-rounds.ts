@@ -92,8 +92,8 @@ async function checkMajorityServes({ site, majority }: NetworkFaultContext, clie
 
 async function heal(site: Site, clients: Clients): Promise<void> {
   site.record("ends all faults");
-  site.network.addresses.dnsOverrides.clear();
-  site.network.addresses.dnsFaultByHost.clear();
+  site.network.simDns.dnsOverrides.clear();
+  site.network.simDns.dnsFaultByHost.clear();
   site.isolatedHosts.clear();
   site.spareMachine.kill();
   for (const machine of site.machines) {

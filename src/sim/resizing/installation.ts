@@ -62,7 +62,7 @@ export class Installation {
   async injectTransientFault(): Promise<void> {
     const { site, statefulSet } = this;
     const { random } = site.environment;
-    const { addresses } = site.network;
+    const { simDns } = site.network;
     if (random.chance(0.3)) return;
     const pod = statefulSet.randomPod();
     await site.sleep(random.skewed(0, 3000));
@@ -70,13 +70,13 @@ export class Installation {
     if (this.shouldInjectFault("podCrashed", 0.3)) this.crashSoon(pod);
     if (this.shouldInjectFault("lookupsFail", 0.3))
       for (const { host } of random.some(site.machines, 0.7))
-        addresses.dnsFaultByHost.set(host, random.pick(["silent", "slow", "unknown"]));
+        simDns.dnsFaultByHost.set(host, random.pick(["silent", "slow", "unknown"]));
     if (this.shouldInjectFault("nameMisleads", 0.3))
-      addresses.dnsOverrides.set(pod.host, [random.pick(site.machines).host]);
+      simDns.dnsOverrides.set(pod.host, [random.pick(site.machines).host]);
     await site.sleep(random.int(500, MAX_FAULT_DURATION_MS));
     statefulSet.platform.isDown = false;
-    addresses.dnsFaultByHost.clear();
-    addresses.dnsOverrides.clear();
+    simDns.dnsFaultByHost.clear();
+    simDns.dnsOverrides.clear();
   }
 
   /** Waits for the wanted size, and for every voter to serve all writes. Rejects with Violation. */

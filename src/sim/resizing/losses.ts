@@ -72,7 +72,7 @@ export async function loseMajority(installation: Installation): Promise<void> {
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
   for (const pod of stuck) pod.isStartBlocked = true;
   await loseVolumes(installation, lost, kept);
-  await recoverAsLogged(installation, survivors, (order) => order);
+  await applySuggestedRecovery(installation, survivors, (order) => order);
   for (const pod of stuck) {
     pod.isStartBlocked = false;
     statefulSet.replaceVolume(pod, defined(installation.lostVolumes.get(pod), "its volume was taken"));
@@ -89,7 +89,7 @@ export async function loseAllVolumes(installation: Installation): Promise<void> 
   if (installation.shouldInjectFault("orderOutdated", 0.3))
     await requestStaleRecovery(installation, statefulSet.pods);
   await loseVolumes(installation, statefulSet.pods, backup === null ? [] : kept);
-  await recoverAsLogged(installation, [first], (order) => {
+  await applySuggestedRecovery(installation, [first], (order) => {
     if (backup === null) return toEmptyClusterRecovery(order);
     const sender = {
       order,
@@ -97,7 +97,7 @@ export async function loseAllVolumes(installation: Installation): Promise<void> 
       dialer: site.authenticator.privilegedDialer,
       log: SILENT_LOG,
       newTransferId: () => String(random.int(0, 2 ** 30)),
-      async *read() {
+      async *readBackup() {
         yield backup;
       },
     };
@@ -141,7 +141,7 @@ async function loseVolumes(
  * Keeps applying the `recover=…` setting that the pods last suggested, until the cluster is replaced. `prepare` may
  * edit the setting first.
  */
-async function recoverAsLogged(
+async function applySuggestedRecovery(
   installation: Installation,
   bootstrapPods: readonly SimMachine[],
   prepare: (order: string) => string,

@@ -13,7 +13,7 @@ import {
 import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { RaftEvent } from "../../engine/raft/event.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
-import { stateViolations, stepViolations } from "../checks/raft/raft-invariants.ts";
+import { stateViolations, stateTransitionViolations } from "../checks/raft/raft-invariants.ts";
 import type { ChangeResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
@@ -121,7 +121,7 @@ export class ManualServer {
     const after = this.status;
     const [violation] = [
       ...stateViolations(after, (index) => this.#raft.termAt(index)),
-      ...stepViolations(before, after),
+      ...stateTransitionViolations(before, after),
     ];
     assert(violation === undefined, `server ${this.id}: ${violation}`);
     const answered = after.role === "leader" || this.#minIndexByPendingRead.size === 0;

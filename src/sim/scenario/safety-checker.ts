@@ -90,7 +90,7 @@ export class SafetyChecker {
     const from = this.#appliedCount.get(server.id) ?? 0;
     for (const entry of server.committed.slice(from)) {
       const known = this.committed[entry.index - 1];
-      if (known === undefined) this.#commit(entry, server, servers);
+      if (known === undefined) this.#checkAndRecordCommit(entry, server, servers);
       else
         assert(
           hasSameTermAndPayload(known.entry, entry),
@@ -111,7 +111,7 @@ export class SafetyChecker {
     assert(known === term, `server ${id} has a snapshot at ${snapshotIndex} of term ${known}, not ${term}`);
   }
 
-  #commit(entry: Entry, server: ManualServer, servers: readonly ManualServer[]): void {
+  #checkAndRecordCommit(entry: Entry, server: ManualServer, servers: readonly ManualServer[]): void {
     assert(entry.index === this.committed.length + 1, `entry ${entry.index} is committed out of order`);
     // A server that abstains after losing its disk counts towards the majority. It may have acknowledged the entry
     // before the loss, and it does not vote until its log has caught up.

@@ -107,9 +107,9 @@ export class ScenarioCommands {
 }
 
 /** Executes a scenario command. Any lines that it returns are printed last, after the servers' state changes. */
-type Command = (cluster: ScenarioCluster, args: ScenarioArguments) => readonly string[] | void;
+type CommandHandler = (cluster: ScenarioCluster, args: ScenarioArguments) => readonly string[] | void;
 
-const COMMANDS: Readonly<Record<string, Command>> = {
+const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   tick(cluster, args) {
     const ids = parseIdsOrAll(cluster, args.takeRequired("the ids"));
     const ticks = parseScenarioNumber(args.takeOptional() ?? "1");

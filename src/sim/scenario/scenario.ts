@@ -79,7 +79,7 @@
 import type { ScenarioCluster } from "./scenario-cluster.ts";
 import { ScenarioCommands } from "./scenario-commands.ts";
 
-export const INDENT = "    ";
+export const SCENARIO_OUTPUT_INDENT = "    ";
 
 export interface Scenario {
   readonly title: string;
@@ -89,7 +89,7 @@ export interface Scenario {
   readonly text: string;
 }
 
-export function readScenario(text: string): Scenario {
+export function parseScenario(text: string): Scenario {
   const [title] = text.split("\n", 1);
   const covers = /^# Covers: (.+)$/m.exec(text)?.[1];
   if (title === undefined || !title.startsWith("# ") || covers === undefined) {
@@ -105,7 +105,7 @@ export function* runScenarioLines(
 ): Generator<{ readonly line: string; readonly output: readonly string[] | null }> {
   const commands = new ScenarioCommands(onStart);
   for (const [i, line] of text.split("\n").entries()) {
-    if (line.startsWith(INDENT)) continue;
+    if (line.startsWith(SCENARIO_OUTPUT_INDENT)) continue;
     yield { line, output: line === "" || line.startsWith("#") ? null : runLine(commands, line, i + 1) };
   }
 }

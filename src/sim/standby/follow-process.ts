@@ -20,12 +20,12 @@ export type FollowCommand = (parts: FollowDependencies) => Promise<unknown>;
 export class FollowProcess {
   hasEnded = false;
   hasSucceeded = false;
-  readonly #clock: SimProcess;
+  readonly #simProcess: SimProcess;
 
   constructor(source: Site, standby: Site, name: string, command: FollowCommand) {
     const { timeline, fail } = source.environment;
-    this.#clock = new SimProcess(timeline, 1, () => {});
-    const parts = createFollowDependencies(source, standby, name, this.#clock);
+    this.#simProcess = new SimProcess(timeline, 1, () => {});
+    const parts = createFollowDependencies(source, standby, name, this.#simProcess);
     parts.log.info("starts");
     command(parts)
       .then(
@@ -38,7 +38,7 @@ export class FollowProcess {
 
   kill(): void {
     this.hasEnded = true;
-    this.#clock.kill();
+    this.#simProcess.kill();
   }
 }
 

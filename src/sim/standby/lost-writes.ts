@@ -34,7 +34,7 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   const { random } = source.environment;
   await pair.endReloadAndCatchUp();
   await loss(source, async () => {
-    await workload.write();
+    await workload.sendRandomWrites();
     // Lose at least three revisions, because up to two may be lease expiries. The same leases can expire again after
     // the rollback and recreate identical revisions, which would leave no loss to detect.
     await workload.writeUntilRevision(checker.revision + 3);
@@ -50,7 +50,7 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   // Write a key that is never deleted. Otherwise a compaction could erase every sign that the source has diverged from
   // the standby.
   await source.requireEventually("the source has a key", () => workload.putPermanentKey());
-  await workload.write();
+  await workload.sendRandomWrites();
   if (random.chance(0.7)) {
     await workload.writeUntilRevision(checker.revision + 2);
     if (random.chance(0.7)) await hideLossByCompaction(pair);

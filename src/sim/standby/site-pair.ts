@@ -8,7 +8,7 @@ import { FollowProcess, type FollowCommand } from "./follow-process.ts";
 import { SourceLoadChecker } from "./source-meter.ts";
 import { StandbyChecker } from "./standby-checker.ts";
 import { StandbyWorkload } from "./workload.ts";
-import { reload, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
+import { reloadStandbyFromSource, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
 
 export class SourceAndStandby {
   readonly source: Site;
@@ -37,7 +37,7 @@ export class SourceAndStandby {
   startAgent(reloads: boolean = false, allowance: Partial<SourceLoadLimits> = {}): void {
     this.#hasReloadingAgent ||= reloads;
     const process = this.startCommand(`agent${this.#processes.length}`, async (parts) => {
-      if (reloads) await reload(parts);
+      if (reloads) await reloadStandbyFromSource(parts);
       const budget = new SourceRateLimiter(parts.clock, { ...parts.source.budget.loadLimits, ...allowance });
       this.sourceLoad.backlogLimitsByAgent.set(parts.clock, budget.loadLimits.maxWatchBacklogBytes);
       const agent = new StandbyAgent({ ...parts, source: { ...parts.source, budget } });

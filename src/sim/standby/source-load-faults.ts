@@ -25,7 +25,7 @@ export async function fallFarBehind(pair: SourceAndStandby): Promise<void> {
   await pair.endAgents();
   const { bulkCopyCount, revision } = checker;
   await workload.writeUntilRevision(revision + LAG_REVISIONS);
-  await Promise.all([workload.write(), pair.catchUp()]);
+  await Promise.all([workload.sendRandomWrites(), pair.catchUp()]);
   const isCompacted = checker.stateMachines.values().some(({ store }) => store.compactedRevision > revision);
   check(
     "Standby catches up",
@@ -63,7 +63,7 @@ export async function simulateFullStandby(pair: SourceAndStandby): Promise<void>
   await pair.endReloadAndCatchUp();
   await pair.endAgents();
   await changeAlarm(pair, ALARM_ENUM_VALUES.activate);
-  await workload.write();
+  await workload.sendRandomWrites();
   if (source.environment.random.chance(0.5)) await workload.compact();
   await source.sleep(500);
   const before = sourceLoad.callCount;

@@ -16,7 +16,7 @@ import type { Site } from "../lifecycle/site.ts";
 
 const HASH_EVERY_ENTRIES = 8;
 
-type Version = Pick<
+type ComparedKeyFields = Pick<
   KeyVersion,
   "key" | "valueChecksum" | "createRevision" | "modRevision" | "version" | "lease"
 >;
@@ -75,11 +75,11 @@ export class StandbyChecker {
     );
   }
 
-  checkServedKeys(host: string, revision: number, versions: readonly Version[]): void {
-    this.#checkKeys(host, serializeVersions(revision, versions));
+  checkServedKeys(host: string, revision: number, versions: readonly ComparedKeyFields[]): void {
+    this.#checkSourceHadKeys(host, serializeVersions(revision, versions));
   }
 
-  #checkKeys(host: string, keys: string): void {
+  #checkSourceHadKeys(host: string, keys: string): void {
     check(
       "Standby is true",
       this.#sourceKeyStates.has(keys),
@@ -139,7 +139,7 @@ export class StandbyChecker {
         () => `${host} differs at entry ${index}`,
       );
     }
-    if (!standby.isOpen) this.#checkKeys(host, serializeKeys(state));
+    if (!standby.isOpen) this.#checkSourceHadKeys(host, serializeKeys(state));
     if (index <= this.#lastCheckedEntry.index || this.isOpenForWrites) return;
     const [step, content] = [`${standby.agent} ${standby.sequence}`, serializeState(state)];
     const isPassive = step !== this.#lastCheckedEntry.step || content === this.#lastCheckedEntry.content;
@@ -250,7 +250,7 @@ function serializeKeys({ store, revision }: KvStateMachine): string {
   );
 }
 
-function serializeVersions(revision: number, versions: readonly Version[]): string {
+function serializeVersions(revision: number, versions: readonly ComparedKeyFields[]): string {
   const texts = versions.map(
     ({ key, valueChecksum, createRevision, modRevision, version, lease }) =>
       `${key}=${valueChecksum}/${createRevision}/${modRevision}/${version}/${lease}`,

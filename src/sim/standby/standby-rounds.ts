@@ -35,7 +35,7 @@ export class StandbyRounds {
     // Write a key that is never deleted. If the source compacts past the standby's revision, the agent needs such a key
     // to verify that the two clusters have not diverged.
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
-    await workload.write();
+    await workload.sendRandomWrites();
     workload.checkStandbyUntilTakeover().catch(fail);
     for (let round = 0; round < rounds; round++) {
       for (const kind of random.shuffle(kinds).slice(0, random.int(2, 3))) {
@@ -44,7 +44,7 @@ export class StandbyRounds {
         faults.count(kind);
         await this.#faultInjectors[kind]();
       }
-      await workload.write();
+      await workload.sendRandomWrites();
       await pair.catchUp();
       faults.count("recovered");
     }
@@ -110,7 +110,7 @@ export class StandbyRounds {
     },
     compactionMissed: async () => {
       await this.#clusters.endAgents();
-      await this.#clusters.workload.write();
+      await this.#clusters.workload.sendRandomWrites();
       await this.#clusters.workload.compact();
     },
     farBehind: () => fallFarBehind(this.#clusters),
@@ -123,7 +123,7 @@ export class StandbyRounds {
 
   async #injectDuringWrites(strike: () => Promise<void> | void): Promise<void> {
     const { source, workload } = this.#clusters;
-    await Promise.all([workload.write(), source.sleep(this.#random.skewed(1, 400)).then(strike)]);
+    await Promise.all([workload.sendRandomWrites(), source.sleep(this.#random.skewed(1, 400)).then(strike)]);
     await source.sleep(this.#random.pick([0, 1000, 4000]));
   }
 

@@ -4,7 +4,7 @@
  */
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
-import { reload } from "../../standby/loading.ts";
+import { reloadStandbyFromSource } from "../../standby/loading.ts";
 import { StandbyClient } from "../../standby/standby-client.ts";
 import { connectSource } from "../../standby/source.ts";
 import { abortTakeover, planWithLostSource } from "../../standby/takeover/exits.ts";
@@ -20,7 +20,7 @@ import type { SourceAndStandby } from "./site-pair.ts";
 
 /** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
 const RECOVERABLE_FAULT_CHANCE = 0.75;
-const DETECTION_TIMEOUT_MS = 10_000;
+const LIFTED_FENCE_TIMEOUT_MS = 10_000;
 /** The possible delays before a process supervisor restarts the source's members. */
 const RESTART_DELAYS_MS = [1000, 1000, 5000, 25_000] as const;
 const PARTITION_DURATION_MS = 4000;
@@ -55,7 +55,7 @@ export class TakeoverScenarios {
   /** Runs the failing takeovers, then the final one, and checks its result. Rejects with Violation. */
   async run(): Promise<void> {
     const { workload, checker } = this.#clusters;
-    await workload.write();
+    await workload.sendRandomWrites();
     await workload.grantLongLease();
     workload.changesUsers = false;
     await this.#falselyDeclareSourceLost();
@@ -148,10 +148,10 @@ export class TakeoverScenarios {
     // must be reset to 0, or advance because the takeover has fenced the source again.
     const isNoticed = (): boolean =>
       checker.storedProgress?.sealedMs === 0 || (checker.storedProgress?.sealedMs ?? 0) > liftedMs;
-    check("Takeover is safe", await source.pollUntil(isNoticed, DETECTION_TIMEOUT_MS), () => {
+    check("Takeover is safe", await source.pollUntil(isNoticed, LIFTED_FENCE_TIMEOUT_MS), () => {
       return "the standby stays sealed without a fence";
     });
-    await workload.write();
+    await workload.sendRandomWrites();
     await source.sleep(1000);
   }
 
@@ -212,7 +212,11 @@ export class TakeoverScenarios {
   async #restartSourceAfterTakeover(): Promise<void> {
     const { workload } = this.#clusters;
     await this.#startSource();
-    for (const [name, command] of Object.entries({ abort, reload, takeover: planTakeoverOnly }))
+    for (const [name, command] of Object.entries({
+      abort,
+      reload: reloadStandbyFromSource,
+      takeover: planTakeoverOnly,
+    }))
       check(
         "Takeover is safe",
         !(await this.#runCommandOnce(name, command)),
@@ -265,7 +269,7 @@ export class TakeoverScenarios {
     const kept = [...workload.permanentKeys];
     const { random } = source.environment;
     if (random.chance(0.5)) await this.#clusters.endAgents();
-    await workload.write();
+    await workload.sendRandomWrites();
     for (const machine of source.machines) machine.losePower();
     [checker.isDataLossAccepted, workload.permanentKeys] = [true, kept];
     if (random.chance(0.5)) this.#clusters.ensureAgentRunning();
@@ -285,9 +289,9 @@ export class TakeoverScenarios {
     const { random, fail } = source.environment;
     this.#ensureTakeoverRunning();
     workload
-      .write()
-      .then(() => workload.write())
-      .then(() => workload.write())
+      .sendRandomWrites()
+      .then(() => workload.sendRandomWrites())
+      .then(() => workload.sendRandomWrites())
       .catch(fail);
     await source.sleep(random.int(0, 2000));
     if (this.#shouldInjectFault("takeoverKilled")) this.#takeoverProcess?.kill();

@@ -24,7 +24,7 @@ const ALL_KEYS_FIELDS: readonly Field[] = [
   [1, "\0"],
   [2, "\0"],
 ];
-const SERIALIZABLE: Field = [7, 1];
+const SERIALIZABLE_READ_FIELD: Field = [7, 1];
 /** The id of a lease whose TTL outlasts the run. */
 const LONG_LEASE_ID = 99n;
 
@@ -39,18 +39,18 @@ export class StandbyWorkload {
   readonly #outcomes: OutcomeCounts;
   #lastUniqueSuffix = 0;
   /** The revision of the last acknowledged change. */
-  #revision = 1;
+  #lastAcknowledgedRevision = 1;
 
   constructor(source: Site, standby: Site, witness: StandbyChecker, outcomes: OutcomeCounts) {
     this.#checker = witness;
     [this.#source, this.#standby, this.#outcomes] = [source, standby, outcomes];
   }
 
-  async write(): Promise<void> {
+  async sendRandomWrites(): Promise<void> {
     const { random } = this.#source.environment;
     const calls: Promise<boolean>[] = [];
     for (let left = random.int(3, 12); left > 0; left--) {
-      calls.push(random.chance(0.1) ? this.putPermanentKey() : this.#send(this.#randomChange()));
+      calls.push(random.chance(0.1) ? this.putPermanentKey() : this.#writeToSource(this.#randomChange()));
       await this.#source.sleep(random.skewed(2, 150));
     }
     await Promise.all(calls);
@@ -58,35 +58,35 @@ export class StandbyWorkload {
 
   async putPermanentKey(): Promise<boolean> {
     const key = `kept${(this.#lastUniqueSuffix += 1)}`;
-    const isDone = await this.#send(request("KV/Put", [1, key], [2, key]));
+    const isDone = await this.#writeToSource(request("KV/Put", [1, key], [2, key]));
     if (isDone) this.permanentKeys.push(key);
     return isDone;
   }
 
   /** Adds a user at the source. That creates no revision, and succeeds even while the source is fenced. */
   addUser(): Promise<boolean> {
-    return this.#send(
+    return this.#writeToSource(
       request("Auth/UserAdd", [1, `late${(this.#lastUniqueSuffix += 1)}`], nestedField(3, [1, 1])),
     );
   }
 
   /** Grants a lease without keys at the source. It causes no event, so the standby's agent cannot learn of it by watching. */
   addLease(): Promise<boolean> {
-    return this.#send(leaseGrantRequest(BigInt(100 + (this.#lastUniqueSuffix += 1)), 600));
+    return this.#writeToSource(leaseGrantRequest(BigInt(100 + (this.#lastUniqueSuffix += 1)), 600));
   }
 
   /** Overwrites one key until the source has this revision. */
   writeUntilRevision(revision: number): Promise<void> {
     const put = (): Promise<boolean> =>
-      this.#send(request("KV/Put", [1, "hot1"], [2, `value${(this.#lastUniqueSuffix += 1)}`]));
+      this.#writeToSource(request("KV/Put", [1, "hot1"], [2, `value${(this.#lastUniqueSuffix += 1)}`]));
     return this.#source.requireEventually(`the source has revision ${revision}`, async () => {
-      while (await put()) if (this.#revision >= revision) return true;
+      while (await put()) if (this.#lastAcknowledgedRevision >= revision) return true;
       return false;
     });
   }
 
   grantLongLease(): Promise<boolean> {
-    return this.#send(leaseGrantRequest(LONG_LEASE_ID, 3600));
+    return this.#writeToSource(leaseGrantRequest(LONG_LEASE_ID, 3600));
   }
 
   /**
@@ -127,7 +127,7 @@ export class StandbyWorkload {
   }
 
   compact(): Promise<boolean> {
-    return this.#send(compactionRequest(this.#revision));
+    return this.#writeToSource(compactionRequest(this.#lastAcknowledgedRevision));
   }
 
   /** Checks, until the takeover, that the standby serves correct serializable reads and refuses other calls. */
@@ -145,7 +145,10 @@ export class StandbyWorkload {
         leaseKeepAliveRequest(1n),
         request("KV/Range", ...ALL_KEYS_FIELDS),
       ]);
-      const read = await site.call(machine, request("KV/Range", ...ALL_KEYS_FIELDS, [4, past], SERIALIZABLE));
+      const read = await site.call(
+        machine,
+        request("KV/Range", ...ALL_KEYS_FIELDS, [4, past], SERIALIZABLE_READ_FIELD),
+      );
       if (witness.isOpenForWrites) return;
       if (typeof read !== "string") {
         const versions = read
@@ -179,16 +182,16 @@ export class StandbyWorkload {
     }
   }
 
-  async #send(change: SimEtcdRequest): Promise<boolean> {
+  async #writeToSource(change: SimEtcdRequest): Promise<boolean> {
     const site = this.#source;
     const answer = await site.call(site.environment.random.pick(site.machines), change);
     const isDone = site.isFromExpectedCluster(answer);
     this.#outcomes[isDone ? "done" : "unknown"] += 1;
     if (!isDone) return false;
-    this.#revision = parseResponseHeader(answer).revision;
+    this.#lastAcknowledgedRevision = parseResponseHeader(answer).revision;
     this.#checker.acknowledgedWrites.push({
       timeMs: trueTimeMs(site.environment.timeline),
-      revision: this.#revision,
+      revision: this.#lastAcknowledgedRevision,
     });
     return true;
   }

@@ -92,7 +92,7 @@ export class SimDisk {
     return this.#disk.freeBytes;
   }
 
-  get isFull(): boolean {
+  get hasCapacityLimit(): boolean {
     return this.#disk.capacityBytes !== Infinity;
   }
 

@@ -87,7 +87,7 @@ export class FileRecovery {
 
   /** Creates the files of a joining server. Resolves to whether that succeeded. */
   join(): Promise<boolean> {
-    return this.#run((server) => {
+    return this.#runRecoveryProcess((server) => {
       const { contacts, stop } = server.process.options;
       return join(server, contacts, stop);
     });
@@ -98,7 +98,7 @@ export class FileRecovery {
    * Resolves to whether the server now has usable files.
    */
   repair(): Promise<boolean> {
-    return this.#run(async (server) => {
+    return this.#runRecoveryProcess(async (server) => {
       const { fs, files, id } = server;
       if (isMarkedRetired(fs, files)) return replaceRetiredFiles(server);
       const needsOperator = await rebuild(server).then(
@@ -126,7 +126,7 @@ export class FileRecovery {
     resolve(hasFiles);
   }
 
-  #run(work: (server: DamagedServer) => Promise<void>): Promise<boolean> {
+  #runRecoveryProcess(work: (server: DamagedServer) => Promise<void>): Promise<boolean> {
     const { timeline, record, fail } = this.#network.environment;
     const clock = new SimProcess(timeline, 1, () => {});
     const { promise, resolve } = Promise.withResolvers<boolean>();

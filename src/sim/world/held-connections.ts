@@ -14,7 +14,7 @@ const CONNECT_TIMEOUT_US = 1_000_000;
 
 interface LinkStatus {
   readonly isRunning: (id: MemberId) => boolean;
-  readonly connects: (from: MemberId, to: MemberId) => boolean;
+  readonly isLinkUp: (from: MemberId, to: MemberId) => boolean;
   readonly latencyUs: () => number;
 }
 
@@ -90,7 +90,7 @@ export class SimIdleConnections {
 
   #isReachable({ from, to }: IdleConnection): boolean {
     return (
-      !this.#poweredOffServers.has(to) && this.#links.connects(from, to) && this.#links.connects(to, from)
+      !this.#poweredOffServers.has(to) && this.#links.isLinkUp(from, to) && this.#links.isLinkUp(to, from)
     );
   }
 

@@ -16,7 +16,7 @@ import type { SimProcess } from "./process.ts";
 /** The timeout of a forwarded request. It is far below the real one, because this network does not retransmit as TCP does. */
 export const LEADER_LINK_TIMEOUT_MS = 500;
 
-type LinkParts = Pick<SimEnvironment, "record" | "fail"> & { readonly network: SimNetwork };
+type LeaderLinkDependencies = Pick<SimEnvironment, "record" | "fail"> & { readonly network: SimNetwork };
 
 /**
  * Passes a request to the leader's handler, and calls `reply` with the result. `mayRepeat` is true if the leader
@@ -31,12 +31,12 @@ type DeliverToLeader<R> = (
 export class SimLeaderLink implements LeaderLink {
   readonly #from: MemberId;
   readonly #process: SimProcess;
-  readonly #parts: LinkParts;
+  readonly #dependencies: LeaderLinkDependencies;
 
-  constructor(from: MemberId, process: SimProcess, parts: LinkParts) {
+  constructor(from: MemberId, process: SimProcess, parts: LeaderLinkDependencies) {
     this.#from = from;
     this.#process = process;
-    this.#parts = parts;
+    this.#dependencies = parts;
   }
 
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
@@ -52,7 +52,7 @@ export class SimLeaderLink implements LeaderLink {
     this.#call(to, settle, (forwardHandler, reply: (reply: LeaderReply, mayRepeat: boolean) => void) => {
       forwardHandler
         .handleLeaderRequest(request)
-        .then((answer) => reply(answer, answer.refusal === null), this.#parts.fail);
+        .then((answer) => reply(answer, answer.refusal === null), this.#dependencies.fail);
     });
   }
 
@@ -63,7 +63,7 @@ export class SimLeaderLink implements LeaderLink {
     settle: (reply: R | NoReplyCause) => void,
     deliver: DeliverToLeader<R>,
   ): void {
-    const { network } = this.#parts;
+    const { network } = this.#dependencies;
     let isSettled = false;
     const settleOnce = (reply: R | NoReplyCause): void => {
       if (isSettled) return;
@@ -99,6 +99,6 @@ export class SimLeaderLink implements LeaderLink {
   }
 
   #trace(what: string, detail: unknown): void {
-    this.#parts.record({ subject: `server ${this.#from}`, what, detail });
+    this.#dependencies.record({ subject: `server ${this.#from}`, what, detail });
   }
 }

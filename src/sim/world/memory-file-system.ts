@@ -31,7 +31,7 @@ export interface FileOperation {
   readonly target?: string;
 }
 
-type Fault =
+type FileOperationFault =
   /** Refuses the call, with an error such as "ENOSPC: …". */
   | { readonly kind: "refuse"; readonly message: string }
   /** Writes only the first `bytes` of an append, then refuses it. */
@@ -40,7 +40,7 @@ type Fault =
   | { readonly kind: "die"; readonly when: "before" | "after" };
 
 /** Returns the fault to inject into an operation, or null to let the operation succeed. */
-export type FaultPlan = (operation: FileOperation) => Fault | null;
+export type FaultPlan = (operation: FileOperation) => FileOperationFault | null;
 
 /** The disk of one machine. It survives crashes. */
 export class MemoryDisk {

@@ -9,7 +9,7 @@ import { type ServedMethod, serveUnary } from "../../api/calls/pipeline.ts";
  * Returns the handler of Get in RaftKV's own API, which does its own authorization. That method reports errors inside
  * its reply. The handler rethrows them as gRPC errors, which the simulated clients expect.
  */
-export function nativeGet(
+export function createNativeGetHandler(
   parts: Pick<ServiceContext, "node" | "rights" | "clock">,
   queue: TurnQueue,
 ): ServedMethod {

@@ -68,7 +68,7 @@ export class SimNetwork {
     this.endpointOf = endpointOf;
     this.idleConnections = new SimIdleConnections(environment, {
       isRunning: (id) => endpointOf(id) !== null,
-      connects: (from, to) => this.isLinkUp(from, to),
+      isLinkUp: (from, to) => this.isLinkUp(from, to),
       latencyUs: () => this.#latencyUs(),
     });
   }

@@ -17,7 +17,7 @@ type CheckedEnvironment = SimEnvironment & { readonly checks: Checks };
 
 export class PeerRequests {
   readonly #server: ReceivingServer;
-  readonly #parts: CheckedEnvironment;
+  readonly #environment: CheckedEnvironment;
   readonly #onVoted: () => void;
   /** The unanswered requests, with their arrival times. */
   readonly #arrivalUsByRequest = new Map<PeerRequest, number>();
@@ -25,13 +25,13 @@ export class PeerRequests {
   constructor(server: ReceivingServer, parts: CheckedEnvironment, onVoted: () => void) {
     this.#onVoted = onVoted;
     this.#server = server;
-    this.#parts = parts;
+    this.#environment = parts;
   }
 
   get #isLeader(): boolean {
     return this.#server.node?.status().role === "leader";
   }
-  get hasSnapshotChunk(): boolean {
+  get hasPendingSnapshotChunk(): boolean {
     for (const { kind } of this.#arrivalUsByRequest.keys()) if (kind === "snapshotChunk") return true;
     return false;
   }
@@ -48,7 +48,7 @@ export class PeerRequests {
   handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
     const { node } = this.#server;
     if (node === null) return reply(null);
-    const { checks } = this.#parts;
+    const { checks } = this.#environment;
     const before = request.kind === "timeoutNow" ? node.status() : null;
     const answered = node.handleRequest(request);
     // Attach a rejection handler now. If a check below throws, nothing awaits this promise, and an unhandled rejection
@@ -76,9 +76,9 @@ export class PeerRequests {
     answered: Promise<PeerReply>,
     reply: (reply: PeerReply | null) => void,
   ): Promise<void> {
-    const { checks, fail } = this.#parts;
+    const { checks, fail } = this.#environment;
     const requests = this.#arrivalUsByRequest;
-    requests.set(request, this.#parts.timeline.nowUs);
+    requests.set(request, this.#environment.timeline.nowUs);
     const hasLed = this.#isLeader;
     const { sentRequestCount } = checks.reads;
     try {

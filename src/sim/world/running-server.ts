@@ -15,14 +15,14 @@ export interface RunningSimServer {
   readonly node: Node;
   readonly storage: Storage;
   readonly machine: ObservedStateMachine;
-  readonly queues: PeerTrafficChecker;
+  readonly peerTrafficChecker: PeerTrafficChecker;
   readonly services: SimServices;
-  readonly pendingClients: Set<PendingClient>;
+  readonly pendingClients: Set<PendingClientCall>;
   /** Whether the server has received SIGTERM. */
   isStopping: boolean;
 }
 
-export interface PendingClient {
+export interface PendingClientCall {
   readonly call: "put" | "get" | "change";
   readonly sinceUs: number;
 }

@@ -20,7 +20,7 @@ interface CheckedServer {
 
 type CheckedEnvironment = SimEnvironment & { readonly checks: Checks };
 
-export function countEvent(
+export function reportNodeEventToChecks(
   server: CheckedServer,
   event: NodeEvent,
   { faults, checks }: CheckedEnvironment,

@@ -39,9 +39,9 @@ import { timeOfDayAt } from "./time-of-day.ts";
 import { SimProcess } from "./process.ts";
 import { simulatedIdentity, describeRecovered } from "./server-files.ts";
 import { startServices } from "./services.ts";
-import { countEvent, checkSurvivesPowerLoss } from "./server-checks.ts";
+import { reportNodeEventToChecks, checkSurvivesPowerLoss } from "./server-checks.ts";
 import { PeerRequests } from "./peer-requests.ts";
-import { countPendingClients, type PendingClient, type RunningSimServer } from "./running-server.ts";
+import { countPendingClients, type PendingClientCall, type RunningSimServer } from "./running-server.ts";
 import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { FileRecovery } from "./file-recovery.ts";
@@ -140,10 +140,10 @@ export class SimServer implements PeerEndpoint {
   }
   /** Returns the number of non-empty AppendEntries in flight to a follower. */
   entriesInFlight(to: MemberId, term: Term): number {
-    return this.#state.kind === "running" ? this.#state.queues.entriesInFlight(to, term) : 0;
+    return this.#state.kind === "running" ? this.#state.peerTrafficChecker.entriesInFlight(to, term) : 0;
   }
   get isReceivingSnapshot(): boolean {
-    return this.#peerRequests.hasSnapshotChunk;
+    return this.#peerRequests.hasPendingSnapshotChunk;
   }
 
   /** Counts the unanswered client calls that the server accepted as leader before `untilUs`. */
@@ -157,7 +157,7 @@ export class SimServer implements PeerEndpoint {
   }
 
   /** Registers a pending client call. Returns the function to call once it is answered. */
-  addPendingClient(call: PendingClient["call"]): () => void {
+  addPendingClient(call: PendingClientCall["call"]): () => void {
     if (this.#state.kind !== "running") return () => {};
     const { pendingClients } = this.#state;
     const client = { call, sinceUs: this.#parts.timeline.nowUs };
@@ -201,7 +201,7 @@ export class SimServer implements PeerEndpoint {
   /** Creates the files of a joining server and starts it. Resolves to whether that succeeded. */
   async join(): Promise<boolean> {
     const { checks } = this.#parts;
-    const committed = checks.answers.acknowledgedIndex;
+    const committed = checks.clientResponses.acknowledgedIndex;
     if (!(await this.recovery.join())) return false;
     const { stateFile } = serverFiles(STATE_DIRECTORY, this.id);
     const { hardState } = decodeStateFile(stateFile, await readRequiredFile(this.disk.files, stateFile));
@@ -279,7 +279,7 @@ export class SimServer implements PeerEndpoint {
     });
     const { node } = engine;
     const services = startServices(engine, process, this.#parts);
-    const running = { process, node, storage, machine, queues, services };
+    const running = { process, node, storage, machine, peerTrafficChecker: queues, services };
     this.#state = { kind: "running", ...running, pendingClients: new Set(), isStopping: false };
     checks.timeouts.onServerStarted(this.id);
     this.#peerRequests = new PeerRequests(this, this.#parts, () => this.#notifyCrashPoint("voted"));
@@ -302,7 +302,7 @@ export class SimServer implements PeerEndpoint {
 
   #handleEvent(event: NodeEvent): void {
     this.#trace(event.kind, event);
-    countEvent(this, event, this.#parts);
+    reportNodeEventToChecks(this, event, this.#parts);
     if (event.kind === "valueMissing") this.#parts.checks.stateMachine.stamps.mayHaveLostStamps = true;
     // A follower emits "refused" only if its leader has broken Raft's rules, so the event is a violation.
     if (event.kind === "refused") {
@@ -343,11 +343,11 @@ export class SimServer implements PeerEndpoint {
       this.#trace("ends because its files are retired");
       this.kill();
       this.isDamaged = true;
-      this.#awaitRebuild(markRetired);
+      this.#markForRepair(markRetired);
     } else if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
       this.#trace("ends because a file is damaged", { error: error.message });
       this.kill();
-      if (error instanceof DamagedValue) this.#awaitRebuild(markDamaged);
+      if (error instanceof DamagedValue) this.#markForRepair(markDamaged);
       else this.#restartLater();
     } else if (!(error instanceof RaftKvError) || (error.code !== "io" && error.code !== "diskFull")) {
       this.#parts.fail(error);
@@ -362,7 +362,7 @@ export class SimServer implements PeerEndpoint {
   }
 
   /** Writes a marker file and waits for a repair. Without the marker, the next start would accept the files. */
-  #awaitRebuild(mark: typeof markDamaged): void {
+  #markForRepair(mark: typeof markDamaged): void {
     // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
     mark(this.disk.files, serverFiles(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };

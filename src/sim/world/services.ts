@@ -23,7 +23,7 @@ import type { SimEnvironment } from "../environment.ts";
 import { LEADER_LINK_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
 import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
-import { nativeGet } from "./native-get.ts";
+import { createNativeGetHandler } from "./native-get.ts";
 import { Audit } from "../../api/journal/audit.ts";
 import { Journal } from "../../api/journal/journal.ts";
 
@@ -118,7 +118,7 @@ export function startServices(
   const guard = new AuthGuard({
     isEncrypted: false,
     authenticator: NO_AUTHENTICATOR,
-    authority: () => authority,
+    getAuthState: () => authority,
   });
   const rights = new Authorizer(guard, node, machine, machine);
   const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
@@ -152,6 +152,6 @@ export function startServices(
   engine.onApplied(follow);
   const gate = new RateGate({ rates, machine, requestLimits: DEFAULT_REQUEST_LIMITS, rights, clock });
   const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.wrap(path, method, queue)]));
-  methods.set(...nativeGet({ node, rights, clock }, queue));
+  methods.set(...createNativeGetHandler({ node, rights, clock }, queue));
   return { routing, cpuTimeClock: busyClock, methods };
 }

@@ -28,8 +28,8 @@ const SNAPSHOT_BYTES_PER_MS = 1024;
 const SNAPSHOT_BURST = { users: 3, keys: 4 } as const;
 /** The rate-limit cost of a snapshot download is multiplied by this factor for each preceding download that went unused. */
 const UNUSED_SNAPSHOT_PENALTY = 4;
-const SESSIONS_BEFORE_BACKOFF = 3;
-const SESSION_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
+const CONNECTIONS_BEFORE_BACKOFF = 3;
+const RECONNECT_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
 /** The fraction of a RaftKV source's rate limits that the agent may use. */
 const SOURCE_RATE_LIMIT_FRACTION = 0.1;
 
@@ -66,7 +66,7 @@ export class SourceRateLimiter {
   #savedTotals: UsageCounters = { ...this.#totals };
   readonly #bucketEmptyAtMs = new Map<LeakyBucketName, number>();
   #unusedSnapshots = 0;
-  #failedSessions = 0;
+  #failedConnections = 0;
 
   constructor(clock: Clock, allowance: SourceLoadLimits) {
     this.#clock = clock;
@@ -74,13 +74,13 @@ export class SourceRateLimiter {
   }
 
   /** Restores the state that `save` returned `ageMs` ago, possibly in another process. */
-  resume(saved: SourceCost, ageMs: number): void {
+  restoreState(saved: SourceCost, ageMs: number): void {
     for (const name of USAGE_COUNTER_NAMES) this.#totals[name] += saved[name] - this.#savedTotals[name];
     for (const name of LEAKY_BUCKET_NAMES)
       this.#bucketEmptyAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
     this.#savedTotals = saved;
     this.#unusedSnapshots = saved.unusedSnapshots;
-    this.#failedSessions = saved.failedSessions;
+    this.#failedConnections = saved.failedSessions;
   }
 
   save(): SourceCost {
@@ -92,7 +92,7 @@ export class SourceRateLimiter {
       ...this.#totals,
       ...debts,
       unusedSnapshots: this.#unusedSnapshots,
-      failedSessions: this.#failedSessions,
+      failedSessions: this.#failedConnections,
     };
   }
 
@@ -122,7 +122,7 @@ export class SourceRateLimiter {
 
   /** Returns the reads and bytes per second that a comparison may use in this key range. */
   allowedReadRates(span: EtcdRangeBounds): { readonly reads: number; readonly bytes: number } {
-    const limits = this.limits.filter(({ prefix }) => overlaps(span, prefix));
+    const limits = this.limits.filter(({ prefix }) => rangeOverlapsPrefix(span, prefix));
     const shareOf = (rate: "readsPerSecond" | "readBytesPerSecond"): number =>
       SOURCE_RATE_LIMIT_FRACTION * Math.min(...limits.map((limit) => limit[rate] ?? Infinity));
     return {
@@ -178,12 +178,15 @@ export class SourceRateLimiter {
    * agent in a crash loop also backs off.
    */
   recordConnection(): void {
-    const restMs = backoffMs(SESSION_BACKOFF, Math.max(0, ++this.#failedSessions - SESSIONS_BEFORE_BACKOFF));
+    const restMs = backoffMs(
+      RECONNECT_BACKOFF,
+      Math.max(0, ++this.#failedConnections - CONNECTIONS_BEFORE_BACKOFF),
+    );
     this.#addToBucket("sessionsMs", Math.min(restMs, this.loadLimits.maxThrottleDelayMs));
   }
 
-  resetSessionBackoff(): void {
-    this.#failedSessions = 0;
+  resetReconnectBackoff(): void {
+    this.#failedConnections = 0;
     this.#bucketEmptyAtMs.delete("sessionsMs");
   }
 
@@ -212,7 +215,7 @@ export class SourceRateLimiter {
   }
 }
 
-function overlaps({ key, range_end: end }: EtcdRangeBounds, prefix: Buffer): boolean {
+function rangeOverlapsPrefix({ key, range_end: end }: EtcdRangeBounds, prefix: Buffer): boolean {
   const order = key.subarray(0, prefix.length).compare(prefix);
   if (order >= 0 || end === undefined) return order === 0;
   return end.equals(Buffer.of(0)) || end.compare(prefix) > 0;

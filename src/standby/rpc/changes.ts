@@ -68,7 +68,7 @@ export async function* changesAfter(
 /** Returns the revision in the header. Throws if the response ends the watch. */
 function watchResponseRevision(link: ClusterLink, response: Buffer): Revision {
   const header = findProtoField(response, bytesTag(HEADER))?.view() ?? Buffer.alloc(0);
-  link.requireCluster(BigInt(`0x${protoIdField(header, RESPONSE_HEADER.cluster_id)}`));
+  link.requireSameCluster(BigInt(`0x${protoIdField(header, RESPONSE_HEADER.cluster_id)}`));
   if (protoIntegerField(response, WATCH_RESPONSE.canceled) === 0)
     return protoIntegerField(header, RESPONSE_HEADER.revision);
   const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(response);

@@ -24,7 +24,7 @@ export const LINK_CALL_TIMEOUT_MS = 3000;
 /** The timeout for calls that carry data, or count all keys. */
 export const LONG_CALL_TIMEOUT_MS = 30_000;
 export const MAX_LINK_MESSAGE_BYTES = 32 * 1024 * 1024;
-const WINDOW_BYTES = 4 * 1024 * 1024;
+const STREAM_WINDOW_BYTES = 4 * 1024 * 1024;
 const IDLE_CONNECTION_TIMEOUT_MS = 5000;
 
 /** The fixed overhead charged for reading one key from the source, in addition to its size. */
@@ -104,7 +104,7 @@ export class ClusterLink implements Disposable {
   /** The cluster id from etcd's response headers, in hexadecimal, or "" before the first response. */
   clusterId = "";
   isRaftKv = false;
-  /** Whether the last call of `metric` has found a value. */
+  /** Whether the last call of `fetchMetric` has found a value. */
   hasMetrics = false;
   /** True if every member runs at least the connected member's minor version of etcd. Null until first checked. */
   hasNoOlderPeer: boolean | null = null;
@@ -123,7 +123,7 @@ export class ClusterLink implements Disposable {
     this.#login = new Login(cluster.logins, cluster.dialer.network.clock);
     const client = cluster.dialer.newClient(address, {
       maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
-      streamWindowBytes: WINDOW_BYTES,
+      streamWindowBytes: STREAM_WINDOW_BYTES,
       silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata: () => {
         this.#connectionCount += 1;
@@ -157,7 +157,7 @@ export class ClusterLink implements Disposable {
    * Reads keys in order to compare the source with the standby. Waits first if the agent has exceeded its rate limit
    * for reads.
    */
-  async read(
+  async readRangeThrottled(
     request: EtcdRangeBounds & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {
     await this.#wait(this.budget?.readWaitMs);
@@ -170,7 +170,7 @@ export class ClusterLink implements Disposable {
   }
 
   /** Resolves to a value from the server's /metrics, or to null if the server does not expose it. */
-  async metric(name: string): Promise<number | null> {
+  async fetchMetric(name: string): Promise<number | null> {
     await this.#wait(this.budget?.chargeCall(false));
     const text = (await this.#access.metrics?.(this.address)) ?? "";
     this.budget?.countReceivedBytes(text.length);
@@ -193,7 +193,7 @@ export class ClusterLink implements Disposable {
   }
 
   /** Throws if the cluster id differs from earlier responses, as when a frontend or a proxy has switched clusters. */
-  requireCluster(id: bigint): void {
+  requireSameCluster(id: bigint): void {
     if (id === 0n) return;
     const text = BigInt.asUintN(64, id).toString(16);
     if ((this.clusterId ||= text) !== text) throw this.unavailableError("it has become another cluster");
@@ -221,7 +221,7 @@ export class ClusterLink implements Disposable {
       metadata: this.#metadata(rpc.path),
     });
     this.#throwIfReconnected();
-    this.requireCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);
+    this.requireSameCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);
     return response;
   }
 

@@ -56,7 +56,7 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     writer.applyPhaseEvent({ kind: "fencing" });
     // Mark the standby's copy as incomplete before lifting the fence, so that no takeover can finish without fencing
     // the source again.
-    await writer.save({}, { kind: "changed" });
+    await writer.saveNotes({}, { kind: "changed" });
     await setFence(source, fence, false);
     await returnToFollowing({ parts, source, writer });
     warning = await usersWarning({ parts, source, writer });

@@ -29,14 +29,14 @@ export class FenceWatch {
   async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
     for (; !until.hasEnded(); await until.pause(POLL_MS))
       if (this.state && this.#shouldPollFence())
-        await this.#watch(parts, this.state, fence, until).catch(nullIfExpected);
+        await this.#pollFence(parts, this.state, fence, until).catch(nullIfExpected);
   }
 
   #shouldPollFence(): boolean {
     return !this.isFenceLifted && this.state !== null && phaseOf(this.state).name === "sealed";
   }
 
-  async #watch(
+  async #pollFence(
     parts: FollowDependencies,
     state: StandbyState,
     fence: bigint,

@@ -27,7 +27,7 @@ export const RESTART_WAIT_MS = 30_000;
  * If a stopped member comes back, the downtime required of all members grows to this multiple of the time that it was
  * down. The factor exceeds 2 because the kubelet doubles its restart delay each time.
  */
-const DOWNTIME_FACTOR = 3;
+const REQUIRED_DOWNTIME_MULTIPLIER = 3;
 
 /**
  * Resolves to the source's members, each with the addresses that are reachable from this machine. Only such addresses
@@ -73,7 +73,7 @@ async function withReachableAddresses(
  * Returns the addresses to probe in order to tell whether the member has stopped. In a one-member cluster, a localhost
  * peer address is omitted: it is often an unused default, and an unrelated process may be listening there.
  */
-function watchedAddresses(member: SourceMember, all: readonly SourceMember[]): readonly string[] {
+function addressesToProbe(member: SourceMember, all: readonly SourceMember[]): readonly string[] {
   const peers = member.peerAddresses.filter((address) => all.length > 1 || !isLocalAddress(address));
   return [...new Set([...member.clientAddresses, ...peers])];
 }
@@ -107,7 +107,7 @@ export class SourceShutdownCheck {
   }
 
   /** Records the operator's confirmation that the members that are down now will stay down. */
-  confirm(): void {
+  recordOperatorConfirmation(): void {
     this.#isConfirmedByOperator = true;
     this.#seenRunning.clear();
   }
@@ -130,7 +130,7 @@ export class SourceShutdownCheck {
     return members.map((member) => {
       if (this.#isDeclaredStopped(member))
         return `Member ${member.name} counts as stopped on your word, unless it accepts connections.`;
-      const addresses = watchedAddresses(member, members).join(" and ");
+      const addresses = addressesToProbe(member, members).join(" and ");
       return addresses === ""
         ? `Member ${member.name} cannot be seen from here. When you have stopped it, repeat the command with --stopped ${member.name}.`
         : `Member ${member.name} counts as stopped when connections to ${addresses} are refused.`;
@@ -139,7 +139,7 @@ export class SourceShutdownCheck {
 
   notStoppedReasons(members: readonly SourceMember[]): Promise<readonly NotStoppedReason[]> {
     return Promise.all(
-      members.map((member) => this.#notStoppedReason(member, watchedAddresses(member, members))),
+      members.map((member) => this.#notStoppedReason(member, addressesToProbe(member, members))),
     );
   }
 
@@ -169,7 +169,7 @@ export class SourceShutdownCheck {
     if (closedSinceMs === undefined && isPartlyClosed) return "draining";
     if (closedSinceMs !== undefined) {
       const downMs = this.#dependencies.clock.nowMs() - closedSinceMs;
-      this.#requiredDowntimeMs = Math.max(this.#requiredDowntimeMs, DOWNTIME_FACTOR * downMs);
+      this.#requiredDowntimeMs = Math.max(this.#requiredDowntimeMs, REQUIRED_DOWNTIME_MULTIPLIER * downMs);
       this.printProgress(
         `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,
       );

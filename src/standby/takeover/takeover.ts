@@ -22,7 +22,7 @@ import {
   refusesWrites,
   FENCE_INEFFECTIVE_MESSAGE,
 } from "../rpc/fence.ts";
-import { reconcileLeases, sourceLeases } from "../leases.ts";
+import { reconcileLeases, fetchSourceLeases } from "../leases.ts";
 import { isTransientFailure, type ClusterLink } from "../rpc/link.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
@@ -235,7 +235,7 @@ export class Takeover implements Disposable {
     // Copy any last change of users now. A fenced etcd before 3.6 skips permission checks, so changes that are found
     // after fencing cannot be trusted.
     if (await hasUncopiedUserChanges(session)) await session.copyUsers("final");
-    await writer.save({ source: { members } }, { kind: "fencing" });
+    await writer.saveNotes({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);
     this.#wasFenced = true;
     this.#printProgress("The source is fenced.");
@@ -246,7 +246,7 @@ export class Takeover implements Disposable {
     writer.applyPhaseEvent({ kind: "fencing" });
     const revision = await session.sourceRevision();
     await session.waitForRevision(revision);
-    const leases = await sourceLeases(source, new Map());
+    const leases = await fetchSourceLeases(source, new Map());
     const hasLeases =
       (await reconcileLeases(source, writer, leases)) || (await reconcileLeases(source, writer, leases));
     await session.copyUsers("final");
@@ -261,8 +261,8 @@ export class Takeover implements Disposable {
       (await new KeyspaceComparison(source, this.#standby).isEqual(revision, "first"));
     const isUnchanged = (await checkFenceAlarm(source, fence)) && !(await hasSourceChanged(session));
     if (!isUnchanged || session.receivedRevision > revision) return this.#markCopyIncomplete(writer);
-    if (isEqual) await writer.save({}, { kind: "copied", atMs: writer.standbyTimeMs });
-    else await writer.save({ comparison: { differentRevision: revision } }, { kind: "changed" });
+    if (isEqual) await writer.saveNotes({}, { kind: "copied", atMs: writer.standbyTimeMs });
+    else await writer.saveNotes({ comparison: { differentRevision: revision } }, { kind: "changed" });
     requireConsistentStandby(writer.state);
   }
 
@@ -270,7 +270,7 @@ export class Takeover implements Disposable {
     if (this.#hasRequestedSourceStop)
       this.#printProgress("Wait: the source has changed, and must keep running.");
     this.#hasRequestedSourceStop = false;
-    await writer.save({}, { kind: "changed" });
+    await writer.saveNotes({}, { kind: "changed" });
   }
 
   #askOperatorToStopSource({ state, notes }: StandbyWriter): void {
@@ -318,7 +318,7 @@ export class Takeover implements Disposable {
         `${wait} If nothing can restart it, a second command with --stopped ${names} opens it now.`,
       );
     else if (await ask(`${wait} Open it now, because nothing can restart the source?`))
-      this.#stopCheck.confirm();
+      this.#stopCheck.recordOperatorConfirmation();
   }
 
   async #pause(ms: number = POLL_MS): Promise<void> {

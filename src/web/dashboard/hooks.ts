@@ -35,7 +35,7 @@ export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject =
   return { ...state, refresh: () => setRefreshes((count) => count + 1) };
 }
 
-interface Action {
+interface AsyncActionState {
   /** Whether the action is running. Buttons show that with `aria-disabled`, because `disabled` would drop the keyboard focus. */
   readonly isRunning: boolean;
   readonly error: string | null;
@@ -44,8 +44,8 @@ interface Action {
 }
 
 /** Tracks whether a user's action, such as a save, is running or has failed. */
-export function useAction(): Action {
-  const [state, setState] = useState<Omit<Action, "run">>({ isRunning: false, error: null });
+export function useAction(): AsyncActionState {
+  const [state, setState] = useState<Omit<AsyncActionState, "run">>({ isRunning: false, error: null });
   const run = (work: () => Promise<void>): void => {
     if (state.isRunning) return;
     setState({ isRunning: true, error: null });

@@ -18,7 +18,7 @@ const MESSAGE_DISTANCE_FROM_SERVER = 44;
 /** Messages keep to the right of their link, so that the two directions do not overlap. */
 const MESSAGE_SIDE_OFFSET = 8;
 /** The most messages that are drawn. A simulated run can have hundreds in flight. */
-const MAX_MESSAGES = 120;
+const MAX_DRAWN_MESSAGES = 120;
 
 export interface DiagramActions {
   readonly selected: MemberId;
@@ -203,7 +203,7 @@ function voteText(
 
 function Messages({ frame, serverSlotCount }: DiagramProps) {
   const together = Map.groupBy(
-    frame.messages.slice(0, MAX_MESSAGES),
+    frame.messages.slice(0, MAX_DRAWN_MESSAGES),
     ({ from, to, sentAt }) => `${from} ${to} ${sentAt}`,
   );
   const draw = (message: RecordedMessage, nth: number) => {

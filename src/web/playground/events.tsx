@@ -3,7 +3,7 @@ import type { Player } from "../../sim/playback/player.ts";
 import { countAtOrBefore, type RecordedEvent, type Timed } from "../../sim/playback/recording.ts";
 import { playbackTimeText } from "./names.ts";
 
-const MAX_LISTED = 60;
+const MAX_LISTED_EVENTS = 60;
 
 interface EventsProps {
   readonly events: readonly Timed<RecordedEvent>[];
@@ -23,7 +23,7 @@ export function Events({ events, player }: EventsProps) {
         <h2 id="events">Events</h2>
         <ul class="scroll lines" tabIndex={0} aria-labelledby="events">
           {events
-            .slice(Math.max(0, count - MAX_LISTED), count)
+            .slice(Math.max(0, count - MAX_LISTED_EVENTS), count)
             .toReversed()
             .map(({ at, value }) => (
               <li key={value}>

@@ -23,7 +23,7 @@ interface ControlProps {
   readonly runAction: (action: () => void) => void;
 }
 
-function start(seed: number) {
+function startLiveCluster(seed: number) {
   const live = new LiveCluster(seed);
   const player = new Player(live.recording, live);
   if (!REDUCED_MOTION.matches) player.play();
@@ -31,7 +31,7 @@ function start(seed: number) {
 }
 
 export function LiveView() {
-  const [{ seed, live, player }, setRun] = useState(() => start(FIRST_SEED));
+  const [{ seed, live, player }, setRun] = useState(() => startLiveCluster(FIRST_SEED));
   const [selected, onSelect] = useState(0);
   const playback = usePlayback(player);
   const { frame, updateAndRedraw } = playback;
@@ -49,16 +49,16 @@ export function LiveView() {
     <section class="card stack" aria-label="Controls">
       <WriteForm key={seed} {...controls} />
       <div class="row">
-        <Action runAction={act} run={leader !== null && (() => live.setRunning(leader.id, false))}>
+        <ActionButton runAction={act} run={leader !== null && (() => live.setRunning(leader.id, false))}>
           Stop the leader
-        </Action>
-        <Action runAction={act} run={() => live.partition(minority)}>
+        </ActionButton>
+        <ActionButton runAction={act} run={() => live.partition(minority)}>
           Split the network
-        </Action>
-        <Action runAction={act} run={() => live.healAll()}>
+        </ActionButton>
+        <ActionButton runAction={act} run={() => live.healAll()}>
           Repair all
-        </Action>
-        <button onClick={() => setRun(start(seed + 1))}>Reset</button>
+        </ActionButton>
+        <button onClick={() => setRun(startLiveCluster(seed + 1))}>Reset</button>
       </div>
       {server && <ServerControls {...controls} server={server} />}
     </section>
@@ -75,14 +75,14 @@ export function LiveView() {
   );
 }
 
-interface ActionProps extends Pick<ControlProps, "runAction"> {
+interface ActionButtonProps extends Pick<ControlProps, "runAction"> {
   /** The button's action; false if it is not possible now. */
   readonly run: (() => void) | false;
   readonly children: string;
 }
 
 /** A button that changes the cluster. It uses `aria-disabled`, because `disabled` would drop the keyboard focus. */
-function Action({ runAction, run, children }: ActionProps) {
+function ActionButton({ runAction, run, children }: ActionButtonProps) {
   return (
     <button aria-disabled={run === false} onClick={() => run !== false && runAction(run)}>
       {children}
@@ -172,15 +172,21 @@ function ServerControls({
       </dl>
       <div class="row spread">
         <div class="row">
-          <Action runAction={runAction} run={() => liveCluster.setRunning(id, isDown)}>
+          <ActionButton runAction={runAction} run={() => liveCluster.setRunning(id, isDown)}>
             {isDown ? "Start" : "Stop"}
-          </Action>
-          <Action runAction={runAction} run={timer !== null && (() => liveCluster.fireElectionTimeout(id))}>
+          </ActionButton>
+          <ActionButton
+            runAction={runAction}
+            run={timer !== null && (() => liveCluster.fireElectionTimeout(id))}
+          >
             Time out
-          </Action>
-          <Action runAction={runAction} run={commitIndex > baseIndex && (() => liveCluster.takeSnapshot(id))}>
+          </ActionButton>
+          <ActionButton
+            runAction={runAction}
+            run={commitIndex > baseIndex && (() => liveCluster.takeSnapshot(id))}
+          >
             Snapshot
-          </Action>
+          </ActionButton>
         </div>
         <div class="row">
           <span class="muted">Links</span>

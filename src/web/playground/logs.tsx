@@ -75,7 +75,7 @@ export function Logs({ recording, servers }: LogsProps) {
                     {last - server.lastIndex >= MIN_COLUMNS && <small> ends at {server.lastIndex}</small>}
                   </th>
                   {indices.map((index) => (
-                    <td key={index}>{cell(server, index, log.get(index))}</td>
+                    <td key={index}>{renderLogCell(server, index, log.get(index))}</td>
                   ))}
                 </tr>
               );
@@ -87,7 +87,7 @@ export function Logs({ recording, servers }: LogsProps) {
   );
 }
 
-function cell(server: RecordedServerState, index: LogIndex, entry: RecordedEntry | undefined) {
+function renderLogCell(server: RecordedServerState, index: LogIndex, entry: RecordedEntry | undefined) {
   if (index <= server.baseIndex) return <div class="entry discarded" role="img" aria-label="in snapshot" />;
   if (entry === undefined) return <div class="entry" />;
   const durability = index <= server.durableIndex ? "saved" : "unsaved";

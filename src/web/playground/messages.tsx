@@ -1,6 +1,6 @@
 import type { RecordedMessage } from "../../sim/playback/recording.ts";
 
-const MAX_LISTED = 40;
+const MAX_LISTED_MESSAGES = 40;
 
 type MessageStyle = Pick<RecordedMessage, "topic" | "kind">;
 
@@ -62,7 +62,7 @@ export function MessageList({ messages }: { readonly messages: readonly Recorded
         <p class="legend">3(2): index 3, term 2 · 2:- is a no-op of term 2</p>
       </div>
       <ul class="scroll lines" tabIndex={0} aria-labelledby="messages">
-        {messages.slice(0, MAX_LISTED).map((message) => (
+        {messages.slice(0, MAX_LISTED_MESSAGES).map((message) => (
           <li>
             <MessageIcon {...message} />
             <b>
@@ -72,7 +72,9 @@ export function MessageList({ messages }: { readonly messages: readonly Recorded
           </li>
         ))}
         {messages.length === 0 && <li class="muted">None</li>}
-        {messages.length > MAX_LISTED && <li class="muted">and {messages.length - MAX_LISTED} more</li>}
+        {messages.length > MAX_LISTED_MESSAGES && (
+          <li class="muted">and {messages.length - MAX_LISTED_MESSAGES} more</li>
+        )}
       </ul>
     </section>
   );

@@ -1,5 +1,5 @@
 import { useEffect, useState } from "preact/hooks";
-import { readScenario } from "../../sim/scenario/scenario.ts";
+import { parseScenario } from "../../sim/scenario/scenario.ts";
 import { Header } from "../shared/header.tsx";
 import { Guide } from "./guide.tsx";
 import { LiveView } from "./live-view.tsx";
@@ -7,7 +7,7 @@ import { scenarioFiles } from "./scenario-files.ts" with { type: "macro" };
 import { ScenarioView } from "./scenario-view.tsx";
 import { SimulationView } from "./simulation-view.tsx";
 
-const SCENARIOS = new Map(scenarioFiles().map(({ name, text }) => [name, readScenario(text)]));
+const SCENARIOS = new Map(scenarioFiles().map(({ name, text }) => [name, parseScenario(text)]));
 
 /** Whether the page is served by `raftkv simulate --open`, instead of by a frontend. */
 const HAS_SIMULATION = new URLSearchParams(location.search).has("simulation");

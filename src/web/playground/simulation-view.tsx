@@ -31,10 +31,10 @@ export function SimulationView() {
       </p>
     );
   }
-  return <Run {...run} />;
+  return <RecordedRunView {...run} />;
 }
 
-function Run({ seed, violation, recording }: SimulationRecording) {
+function RecordedRunView({ seed, violation, recording }: SimulationRecording) {
   const [player] = useState(() => {
     const created = new Player(recording);
     // A failed run opens at its end, because the cause of a violation is usually just before it.

@@ -9,7 +9,7 @@ import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { cachingRequestDecoder } from "../../../src/api/calls/request.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { plainPutOperation } from "../../../src/net/requests/request-format.ts";
 import { declareRpc, service } from "../../../src/net/declaration.ts";
 import { Dialer } from "../../../src/net/dialer.ts";
@@ -44,7 +44,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
   expect(() => serveUnary({ queue: server.queue }, Lock, async () => null)).toThrow(
     "nothing checks the rights",
   );
-  const connection = memoryConnection({});
+  const connection = createMemorySocketPair({});
   server.serve(connection.server);
   const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
   const send = (key: string) =>
@@ -79,7 +79,7 @@ test("each multiplexed call is admitted anew, so an open stream keeps no right t
   const callers = new Set();
   const ReadIndex = async (_: unknown, call: unknown) => (callers.add(call), { index: 7 });
   server.add("KeyValueStore", { ReadIndex } as unknown as Handlers<"KeyValueStore">);
-  const connection = memoryConnection({});
+  const connection = createMemorySocketPair({});
   server.serve(connection.server);
   const dialer = Object.assign(new Dialer(null), {
     newClient: () => new GrpcClient("member:1", { maxMessageBytes: Infinity, open: () => connection.client }),

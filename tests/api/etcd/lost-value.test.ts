@@ -79,7 +79,11 @@ async function startMember(): Promise<FakeCluster> {
       registerLeaderHandler: () => {},
       waitForRestartCatchUp: async () => {},
       prepareLinearizableRead: async () => {},
-      apply: async (_call: unknown, content: object, respond: (...result: unknown[]) => unknown) => {
+      writeAndRespond: async (
+        _call: unknown,
+        content: object,
+        respond: (...result: unknown[]) => unknown,
+      ) => {
         const result = machine.apply(machine.appliedIndex + 1, {
           ...content,
           request: null,

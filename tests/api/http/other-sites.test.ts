@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { httpService } from "../../../src/api/http/http-service.ts";
 import { crossSiteRefusal } from "../../../src/api/http/other-sites.ts";
-import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 
 test.each([
   ["127.0.0.1", "localhost:8001", "http://localhost:8001", "served"],
@@ -53,7 +53,7 @@ test.each([
       metrics: () => [],
       serve() {},
     });
-    const { server: connection } = memoryConnection({});
+    const { server: connection } = createMemorySocketPair({});
     const header = (name: string): string | null => (name === "host" ? host : origin);
     for (const method of ["GET", "OPTIONS"]) {
       const response = await handle({

@@ -73,8 +73,8 @@ test("without a usable file, events stay in memory", async () => {
 test("failed logins are counted for each author, across a restart", async () => {
   await run((journal) => {
     const audit = new Audit(journal, clock);
-    for (let count = 0; count < 100; count++) audit.loginFailed("10.0.0.7 alice");
-    audit.loginFailed("10.0.0.8");
+    for (let count = 0; count < 100; count++) audit.recordFailedLogin("10.0.0.7 alice");
+    audit.recordFailedLogin("10.0.0.8");
   });
   expect((await run()).events).toMatchObject([
     { user: "alice", repeats: 99 },

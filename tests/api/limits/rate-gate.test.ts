@@ -8,7 +8,7 @@ import { waitUntil, deadlineIn } from "../../../src/base/deadline.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
-import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
@@ -54,7 +54,7 @@ async function gated() {
   const server = new RpcServer({ gate });
   const method = unary((_, call) => call.reply(Buffer.from("served")), server.queue);
   server.addMethods(METHODS.keys().map((path) => [path, method]));
-  const connection = memoryConnection({});
+  const connection = createMemorySocketPair({});
   server.serve(connection.server);
   const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
   const send = (path: string, request: Buffer, timeoutMs = Infinity): Promise<string> =>

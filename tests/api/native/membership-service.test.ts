@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { GenericResponse, ServerStatus } from "../../../src/net/wire/wire.ts";
 import { membershipHandlers } from "../../../src/api/native/membership-service.ts";
-import type { Probe } from "../../../src/net/probe.ts";
+import type { MemberProbeResult } from "../../../src/net/probe.ts";
 import { fill, NodeCluster } from "../../engine/node/node-cluster.ts";
 import { addressesFrom } from "../../server/lifecycle/steps/fake-member.ts";
 
@@ -18,7 +18,7 @@ class Service {
   /** The addresses that were probed. */
   readonly probed: string[] = [];
   /** The result of every probe. */
-  answer: Probe = { kind: "answered", status: {} as ServerStatus };
+  answer: MemberProbeResult = { kind: "answered", status: {} as ServerStatus };
 
   private constructor(servers: number) {
     this.cluster = new NodeCluster(servers);

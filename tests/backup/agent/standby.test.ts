@@ -10,7 +10,7 @@ import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { isHistoryOfCluster } from "../../../src/cli/commands/keys/undo-source.ts";
 import { encodeVersionItem } from "../../../src/engine/kv/standby/items.ts";
-import { EMPTY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
+import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
 import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { longTest } from "../../long-test.ts";
@@ -39,7 +39,7 @@ async function step(cluster: BackedCluster, fields: Partial<StandbyStep>) {
   const sequence = (cluster.member().machine.clusterInfo.standby?.sequence ?? 0) + 1;
   cluster.propose({
     kind: "standby",
-    step: { ...EMPTY_STEP, agent: 7, sequence, ...fields },
+    step: { ...EMPTY_STANDBY_STEP, agent: 7, sequence, ...fields },
     request: null,
     routed: null,
   });

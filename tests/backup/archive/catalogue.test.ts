@@ -16,7 +16,7 @@ import {
   restorePointText,
   spanCoversRestorePoint,
   lastSpanStartingBefore,
-  startTimeMs,
+  earliestRestorableTimeMs,
   type ArchivePoint,
 } from "../../../src/backup/archive/choice.ts";
 import {
@@ -219,7 +219,9 @@ test("K2: a span reaches a time before the damaged object after it, and any revi
 test("a span whose base has no time begins with its first known time", () => {
   const untimed = baseName(2, { timeMs: 0 });
   expect(
-    [spanOf(untimed), spanOf(untimed, logName(3, 5)), spanOf(baseName(4), logName(3, 5))].map(startTimeMs),
+    [spanOf(untimed), spanOf(untimed, logName(3, 5)), spanOf(baseName(4), logName(3, 5))].map(
+      earliestRestorableTimeMs,
+    ),
   ).toEqual([Infinity, secondMs(3), secondMs(4)]);
 });
 

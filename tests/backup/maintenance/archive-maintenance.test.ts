@@ -13,7 +13,7 @@ import { nullIfExpected, RaftKvError } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../src/base/random.ts";
-import { checksumAfter } from "../../../src/engine/kv/state/lineage.ts";
+import { lineageChecksumAfter } from "../../../src/engine/kv/state/lineage.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "../objects/store-contract.ts";
@@ -351,7 +351,7 @@ test.each([
     const mark = { clusterId: "one", revision: 2, timeMs: world.nowMs };
     const entries = [world.entry(2), world.entry(3)];
     const atTwo = { keys: 1, checksum: 7 + difference, waypoint: 1 };
-    const atThree = { keys: 1, checksum: checksumAfter(7, world.entry(3)), waypoint: 2 };
+    const atThree = { keys: 1, checksum: lineageChecksumAfter(7, world.entry(3)), waypoint: 2 };
     await writeLog(world.store, { ...mark, entries, firstTimeMs: world.nowMs, trace: atThree });
     for (const [index, trace] of [
       [2, atTwo],

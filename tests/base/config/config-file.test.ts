@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { readIni } from "../../../src/base/config/ini-file.ts";
+import { parseIniText } from "../../../src/base/config/ini-file.ts";
 import { SETTINGS } from "../../../src/base/config/settings.ts";
 
 test("config.ini explains every setting and shows its default", async () => {
   const text = await Bun.file(join(import.meta.dir, "../../../config.ini")).text();
-  const shown = readIni(text.replaceAll(/^;/gm, ""), "config.ini");
+  const shown = parseIniText(text.replaceAll(/^;/gm, ""), "config.ini");
   const known = Object.entries(SETTINGS).flatMap(([section, keys]) =>
     Object.entries(keys).map(([key, { default: value }]) => ({ section, key, value })),
   );
@@ -14,7 +14,7 @@ test("config.ini explains every setting and shows its default", async () => {
 
 test("config.ini sets the keys that other programs read, and no others", async () => {
   const text = await Bun.file(join(import.meta.dir, "../../../config.ini")).text();
-  const keys = readIni(text, "config.ini").map(({ section, key }) => `[${section}] ${key}`);
+  const keys = parseIniText(text, "config.ini").map(({ section, key }) => `[${section}] ${key}`);
   expect(keys).toEqual([
     "[Global] base_address",
     "[Servers] base_port",

@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { readIni } from "../../../src/base/config/ini-file.ts";
+import { parseIniText } from "../../../src/base/config/ini-file.ts";
 
 function valueOf(raw: string): string | undefined {
-  return readIni(`key = ${raw}`, "config.ini")[0]?.value;
+  return parseIniText(`key = ${raw}`, "config.ini")[0]?.value;
 }
 
 /** The message of the error that the text causes. */
 function refusal(text: string): string {
   try {
-    readIni(text, "config.ini");
+    parseIniText(text, "config.ini");
   } catch (error) {
     if (error instanceof RaftKvError && error.code === "invalidArgument") return error.message;
     throw error;
@@ -20,7 +20,7 @@ function refusal(text: string): string {
 test("sections, settings, comments and empty lines are told apart, with any kind of line end", () => {
   const text =
     "\uFEFF; a\r\n# b\n\n  [ One ] ; c\nkey=value\r  other =  x = y  \n[Two]\nkey =\n[One]\nthird = 3";
-  expect(readIni(text, "config.ini")).toEqual([
+  expect(parseIniText(text, "config.ini")).toEqual([
     { section: "One", key: "key", value: "value" },
     { section: "One", key: "other", value: "x = y" },
     { section: "Two", key: "key", value: "" },

@@ -2,7 +2,10 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtemp, readdir, rm, stat, truncate, utimes } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { checkConversion, type Findings } from "../../../src/server/lifecycle/steps/conversion-check.ts";
+import {
+  checkConversion,
+  type ConversionFindings,
+} from "../../../src/server/lifecycle/steps/conversion-check.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
 import { raftkv } from "../raftkv-process.ts";
 import { longTest } from "../../long-test.ts";
@@ -71,7 +74,7 @@ test.each([
 longTest("damage is a refusal only if the files do not change meanwhile", async () => {
   const database = `${cwd}/behind/member/snap/db`;
   await truncate(database, 9000);
-  const check = async (fs: OsFileSystem): Promise<Findings> => {
+  const check = async (fs: OsFileSystem): Promise<ConversionFindings> => {
     const findings = { refusals: [], warnings: [] };
     await checkConversion(
       { fs, path: `${cwd}/behind`, logDirectory: null, forcesNewCluster: false },

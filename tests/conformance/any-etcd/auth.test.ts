@@ -1,6 +1,6 @@
 /** Users, roles and rights. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { describe, expect } from "bun:test";
-import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES } from "../../../src/auth/call-rights.ts";
+import { PRIVILEGE_CLASS_BY_PATH, REQUIRED_PRIVILEGES } from "../../../src/auth/call-rights.ts";
 import { afterLongTests, beforeLongTests } from "../../long-hooks.ts";
 import { longTest } from "../../long-test.ts";
 import { bytes, failure, prefix, type CallSettings, type EtcdApi, type Response } from "./etcd-api.ts";
@@ -456,7 +456,7 @@ describe("while authentication is enabled", () => {
 
     longTest("no call of etcd's services forgets to check its caller", async () => {
       const forgotten: string[] = [];
-      for (const [path, kind] of CALL_KIND_BY_PATH) {
+      for (const [path, kind] of PRIVILEGE_CLASS_BY_PATH) {
         const [, packageName = "", service = "", method = ""] = /^\/(.*)\.(\w+)\/(\w+)$/.exec(path) ?? [];
         if (
           !/^(?:etcdserverpb|v3\w+pb)$/.test(packageName) ||

@@ -1,8 +1,8 @@
 /** Health checks and metrics. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { httpService } from "../../../src/api/http/http-service.ts";
-import { probes, type HealthSource } from "../../../src/api/http/probes.ts";
+import { probeHandlersByPath, type HealthSource } from "../../../src/api/http/probes.ts";
 import { serverProblems } from "../../../src/health/problems.ts";
 import { serverStatus } from "../../cli/fake-server.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -149,7 +149,9 @@ test("probes list their checks, leave some out, and run single ones", async () =
 });
 
 const answerTo = async (source: Partial<HealthSource>, path: string, query = ""): Promise<unknown> => {
-  const response = await probes({ problems: () => [], ...source }).get(path)?.(new URLSearchParams(query));
+  const response = await probeHandlersByPath({ problems: () => [], ...source }).get(path)?.(
+    new URLSearchParams(query),
+  );
   return [response?.status, await response?.text()];
 };
 
@@ -248,7 +250,7 @@ test("P11: a server whose disk hangs is alive, but neither healthy nor ready", a
     metrics: () => [],
     serve: () => {},
   });
-  const { server: connection } = memoryConnection({});
+  const { server: connection } = createMemorySocketPair({});
   const request = {
     method: "GET",
     header: () => null,
@@ -270,7 +272,7 @@ test("properties that every object has are not paths", async () => {
     metrics: () => [],
     serve: () => {},
   });
-  const { server: connection } = memoryConnection({});
+  const { server: connection } = createMemorySocketPair({});
   for (const target of ["constructor", "toString", "__proto__"]) {
     const [body, exchange] = [Buffer.alloc(0), connection];
     const request = { method: "GET", target, header: () => null, body, connection, exchange, hold() {} };
@@ -301,7 +303,7 @@ test("requests for metrics that arrive together are answered in separate turns o
     return [];
   };
   const handle = httpService({ version: "", hosts: [], problems: () => [], metrics, serve: () => {} });
-  const { server: connection } = memoryConnection({});
+  const { server: connection } = createMemorySocketPair({});
   const request = {
     method: "GET",
     target: "/metrics",

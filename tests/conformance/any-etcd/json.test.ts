@@ -3,7 +3,7 @@ import { connect } from "node:http2";
 import { connect as connectTcp, type Socket } from "node:net";
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
-import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { GrpcServer } from "../../../src/net/grpc/server/server.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
@@ -151,7 +151,7 @@ onlyRaftKv.test("JSON that takes long to decode is refused", async () => {
 
 longTest("requests that arrive together do not delay everything else until all are decoded", async () => {
   const handle = jsonGateway(() => {});
-  const { server: connection } = memoryConnection({});
+  const { server: connection } = createMemorySocketPair({});
   const compare = Array.from({ length: 9000 }, () => ({}));
   const body = Buffer.from(JSON.stringify({ compare, success: 1 }));
   const request = { method: "POST", target: "/v3/kv/txn", header: () => null, body, connection };
@@ -337,7 +337,7 @@ test("a response counts as held by its client until it is encoded", async () => 
   });
   const server = new GrpcServer(serverOptions({ "/etcdserverpb.KV/Range": range }));
   const handle = jsonGateway((connection) => server.serve(connection));
-  const { server: connection } = memoryConnection({});
+  const { server: connection } = createMemorySocketPair({});
   const request = { method: "POST", target: "/v3/kv/range", header: () => null, body: Buffer.alloc(0) };
   const held: number[] = [];
   await handle({ ...request, connection, exchange: connection, hold: (bytes) => held.push(bytes) });

@@ -4,7 +4,7 @@ import {
   LinearizableReads,
   requireReady,
   type Readiness,
-  type ReadsParts,
+  type LinearizableReadsDependencies,
 } from "../../../src/engine/node/linearizable-reads.ts";
 import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
 import type { ReadIndexOutcome } from "../../../src/engine/raft/batch.ts";
@@ -34,7 +34,7 @@ class Server extends FakeContext {
     },
     transport: {
       send: (_to, _request, settle) => void this.requests.push(settle),
-    } as ReadsParts["transport"],
+    } as LinearizableReadsDependencies["transport"],
     appliedIndex: () => 0,
     maxPending: 2,
     wake: this.wake,

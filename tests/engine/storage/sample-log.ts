@@ -8,7 +8,7 @@ import type { Entry } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { MemoryDisk, type MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
-import { LogRecords, type LogRecord } from "../../../src/engine/storage/log/log-record.ts";
+import { LogRecordEncoder, type LogRecord } from "../../../src/engine/storage/log/log-record.ts";
 import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
@@ -152,7 +152,7 @@ export async function contents(fs: FileSystem, directory: string): Promise<Recor
 
 /** Returns the record as a log file has it. */
 export function encodeLogRecord(record: LogRecord): Buffer {
-  const records = new LogRecords();
+  const records = new LogRecordEncoder();
   records.add(record);
   return records.bytes;
 }

@@ -10,7 +10,7 @@ function named(...ips: readonly string[]) {
   const peers = new ScriptedPeers();
   peers.own.configuration = [0, 1, 2].map((id) => ({ id, address: `m${id}.test:2380`, voter: true }));
   peers.answers.ping = (_, host) => ({ error: `m${host}` });
-  const { dnsOverrides, dnsFaultByHost } = peers.network.addresses;
+  const { dnsOverrides, dnsFaultByHost } = peers.network.simDns;
   dnsOverrides.set("m1", ips);
   const clientOf = (id: number) =>
     new RpcClient(

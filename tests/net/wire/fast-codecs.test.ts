@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import type protobuf from "protobufjs";
 import { schema } from "../../../src/net/wire/definition.ts";
-import { MessageCodec, RAFT_OPTIONS } from "../../../src/net/wire/message-codec.ts";
+import { MessageCodec, RAFT_PROTO_CODEC_OPTIONS } from "../../../src/net/wire/message-codec.ts";
 import { FAST_CODECS } from "../../../src/net/wire/fast-codecs.ts";
 import type { ListWriter } from "../../../src/net/wire/wire.ts";
 
-const BY_SCHEMA = { ...RAFT_OPTIONS, shortcuts: {} };
+const BY_SCHEMA = { ...RAFT_PROTO_CODEC_OPTIONS, shortcuts: {} };
 
 const list: ListWriter = (out, number) => {
   for (const bytes of [0, 3, 2000]) out.field(number, Buffer.alloc(bytes, 8));

@@ -47,13 +47,13 @@ longTest("B10: forced pods whose names do not exist yet wait for each other", ()
     1,
     async (site) => {
       await shareFlag(site);
-      const { addresses } = site.network;
+      const { simDns } = site.network;
       for (const machine of site.machines) {
-        addresses.changedIpByHost.set(machine.host, `ip-${machine.host}`);
-        addresses.dnsFaultByHost.set(machine.host, "unknown");
+        simDns.changedIpByHost.set(machine.host, `ip-${machine.host}`);
+        simDns.dnsFaultByHost.set(machine.host, "unknown");
         machine.start();
       }
-      site.clock.setTimer(25_000, () => addresses.dnsFaultByHost.clear());
+      site.clock.setTimer(25_000, () => simDns.dnsFaultByHost.clear());
       expect(await servingWithin(site, 50_000)).toBe(1);
     },
     WITH_NAMES,

@@ -1,5 +1,5 @@
 import { expect, test, mock } from "bun:test";
-import { LeadershipRecorder, type RecordingParts } from "../../../src/server/recording/leadership.ts";
+import { LeadershipRecorder, type RecorderDependencies } from "../../../src/server/recording/leadership.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 test.each([
@@ -14,7 +14,7 @@ test.each([
       journal: { record },
       clock: new VirtualClock(),
       outageThresholdMs: 1000,
-    } as unknown as RecordingParts);
+    } as unknown as RecorderDependencies);
     recorder.onNodeEvent(
       formerLeader === 0
         ? { kind: "becameLeader", term: 1 }

@@ -241,9 +241,11 @@ test("L1 to L4: a read must see every write that was acknowledged before it", ()
   checks.stateMachine.onEntrySkipped(1);
   const result = { kind: "applied", answer: { revision: 2, response: "" } } as const;
   checks.onApplied(0, 2, command, result);
-  checks.answers.checkWriteAck(0, command, result, 2);
-  expect(() => checks.answers.checkRead(1, checks.answers.acknowledgedIndex, 2)).not.toThrow();
-  expect(() => checks.answers.checkRead(1, checks.answers.acknowledgedIndex, 1)).toThrow(
+  checks.clientResponses.checkWriteAck(0, command, result, 2);
+  expect(() =>
+    checks.clientResponses.checkRead(1, checks.clientResponses.acknowledgedIndex, 2),
+  ).not.toThrow();
+  expect(() => checks.clientResponses.checkRead(1, checks.clientResponses.acknowledgedIndex, 1)).toThrow(
     "entry 2 was acknowledged before the read",
   );
 });

@@ -1,12 +1,15 @@
 import { expect, test } from "bun:test";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
-import { ExpectedEvents, type ReceivedWatchEvent } from "../../../src/sim/checks/expected-events.ts";
+import { WatchEventChecker, type ReceivedWatchEvent } from "../../../src/sim/checks/expected-events.ts";
 import { StoreModel } from "../../../src/sim/model/store-model.ts";
 
 const LAST_REVISION = 5;
 
 /** Puts a1, b1, then a2 and a3 together, and a1 again. */
-function someChanges(): { readonly expected: ExpectedEvents; readonly all: readonly ReceivedWatchEvent[] } {
+function someChanges(): {
+  readonly expected: WatchEventChecker;
+  readonly all: readonly ReceivedWatchEvent[];
+} {
   const model = new StoreModel();
   for (const [i, keys] of [["a1"], ["b1"], ["a2", "a3"], ["a1"]].entries()) {
     const writes = keys.map((key) => ({ key, value: "v" }));
@@ -15,7 +18,7 @@ function someChanges(): { readonly expected: ExpectedEvents; readonly all: reado
   const filter = { range: keysWithPrefix("a"), wantsPuts: true, wantsDeletions: true, wantsFormer: true };
   const changes = model.history.changes.filter(({ key }) => key !== "b1");
   const all = changes.map((pair) => ({ isDeletion: false, pair, former: pair.former }));
-  return { expected: new ExpectedEvents(model, filter, 1), all };
+  return { expected: new WatchEventChecker(model, filter, 1), all };
 }
 
 const PARTS: Readonly<Record<string, readonly (readonly number[])[]>> = {

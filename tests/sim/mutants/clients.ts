@@ -41,8 +41,8 @@ export const clientMutants: readonly Mutant[] = [
     violates: "Linearizability",
     what: "A missing key reads as the empty string.",
     file: "src/engine/kv/state-machine.ts",
-    find: "return version === null ? undefined : textOfValue(version, true);",
-    replace: 'return version === null ? "" : textOfValue(version, true);',
+    find: "return version === null ? undefined : readValueAsString(version, true);",
+    replace: 'return version === null ? "" : readValueAsString(version, true);',
   },
   {
     name: "replaced-put-done",

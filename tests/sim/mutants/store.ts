@@ -10,8 +10,8 @@ export const storeMutants: readonly Mutant[] = [
     violates: "Watches",
     what: "A watch that is in step gets the latest change first.",
     file: "src/api/etcd/watch/event-responses.ts",
-    find: "const rest = [...changes.ids()];",
-    replace: "const rest = [...changes.ids()].toReversed();",
+    find: "const rest = [...changes.versionIds()];",
+    replace: "const rest = [...changes.versionIds()].toReversed();",
     focus: WATCHES,
   },
   {

@@ -4,7 +4,7 @@ import { recordScenario } from "../../../src/sim/playback/record-scenario.ts";
 import { recordSimulation } from "../../../src/sim/playback/record-simulation.ts";
 import { recordedLogEntries, frameAt, type Recording } from "../../../src/sim/playback/recording.ts";
 import type { ScenarioCluster } from "../../../src/sim/scenario/scenario-cluster.ts";
-import { readScenario, runScenarioLines } from "../../../src/sim/scenario/scenario.ts";
+import { parseScenario, runScenarioLines } from "../../../src/sim/scenario/scenario.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { simulate } from "../../../src/sim/simulation.ts";
 import { range } from "../../../src/sim/world/cluster.ts";
@@ -21,7 +21,7 @@ function recordedAt(recording: Recording, at: number): string {
 
 longTest("after each line of each scenario, the recording has the cluster's roles, logs and messages", () => {
   for (const { name, text } of scenarioFiles()) {
-    const scenario = readScenario(text);
+    const scenario = parseScenario(text);
     const { recording, script } = recordScenario(scenario);
     const lines = script.values();
     let cluster = null as ScenarioCluster | null;

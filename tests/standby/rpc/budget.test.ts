@@ -23,7 +23,7 @@ function snapshotTimes(count: number, bytes: number, areUsed: boolean): number[]
   let saved = agentBudget().save();
   return Array.from({ length: count }, () => {
     const budget = agentBudget(clock);
-    budget.resume(saved, 0);
+    budget.restoreState(saved, 0);
     clock.stall(Math.max(0, budget.snapshotWaitMs(bytes, "keys")));
     budget.chargeSnapshot(bytes);
     if (areUsed) budget.recordSnapshotUsed();
@@ -74,8 +74,8 @@ test("a new agent inherits the totals once, and what is left of the debts", () =
   const [former, next] = [agentBudget(), agentBudget()];
   former.chargeCall(true);
   next.chargeCall(false);
-  next.resume(former.save(), 400);
-  next.resume(next.save(), 0);
+  next.restoreState(former.save(), 400);
+  next.restoreState(next.save(), 0);
   expect(next.save()).toMatchObject({ calls: 2, logEntries: 1, logEntriesMs: 600 });
 });
 
@@ -87,7 +87,7 @@ test("sessions back off until one catches up", () => {
     budget.recordConnection();
   }
   expect(budget.reconnectWaitMs).toBe(30_000);
-  budget.resetSessionBackoff();
+  budget.resetReconnectBackoff();
   expect(budget.reconnectWaitMs).toBe(0);
 });
 

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { StandbyWriter } from "../../../src/standby/claim.ts";
-import { reload } from "../../../src/standby/loading.ts";
+import { reloadStandbyFromSource } from "../../../src/standby/loading.ts";
 import { StandbyClient } from "../../../src/standby/standby-client.ts";
 import { planWithLostSource } from "../../../src/standby/takeover/exits.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
@@ -21,7 +21,10 @@ longTest(
       await pair.endAgents();
       await rollBack();
       // The second load replaces a history that is shorter than the first one.
-      expect([await run(pair, reload), await run(pair, reload)]).toEqual([true, true]);
+      expect([await run(pair, reloadStandbyFromSource), await run(pair, reloadStandbyFromSource)]).toEqual([
+        true,
+        true,
+      ]);
       expect(standbyState(pair).revision).toBeLessThan(highest);
 
       for (const machine of source.machines) machine.kill();

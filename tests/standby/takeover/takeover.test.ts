@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { reload } from "../../../src/standby/loading.ts";
+import { reloadStandbyFromSource } from "../../../src/standby/loading.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import {
   following,
@@ -42,7 +42,7 @@ longTest(
     atSite(1, async (source) => {
       const pair = await following(source);
       await pair.endAgents();
-      await run(pair, reload);
+      await run(pair, reloadStandbyFromSource);
       expect(pair.checker.storedProgress?.equalMs).toBe(0);
       await interruptTakeover(pair);
       expect(pair.checker.storedProgress?.equalMs).toBeGreaterThan(0);

@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { isLogFile, isValueFile } from "../../../src/engine/storage/server-files.ts";
+import { isLogFile, isSegmentFile } from "../../../src/engine/storage/server-files.ts";
 import { bytes, EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -52,7 +52,7 @@ longTest(
     await members.kill([0]);
     const directory = join(members.dataDirectory(0), "server_0");
     const names = (await readdir(directory)).toSorted();
-    const file = Bun.file(join(directory, names.filter(isValueFile)[1] ?? ""));
+    const file = Bun.file(join(directory, names.filter(isSegmentFile)[1] ?? ""));
     const content = Buffer.from(await file.bytes());
     await Bun.write(file, content.with(content.indexOf("wwww"), 0));
     await members.start(0);

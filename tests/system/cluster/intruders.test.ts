@@ -8,7 +8,7 @@ import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { Metadata } from "../../../src/net/grpc/metadata.ts";
 import {
-  CALL_KIND_BY_PATH,
+  PRIVILEGE_CLASS_BY_PATH,
   REQUIRED_PRIVILEGES,
   type PrivilegeLevel,
 } from "../../../src/auth/call-rights.ts";
@@ -73,7 +73,9 @@ function requestFor(path: string): Buffer {
   if (/(?:Proclaim|Resign)$/.test(path)) return messageOf(messageOf(key, key));
   if (path === TXN) return messageOf(messageOf(0, 0, key));
   if (path.endsWith("Observe")) return messageOf("alice");
-  return path.startsWith("/raft.") && CALL_KIND_BY_PATH.get(path) !== "keys" ? messageOf() : messageOf(key);
+  return path.startsWith("/raft.") && PRIVILEGE_CLASS_BY_PATH.get(path) !== "keys"
+    ? messageOf()
+    : messageOf(key);
 }
 
 const REFUSAL = /user name is empty|permission denied|needs a user|needs the user root|only for servers/;
@@ -81,7 +83,7 @@ const REFUSAL = /user name is empty|permission denied|needs a user|needs the use
 /** Makes every call as every caller, and returns the outcomes that differ from rights.ts. */
 async function wrongAnswers(condition: "authenticated" | "otherwise"): Promise<readonly string[]> {
   const wrong: string[] = [];
-  for (const [path, kind] of CALL_KIND_BY_PATH) {
+  for (const [path, kind] of PRIVILEGE_CLASS_BY_PATH) {
     const least = CALLERS.findIndex(([caller]) => caller === REQUIRED_PRIVILEGES[kind][condition]);
     const ownPort = path.startsWith("/raft.KeyValueStore/") ? (await cluster.leader(3)).id : FRONTEND;
     for (const id of path.startsWith("/raft.") ? [ownPort] : [FRONTEND, follower]) {

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
-import { CALL_KIND_BY_PATH } from "../../../src/auth/call-rights.ts";
+import { PRIVILEGE_CLASS_BY_PATH } from "../../../src/auth/call-rights.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { Deployment } from "../../harness/deployment.ts";
@@ -133,7 +133,7 @@ test("--mode server restores onto several machines, and serves everything but th
     code: "INVALID_ARGUMENT",
   });
 
-  const betweenServers = [...CALL_KIND_BY_PATH].flatMap(([path, kind]) =>
+  const betweenServers = [...PRIVILEGE_CLASS_BY_PATH].flatMap(([path, kind]) =>
     kind === "raft" ? path.split("/").slice(2) : [],
   );
   for (const method of [...betweenServers, "CheckPeer"]) {

@@ -12,7 +12,7 @@ import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
 import type { Fields, Etcd } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
-import { checkHashedPassword } from "../../legacy/first-version-limits.ts";
+import { requireHashedPasswordSupport } from "../../legacy/first-version-limits.ts";
 import { rememberAuthRequest } from "../../legacy/old-requests.ts";
 import type { EtcdContext } from "../context.ts";
 import type { Passwords } from "../../../auth/passwords.ts";
@@ -145,12 +145,12 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
     call.memory.releaseHandlerMemory();
     const isCorrect = await context.passwords
-      .isCorrect(user, password, passwordHash, context.authenticator.clientAddressOf(call), call)
+      .verifyPassword(user, password, passwordHash, context.authenticator.clientAddressOf(call), call)
       .catch((error: GrpcError) =>
         Promise.reject(call.isOver ? error : context.rights.reportRefusal(call, error)),
       );
     if (!isCorrect) {
-      context.audit.loginFailed(context.rights.authorOf(call, auth.users.has(user) ? user : ""));
+      context.audit.recordFailedLogin(context.rights.authorOf(call, auth.users.has(user) ? user : ""));
       throw context.rights.reportRefusal(
         call,
         etcdError("authentication failed, invalid user ID or password"),
@@ -215,7 +215,7 @@ async function resolvePasswordHash(
       `hashedPassword must be a bcrypt hash in base64, with a cost of at most ${MAX_BCRYPT_COST}`,
     );
   }
-  checkHashedPassword(context.machine);
+  requireHashedPasswordSupport(context.machine);
   return hash;
 }
 

@@ -6,7 +6,7 @@ import { pause } from "../../../base/clock.ts";
 import type { ChangeRefusal, ConfigurationChange } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { askStatus } from "../../../net/probe.ts";
-import { commitChange } from "../../configuration-change.ts";
+import { commitMembershipChange } from "../../configuration-change.ts";
 import { peerAddressOf, UNSTARTED_MEMBER_ATTRIBUTES } from "../../members.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { toEtcdMembers, type ClusterContext } from "./cluster-service.ts";
@@ -93,7 +93,7 @@ const addMember: MemberChangeHandler = async (context, request) => {
   await requireFreeAddress(context, id, address);
   await recordMissingPeerUrls(context, peerUrls);
   await recordAttributes(context, id, { ...UNSTARTED_MEMBER_ATTRIBUTES, peerUrls, isLearner });
-  await commit(context, { kind: "add", id, address });
+  await commitChangeOrThrow(context, { kind: "add", id, address });
   const added = context.members.list().filter((member) => member.id === id);
   return { member: toEtcdMembers(context.members, added)[0], members: toEtcdMembers(context.members) };
 };
@@ -107,7 +107,7 @@ const updateMember: MemberChangeHandler = async (context, request) => {
   await recordMissingPeerUrls(context, peerUrls);
   if (member.address !== address) {
     await requireFreeAddress(context, id, address);
-    await commit(context, { kind: "move", id, address });
+    await commitChangeOrThrow(context, { kind: "move", id, address });
   }
   // Passing an author produces an audit event. If the address changed, the commit above has already produced one.
   await recordAttributes(context, id, { peerUrls }, member.address === address ? context.author : undefined);
@@ -121,13 +121,13 @@ const promoteMember: MemberChangeHandler = async (context, request) => {
   );
   if (context.members.listUnstarted().some((member) => member.id === id))
     throw etcdError(ETCD_ERROR_BY_REFUSAL.notCaughtUp);
-  await commit(context, { kind: "promote", id });
+  await commitChangeOrThrow(context, { kind: "promote", id });
   return { members: toEtcdMembers(context.members) };
 };
 
 const removeMember: MemberChangeHandler = async (context, request) => {
   const id = requireServerId(context, decodeWithinLimits(request, fieldDecoder("MemberRemoveRequest", "ID")));
-  await commit(context, { kind: "remove", id });
+  await commitChangeOrThrow(context, { kind: "remove", id });
   return { members: toEtcdMembers(context.members) };
 };
 
@@ -142,8 +142,8 @@ function requireServerId(
   return id;
 }
 
-async function commit(context: ChangeContext, change: ConfigurationChange): Promise<void> {
-  const outcome = await commitChange(context, change, context.deadlineMs);
+async function commitChangeOrThrow(context: ChangeContext, change: ConfigurationChange): Promise<void> {
+  const outcome = await commitMembershipChange(context, change, context.deadlineMs);
   if (outcome.kind === "refused") throw etcdError(ETCD_ERROR_BY_REFUSAL[outcome.why]);
   if (outcome.kind !== "done") throw etcdError("request timed out");
 }

@@ -19,7 +19,7 @@ const KEPT_COMPACTIONS = 10;
 const MAX_CACHED_HASHES = 1024;
 
 /** A store up to this size is hashed whenever a client requests a compaction. */
-const SMALL_STORE_BYTES = 16 * 1024 * 1024;
+const MAX_HASHED_STORE_BYTES = 16 * 1024 * 1024;
 
 export interface RevisionHash {
   readonly hash: number;
@@ -63,7 +63,7 @@ export class CompactionHashes {
     const answer = cachedHashKvResults.get(revision);
     if (answer?.compactedRevision === store.compactedRevision)
       void compactionHashes.set(revision, Promise.resolve(answer));
-    else if (mayCompute && store.usage.liveBytes <= SMALL_STORE_BYTES)
+    else if (mayCompute && store.usage.liveBytes <= MAX_HASHED_STORE_BYTES)
       void compactionHashes.set(revision, this.#computeHash(revision));
   }
 

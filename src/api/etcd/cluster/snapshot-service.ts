@@ -11,7 +11,7 @@ import { lengthPrefixOf } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, EMPTY_STANDBY_ERROR_TEXT } from "../../../net/wire/etcd-errors.ts";
-import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
+import { NON_BCRYPT_USERS_WARNING, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
 import { repairableOrThrow, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { PinEvictionHandler } from "../../../engine/kv/store/store-reader.ts";
@@ -82,7 +82,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
     if (!isCurrent)
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
-    if (users.length > 0) log.warn(NEW_PASSWORD_NEEDED, { users });
+    if (users.length > 0) log.warn(NON_BCRYPT_USERS_WARNING, { users });
     const chunks = resumableChunks(() => etcdSnapshot(header, state, () => clock.nowMs()));
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);

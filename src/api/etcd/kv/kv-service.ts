@@ -20,14 +20,14 @@ import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL, type Reason } from "../../../net/wire/etcd-errors.ts";
 import type { ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
-import { checkComparisons, mustUseV1RequestLimits } from "../../legacy/first-version-limits.ts";
+import { checkV1TransactionLimits, mustUseV1RequestLimits } from "../../legacy/first-version-limits.ts";
 import { runStepsOnQueue, runStepsWithMemoryBudget, guardedByPin } from "../long-range.ts";
 import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, versionCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
 import { dependsOnValueOrder, prefetchRequiredValues, reusesDamagedValue } from "./ordered-values.ts";
-import { rangeStream } from "./range-stream.ts";
+import { rangeStreamMethod } from "./range-stream.ts";
 import { retryReadRevisionOf } from "./repeated-read.ts";
 import {
   checkOpCountAndDuplicateKeys,
@@ -49,7 +49,7 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
   const { Range, Put, DeleteRange, Txn } = RPC.KV;
   return [
     serveUnary(context, Range, (operation, call) => handleRange(context, operation, call)),
-    rangeStream(context),
+    rangeStreamMethod(context),
     serveUnary(context, Put, (put, call, bytes) => {
       if (mustUseV1RequestLimits(context)) decodeWithinLimits(bytes, decodePut);
       const content = put instanceof ZeroCopyPut ? put : toPutCommand(put);
@@ -91,7 +91,7 @@ function applyWrite(
   call: ServerCall,
   content: CommandContent,
 ): Promise<Buffer | ChunkedMessage> {
-  return context.access.apply(call, content, ({ revision, response }, long) =>
+  return context.access.writeAndRespond(call, content, ({ revision, response }, long) =>
     long === undefined
       ? context.headers.prependHeaderTo(revision, response)
       : buildLargeWriteResponse(context, call, content, revision, long),
@@ -267,7 +267,7 @@ function serveTransaction(
 ): Promise<Buffer | ChunkedMessage> {
   const { machine, access } = context;
   checkScansPerKey(operation, maxScansPerKey(context.requestLimits));
-  checkComparisons(machine, operation);
+  checkV1TransactionLimits(machine, operation);
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
   if (!isReadOnly(operation)) return prefetchAndWrite(context, call, operation);
   const reader = callerForReadOnlyTxn(context, call, operation);

@@ -41,7 +41,7 @@ export function requireStreamable(operation: RangeOperation): RangeOperation {
   return operation;
 }
 
-export function rangeStream(context: EtcdContext): ServedMethod {
+export function rangeStreamMethod(context: EtcdContext): ServedMethod {
   const { machine, access, clock } = context;
   return serveStream(context, RPC.KV.RangeStream, async (request, stream) => {
     const { call } = stream;

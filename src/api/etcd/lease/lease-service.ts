@@ -43,15 +43,15 @@ const wantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
 export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   return [
-    serveUnary(context, RPC.Lease.LeaseGrant, grant(context)),
-    serveUnary(context, RPC.Lease.LeaseRevoke, revoke(context)),
-    [RPC.Lease.LeaseKeepAlive.path, keepAlive(context)],
-    serveUnary(context, RPC.Lease.LeaseTimeToLive, timeToLive(context)),
+    serveUnary(context, RPC.Lease.LeaseGrant, leaseGrantHandler(context)),
+    serveUnary(context, RPC.Lease.LeaseRevoke, leaseRevokeHandler(context)),
+    [RPC.Lease.LeaseKeepAlive.path, keepAliveMethod(context)],
+    serveUnary(context, RPC.Lease.LeaseTimeToLive, timeToLiveHandler(context)),
     serveUnary(context, RPC.Lease.LeaseLeases, listLeasesHandler(context)),
   ];
 }
 
-function grant(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
+function leaseGrantHandler(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
   return async ({ TTL: ttl, ID: id }, call) => {
     if (ttl > MAX_TTL_SECONDS) {
       // As in etcd, an invalid token is reported before an invalid TTL.
@@ -62,11 +62,11 @@ function grant(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
   };
 }
 
-function revoke({ access }: EtcdContext): Handler<Etcd["LeaseRevokeRequest"]> {
+function leaseRevokeHandler({ access }: EtcdContext): Handler<Etcd["LeaseRevokeRequest"]> {
   return ({ ID }, call) => access.write(call, { kind: "revokeLease", lease: ID });
 }
 
-function timeToLive({
+function timeToLiveHandler({
   machine,
   headers,
   access,
@@ -147,11 +147,11 @@ function* encodeItemsInSteps<T>(
  * Returns the LeaseKeepAlive method. Renewals go to the leader as concatenated LeaseKeepAliveRequests, and the reply
  * concatenates their responses.
  */
-function keepAlive(context: EtcdContext): Method {
+function keepAliveMethod(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock, rights } = context;
   const answer: LeaderRequestHandler = (leaderRequest) => {
     requireNotStandby(context);
-    const ids = decodeWithinLimits(leaderRequest, decodeIds);
+    const ids = decodeWithinLimits(leaderRequest, decodeKeepAliveIds);
     const ttlResets: Promise<boolean>[] = [];
     const times = ids.map((id) => {
       const seconds = leaseClock.renew(id);
@@ -199,7 +199,7 @@ function keepAlive(context: EtcdContext): Method {
     return (request) => {
       let id = NO_LEASE;
       try {
-        id = decodeWithinLimits(request, decodeId);
+        id = decodeWithinLimits(request, decodeKeepAliveId);
       } catch (error) {
         return Promise.reject(error as Error);
       }
@@ -228,11 +228,11 @@ function decodeTtls(answer: MessageCursor): number[] {
 }
 
 /** Decodes a LeaseKeepAliveRequest. */
-function decodeId(cursor: MessageCursor): LeaseId {
+function decodeKeepAliveId(cursor: MessageCursor): LeaseId {
   return cursor.find(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID)) ? cursor.bigInteger() : NO_LEASE;
 }
 
-function decodeIds(cursor: MessageCursor): LeaseId[] {
+function decodeKeepAliveIds(cursor: MessageCursor): LeaseId[] {
   const ids: LeaseId[] = [];
   while (cursor.find(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID))) ids.push(cursor.bigInteger());
   return ids;
@@ -241,7 +241,7 @@ function decodeIds(cursor: MessageCursor): LeaseId[] {
 /** Returns the lease ids in a forwarded request, or none if it is malformed. The handler reports that error later. */
 function tryDecodeLeaseIds(leaderRequest: Buffer): readonly LeaseId[] {
   try {
-    return decodeWithinLimits(leaderRequest, decodeIds);
+    return decodeWithinLimits(leaderRequest, decodeKeepAliveIds);
   } catch {
     return [];
   }

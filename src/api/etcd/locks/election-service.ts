@@ -6,7 +6,7 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { LiveVersion, Revision } from "../../../engine/kv/key-version.ts";
-import { encodeVersion } from "../../../engine/kv/txn/result-codec.ts";
+import { encodeKeyValueField } from "../../../engine/kv/txn/result-codec.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
@@ -70,16 +70,16 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
     requireNotStandby(context);
     const range = waiterKeyRange(name);
     const { store, revision } = machine;
-    const found = await runStepsOnQueue(context.queue, call, leaderAt(store, range, revision));
+    const found = await runStepsOnQueue(context.queue, call, electionLeaderAt(store, range, revision));
     if (found === null) throw electionError("other", "no leader");
     return Buffer.concat([headers.encodeHeaderField(revision), found.encodedKvField]);
   });
 
-  return [campaign, proclaim, leader, observe(context), resign];
+  return [campaign, proclaim, leader, observeMethod(context), resign];
 }
 
 /** Returns the Observe method, which streams each new election leader and each value that the leader proclaims. */
-function observe(context: EtcdContext): ServedMethod {
+function observeMethod(context: EtcdContext): ServedMethod {
   const { rights } = context;
   return serveStream(context, RPC.Election.Observe, async (name, stream) => {
     const range = waiterKeyRange(name);
@@ -88,7 +88,7 @@ function observe(context: EtcdContext): ServedMethod {
     requireNotStandby(context);
     const holder = rights.check(stream.call, needs);
     const loss = Promise.withResolvers<never>();
-    const observer = new Observer(context, stream, range);
+    const observer = new ElectionObserver(context, stream, range);
     const forget = rights.onChange(() => {
       const refusal = rights.permissionErrorFor(holder, needs);
       if (refusal === null) return;
@@ -106,13 +106,13 @@ function observe(context: EtcdContext): ServedMethod {
   });
 }
 
-class Observer implements WatchReceiver {
+class ElectionObserver implements WatchReceiver {
   readonly #context: EtcdContext;
   readonly #stream: ServerStream;
   readonly #range: KeyRange;
   #watch: RangeWatch | null = null;
   /** The election leader last sent to the client. */
-  #leader: Leader | null = null;
+  #leader: ElectionLeader | null = null;
   /** Resolves when all changes so far have been sent to the client. null if none is pending. */
   #pendingSend: Promise<void> | null = null;
   #isClosed = false;
@@ -210,7 +210,7 @@ class Observer implements WatchReceiver {
   }
 
   *#sendLeader(store: StoreReader, revision: Revision): Steps<void> {
-    const [known, leader] = [this.#leader, yield* leaderAt(store, this.#range, revision)];
+    const [known, leader] = [this.#leader, yield* electionLeaderAt(store, this.#range, revision)];
     this.#leader = leader;
     if (leader === null || this.#isClosed) return;
     if (leader.key === known?.key && leader.modRevision === known.modRevision) return;
@@ -220,7 +220,7 @@ class Observer implements WatchReceiver {
   }
 }
 
-interface Leader {
+interface ElectionLeader {
   readonly key: ByteString;
   readonly modRevision: Revision;
   /** The field `kv` of a LeaderResponse. */
@@ -228,15 +228,19 @@ interface Leader {
 }
 
 /** Returns the election's leader, which is the oldest key in the range, or null if the range is empty. */
-function leaderAt(store: StoreReader, range: KeyRange, revision: Revision): Steps<Leader | null> {
+function electionLeaderAt(
+  store: StoreReader,
+  range: KeyRange,
+  revision: Revision,
+): Steps<ElectionLeader | null> {
   return findLowestRanked(store, range, revision, (createRevision) => createRevision, toElectionLeader);
 }
 
-function toElectionLeader(version: LiveVersion): Leader {
+function toElectionLeader(version: LiveVersion): ElectionLeader {
   return {
     key: version.key,
     modRevision: version.modRevision,
-    encodedKvField: encodeVersion(fieldNumber("LeaderResponse", "kv"), version),
+    encodedKvField: encodeKeyValueField(fieldNumber("LeaderResponse", "kv"), version),
   };
 }
 

@@ -12,7 +12,7 @@ import {
   encodeFieldsBeforeEvents,
   eventBytes,
   writeEvent,
-  type WatchCreation,
+  type CreateWatchRequest,
   type WatchId,
 } from "./watch-messages.ts";
 
@@ -37,7 +37,12 @@ export class FilteredEvents {
   #remainingFilterSteps: Steps<void> | null;
   #dataLossError: DamagedValue | null = null;
 
-  constructor(changes: ChangeList, creation: WatchCreation, chunkBytes: number, newNumber: () => number) {
+  constructor(
+    changes: ChangeList,
+    creation: CreateWatchRequest,
+    chunkBytes: number,
+    newNumber: () => number,
+  ) {
     this.#chunkBytes = chunkBytes;
     this.#previousView = creation.wantsFormer ? changes.store.newView() : null;
     this.#remainingFilterSteps = this.#filterIntoChunks(changes, creation, newNumber);
@@ -74,11 +79,15 @@ export class FilteredEvents {
     return id === null ? null : (this.#previousView?.moveTo(id) ?? null);
   }
 
-  *#filterIntoChunks(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
+  *#filterIntoChunks(
+    changes: ChangeList,
+    creation: CreateWatchRequest,
+    newNumber: () => number,
+  ): Steps<void> {
     const pace = new WorkBudget(changes.store.stepKeys);
     let chunk: EventChunk | null = null;
     const view = changes.store.newView();
-    for (const id of changes.ids()) {
+    for (const id of changes.versionIds()) {
       const change = view.moveTo(id);
       if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
         const formerId = this.#previousView === null ? null : changes.previousVersionId(change);
@@ -94,7 +103,7 @@ export class FilteredEvents {
           chunk.bytes + bytes > this.#chunkBytes ||
           chunk.changes.length === KEYS_PER_CHUNK
         ) {
-          chunk = { number: newNumber(), changes: changes.empty(), bytes: 0 };
+          chunk = { number: newNumber(), changes: changes.emptyCopy(), bytes: 0 };
           this.chunks.push(chunk);
         }
         chunk.changes.addVersion(id);
@@ -131,7 +140,7 @@ export class WatchResponseEncoder {
   }
 
   /** Returns the events that pass a watch's filters. The result is cached, so `changes` must not be modified afterwards. */
-  filterEvents(creation: WatchCreation, changes: ChangeList): FilteredEvents {
+  filterEvents(creation: CreateWatchRequest, changes: ChangeList): FilteredEvents {
     if (this.#changes?.equals(changes) !== true) this.#filteredEventsByOptions.clear();
     this.#changes = changes;
     const selection =
@@ -187,7 +196,7 @@ export class WatchResponseEncoder {
   ): Generator<Uint8Array, Buffer> {
     const out = new MessageWriter(bytes);
     const view = changes.store.newView();
-    const rest = [...changes.ids()];
+    const rest = [...changes.versionIds()];
     for (let id = rest.at(-1); id !== undefined; id = rest.at(-1)) {
       const change = view.moveTo(id);
       const before = out.byteLength;
@@ -214,6 +223,6 @@ export class WatchResponseEncoder {
   }
 }
 
-function watchOptionsKey({ wantsPuts, wantsDeletions, wantsFormer }: WatchCreation): number {
+function watchOptionsKey({ wantsPuts, wantsDeletions, wantsFormer }: CreateWatchRequest): number {
   return Number(wantsPuts) + 2 * Number(wantsDeletions) + 4 * Number(wantsFormer);
 }

@@ -12,7 +12,7 @@ import type { StreamActivityReporter } from "../../load/finished-calls.ts";
 import { REPAIR_PAUSE_CHUNK, damageToGrpcError } from "../damaged-value.ts";
 import { guardedByPin } from "../long-range.ts";
 import { MAX_EAGER_ENCODE_BYTES } from "../long-result.ts";
-import type { WatchCreation, WatchId } from "./watch-messages.ts";
+import type { CreateWatchRequest, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
 import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
 
@@ -25,7 +25,7 @@ const MAX_QUEUED_CHANGE_LISTS = 4;
 /** The gRPC stream that a watch belongs to, with the state shared by all watches on it. */
 export interface ParentWatchStream {
   readonly hub: WatchHub;
-  readonly responses: WatchResponseEncoder;
+  readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
   readonly finished?: StreamActivityReporter | undefined;
@@ -39,9 +39,9 @@ export interface ParentWatchStream {
 
 /** One watch on a gRPC stream. It turns the changes in its range into responses. */
 export class StreamWatch implements WatchReceiver {
-  readonly #owner: ParentWatchStream;
+  readonly #parentStream: ParentWatchStream;
   readonly #id: WatchId;
-  readonly #createRequest: WatchCreation;
+  readonly #createRequest: CreateWatchRequest;
   readonly #watch: RangeWatch;
   /** Whether events were sent since the last progress interval. */
   #hasSentSinceProgress = false;
@@ -54,8 +54,8 @@ export class StreamWatch implements WatchReceiver {
    */
   #changeListsToDrop = 0;
 
-  constructor(owner: ParentWatchStream, id: WatchId, creation: WatchCreation) {
-    this.#owner = owner;
+  constructor(owner: ParentWatchStream, id: WatchId, creation: CreateWatchRequest) {
+    this.#parentStream = owner;
     this.#id = id;
     this.#createRequest = creation;
     this.#watch = new RangeWatch(owner.hub, creation.range, creation.startRevision, this);
@@ -98,19 +98,19 @@ export class StreamWatch implements WatchReceiver {
   }
 
   whenDrained(action: () => void): void {
-    this.#owner.outbox.add(action);
+    this.#parentStream.outbox.add(action);
   }
 
   caughtUp(): void {}
 
   compacted(compactedRevision: Revision): void {
     this.#adjustPendingEventCount(-this.#pendingEventCount);
-    this.#owner.compacted(this.#id, compactedRevision);
+    this.#parentStream.compacted(this.#id, compactedRevision);
   }
 
   send(changes: ChangeList, revision: Revision): void {
-    const { hub, responses, outbox, call } = this.#owner;
-    const selection = responses.filterEvents(this.#createRequest, changes);
+    const { hub, responseEncoder, outbox, call } = this.#parentStream;
+    const selection = responseEncoder.filterEvents(this.#createRequest, changes);
     hub.counts.events += changes.length;
     const first = changes.firstRevision;
     const isShort = changes.length < changes.store.stepKeys;
@@ -135,7 +135,7 @@ export class StreamWatch implements WatchReceiver {
 
   #adjustPendingEventCount(events: number): void {
     this.#pendingEventCount += events;
-    this.#owner.hub.counts.pendingEvents += events;
+    this.#parentStream.hub.counts.pendingEvents += events;
   }
 
   /** Sends or drops a queued change list. Returns false if it must be called again. */
@@ -147,7 +147,7 @@ export class StreamWatch implements WatchReceiver {
   ): boolean {
     if (this.#changeListsToDrop === 0 && !pin.isHeld) {
       this.#changeListsToDrop = this.#queuedChangeListCount;
-      this.#owner.onEventsDropped();
+      this.#parentStream.onEventsDropped();
       this.#watch.rewind(first);
     }
     if (this.#changeListsToDrop > 0) {
@@ -164,8 +164,8 @@ export class StreamWatch implements WatchReceiver {
    * small enough to encode at once.
    */
   #respond(selection: FilteredEvents, first: Revision, revision: Revision, pin: ClientPin | null): void {
-    const { responses } = this.#owner;
-    const messages = responses.buildResponses(
+    const { responseEncoder } = this.#parentStream;
+    const messages = responseEncoder.buildResponses(
       selection,
       this.#id,
       revision,
@@ -174,9 +174,9 @@ export class StreamWatch implements WatchReceiver {
     this.#hasSentSinceProgress ||= messages.length > 0;
     const byteLength = messages[0]?.byteLength ?? 0;
     if (messages.length > 0)
-      this.#owner.finished?.reportStreamActivity(
+      this.#parentStream.finished?.reportStreamActivity(
         "events",
-        this.#owner.call,
+        this.#parentStream.call,
         0,
         Math.max(byteLength, selection.bytes),
         this.range,
@@ -184,22 +184,22 @@ export class StreamWatch implements WatchReceiver {
     if (byteLength > MAX_RESPONSE_BYTES) {
       pin?.release();
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
-      this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
+      this.#parentStream.fail(new GrpcError(STATUS.resourceExhausted, what));
     } else if (selection.dataLossError !== null) {
       // Fail before sending: etcd's Go client ignores a status that arrives mid-message, and would resume the watch
       // forever.
       pin?.release();
-      this.#owner.fail(damageToGrpcError(selection.dataLossError));
+      this.#parentStream.fail(damageToGrpcError(selection.dataLossError));
     } else if (pin !== null && selection.bytes > MAX_EAGER_ENCODE_BYTES) this.#sendInChunks(messages, pin);
     else if (this.#trySendSynchronously(messages)) pin?.release();
     else {
-      const again = responses.buildResponses(
+      const again = responseEncoder.buildResponses(
         selection,
         this.#id,
         revision,
         this.#createRequest.allowsFragments,
       );
-      this.#sendInChunks(again, pin ?? this.#owner.hub.pinChanges(first));
+      this.#sendInChunks(again, pin ?? this.#parentStream.hub.pinChanges(first));
     }
   }
 
@@ -217,17 +217,17 @@ export class StreamWatch implements WatchReceiver {
       }
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
-      this.#owner.fail(error);
+      this.#parentStream.fail(error);
       return true;
     }
-    for (const message of framed) this.#owner.call.send(message);
+    for (const message of framed) this.#parentStream.call.send(message);
     return true;
   }
 
   #sendInChunks(messages: readonly ChunkedMessage[], pin: ClientPin): void {
     for (const message of messages) {
       const long = guardedByPin(message, pin);
-      this.#owner.call.sendChunked(
+      this.#parentStream.call.sendChunked(
         message === messages.at(-1) ? { ...long, release: () => pin.release() } : long,
       );
     }

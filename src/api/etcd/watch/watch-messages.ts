@@ -4,7 +4,7 @@ import { encodeMessage, type Field, type MessageWriter } from "../../../base/pro
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { EncodableVersion } from "../../../engine/kv/store/store-reader.ts";
-import { versionBytes, writeVersion } from "../../../engine/kv/txn/result-codec.ts";
+import { keyValueFieldBytes, writeKeyValueField } from "../../../engine/kv/txn/result-codec.ts";
 import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
 import {
   EVENT,
@@ -18,7 +18,7 @@ import { requestCursor } from "../../../net/requests/request-cursor.ts";
 /** A watch's id. Clients may choose any int64, so ids too large for a number are bigints. */
 export type WatchId = number | bigint;
 
-export interface WatchCreation {
+export interface CreateWatchRequest {
   readonly kind: "create";
   readonly range: KeyRange;
   /** The first revision to report, or 0 for future changes only. */
@@ -33,7 +33,7 @@ export interface WatchCreation {
 }
 
 export type WatchRequest =
-  WatchCreation | { readonly kind: "cancel"; readonly watchId: WatchId } | { readonly kind: "progress" };
+  CreateWatchRequest | { readonly kind: "cancel"; readonly watchId: WatchId } | { readonly kind: "progress" };
 
 const FILTER_NOPUT = 0;
 const FILTER_NODELETE = 1;
@@ -54,7 +54,7 @@ export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
   return null;
 }
 
-function decodeCreateRequest(cursor: MessageCursor): WatchCreation {
+function decodeCreateRequest(cursor: MessageCursor): CreateWatchRequest {
   let [key, rangeEnd, startRevision] = ["", "", 0];
   let watchId: WatchId = 0;
   let [wantsProgress, wantsFormer, mayBeSplit] = [false, false, false];
@@ -133,9 +133,9 @@ export function writeEvent(
   former: EncodableVersion | null,
 ): void {
   const before = out.byteLength;
-  if (former !== null && former.version !== 0) writeVersion(out, EVENT.prev_kv, former);
+  if (former !== null && former.version !== 0) writeKeyValueField(out, EVENT.prev_kv, former);
   // A deletion has only its key and its revision: the other fields are 0, and are left out.
-  writeVersion(out, EVENT.kv, change);
+  writeKeyValueField(out, EVENT.kv, change);
   if (change.version === 0) out.field(EVENT.type, EVENT_TYPE_DELETE);
   out.prependFieldHeader(WATCH_RESPONSE.events, before);
 }
@@ -143,9 +143,9 @@ export function writeEvent(
 /** Returns how many bytes `writeEvent` writes. */
 export function eventBytes(change: EncodableVersion, former: EncodableVersion | null): number {
   const content =
-    versionBytes(change) +
+    keyValueFieldBytes(change) +
     (change.version === 0 ? 2 : 0) +
-    (former !== null && former.version !== 0 ? versionBytes(former) : 0);
+    (former !== null && former.version !== 0 ? keyValueFieldBytes(former) : 0);
   // One byte for the tag, plus the varint length, plus the content.
   return 1 + Math.ceil((32 - Math.clz32(content)) / 7) + content;
 }

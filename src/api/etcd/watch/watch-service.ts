@@ -20,7 +20,7 @@ import { StreamWatch, type ParentWatchStream } from "./stream-watch.ts";
 import {
   decodeWatchRequest,
   encodeWatchControlResponse,
-  type WatchCreation,
+  type CreateWatchRequest,
   type WatchId,
   type WatchControlResponse,
 } from "./watch-messages.ts";
@@ -67,7 +67,7 @@ export function watchMethod(context: WatchContext): Method {
 
 class WatchStream implements ParentWatchStream {
   readonly hub: WatchHub;
-  readonly responses: WatchResponseEncoder;
+  readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
   readonly finished: StreamActivityReporter | undefined;
@@ -88,7 +88,7 @@ class WatchStream implements ParentWatchStream {
   constructor(context: WatchContext, responses: WatchResponseEncoder, stream: ServerStream) {
     this.#context = context;
     this.hub = context.hub;
-    this.responses = responses;
+    this.responseEncoder = responses;
     this.call = stream.call;
     this.outbox = new WatchOutbox(stream, context.queue);
     this.#stream = stream;
@@ -169,7 +169,7 @@ class WatchStream implements ParentWatchStream {
       this.#notifyProgress(INVALID_WATCH_ID);
   }
 
-  #create(creation: WatchCreation): void {
+  #create(creation: CreateWatchRequest): void {
     const refuse = (cancelReason: string): void => {
       this.#sendControlResponse({ watchId: INVALID_WATCH_ID, created: true, canceled: true, cancelReason });
     };

@@ -160,7 +160,7 @@ export class S3Store implements ObjectStore {
     first: readonly Uint8Array[],
     nextPart: () => Promise<readonly Uint8Array[]>,
   ): Promise<void> {
-    await this.#abortAbandoned(what, target).catch(nullIfExpected);
+    await this.#abortAbandonedUploads(what, target).catch(nullIfExpected);
     const { UploadId } = await this.#requests.send(what, (s3) =>
       s3.send(new CreateMultipartUploadCommand(target)),
     );
@@ -182,7 +182,7 @@ export class S3Store implements ObjectStore {
     } catch (error) {
       // Wait for in-flight parts, because S3 keeps a part that arrives after the abort.
       await Promise.allSettled(parts);
-      await this.#abort(what, target, UploadId).catch(nullIfExpected);
+      await this.#abortMultipartUpload(what, target, UploadId).catch(nullIfExpected);
       throw error;
     }
   }
@@ -200,7 +200,7 @@ export class S3Store implements ObjectStore {
   }
 
   /** Aborts stale multipart uploads, only in the folder of `target`, because other programs may use the bucket. */
-  async #abortAbandoned(what: string, { Bucket, Key }: BucketAndKey): Promise<void> {
+  async #abortAbandonedUploads(what: string, { Bucket, Key }: BucketAndKey): Promise<void> {
     const Prefix = Key.slice(0, Key.lastIndexOf("/") + 1);
     if (Prefix === "") return;
     const found = await this.#requests.send(what, (s3) =>
@@ -213,11 +213,15 @@ export class S3Store implements ObjectStore {
         Date.now() - Initiated.getTime() < UPLOAD_ABANDONED_AFTER_MS
       )
         continue;
-      await this.#abort(what, { Bucket, Key: key }, UploadId);
+      await this.#abortMultipartUpload(what, { Bucket, Key: key }, UploadId);
     }
   }
 
-  async #abort(what: string, target: BucketAndKey, UploadId: string | undefined): Promise<void> {
+  async #abortMultipartUpload(
+    what: string,
+    target: BucketAndKey,
+    UploadId: string | undefined,
+  ): Promise<void> {
     await this.#requests.send(what, (s3) =>
       s3.send(new AbortMultipartUploadCommand({ ...target, UploadId })),
     );

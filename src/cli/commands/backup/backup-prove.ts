@@ -8,7 +8,7 @@ import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
   openArchiveObjects,
-  type ArchiveValues,
+  type ArchiveFlagValues,
 } from "../../shared/archive/archive-options.ts";
 import { argument, command } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
@@ -48,12 +48,12 @@ export const backupTestRestoreCommand = command({
  */
 export async function testRestoreInChild(
   archive: string,
-  values: ArchiveValues,
+  values: ArchiveFlagValues,
   key: ArchiveKey | null,
   base: string,
   signal: AbortSignal,
 ): Promise<string | null> {
-  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
+  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveFlagValues)[];
   const flags = names.filter((name) => values[name]).map((name) => `--${name}=${values[name]}`);
   try {
     const args = [...selfCommand(), COMMAND_NAME, ...flags, "--", archive, base];

@@ -19,7 +19,7 @@ import {
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
 import { retentionSecondsReader, anyTextReader, timeoutMsReader } from "../../shared/values.ts";
-import { longLivedConnection } from "./long-lived-connection.ts";
+import { resolveAgentConnection } from "./long-lived-connection.ts";
 import { testRestoreInChild } from "./backup-prove.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
@@ -78,7 +78,7 @@ export const backupRunCommand = command({
     refusePodFromOtherNamespace();
     configureLogging(values["log-level"]);
     const log = createLogger("backup");
-    const { addresses, ...connection } = await longLivedConnection(values);
+    const { addresses, ...connection } = await resolveAgentConnection(values);
     const dialer = ofFrontend === null ? connection.dialer : frontendDialer(ofFrontend, values.secret);
     const key = values["archive-key"] === null ? null : await ArchiveKey.read(values["archive-key"]);
     const store = await openArchiveObjects(archive, values, "write", key);

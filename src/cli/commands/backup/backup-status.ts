@@ -83,7 +83,7 @@ function historyStatusRows(cluster: HistoryCatalogue, nowMs: number): readonly L
   const age = lastWriteAgeMs(cluster, nowMs);
   const { bases, logObjects } = countObjectsByKind(cluster);
   const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
-  const quiet = noWritesUntilText(cluster, nowMs);
+  const quiet = formatIdleUntilTime(cluster, nowMs);
   return [
     ...coverageRows(cluster),
     ...(quiet === null ? [] : [["quiet", `no further write until ${quiet}`] as const]),
@@ -97,13 +97,13 @@ function historyStatusJson(cluster: HistoryCatalogue, nowMs: number): object {
   return {
     ...coverageJson(cluster),
     lastWriteAgeMs: lastWriteAgeMs(cluster, nowMs),
-    quietUntil: noWritesUntilText(cluster, nowMs),
+    quietUntil: formatIdleUntilTime(cluster, nowMs),
     bytes: cluster.bytes,
     ...countObjectsByKind(cluster),
   };
 }
 
-function noWritesUntilText(cluster: HistoryCatalogue, nowMs: number): string | null {
+function formatIdleUntilTime(cluster: HistoryCatalogue, nowMs: number): string | null {
   const timeMs = knownIdleUntilMs(cluster, nowMs);
   return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : isoTimeText(timeMs);
 }

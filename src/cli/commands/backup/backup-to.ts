@@ -4,7 +4,7 @@ import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
 import {
   ARCHIVE_OPTIONS,
   openArchiveObjects,
-  type ArchiveValues,
+  type ArchiveFlagValues,
 } from "../../shared/archive/archive-options.ts";
 import { UsageError } from "../../shared/result.ts";
 
@@ -18,7 +18,7 @@ type DurationOptionName = keyof typeof DURATION_OPTION_UNITS;
  * caller must add --address. Rejects if the archive cannot be opened.
  */
 export async function backupAgentCommandLine(
-  values: ArchiveValues & { readonly "backup-to": string | null } & Readonly<
+  values: ArchiveFlagValues & { readonly "backup-to": string | null } & Readonly<
       Record<DurationOptionName, number | null>
     >,
   { tls, logLevel }: Config,
@@ -26,7 +26,7 @@ export async function backupAgentCommandLine(
 ): Promise<readonly string[] | null> {
   const archive = values["backup-to"];
   const names = Object.keys({ ...DURATION_OPTION_UNITS, ...ARCHIVE_OPTIONS }) as readonly (
-    DurationOptionName | keyof ArchiveValues
+    DurationOptionName | keyof ArchiveFlagValues
   )[];
   const given = names.filter((name) => values[name] !== null && values[name] !== false);
   if (archive === null) {

@@ -10,7 +10,7 @@ import { createCommandDialer, type ConnectionFlags } from "../../shared/client-c
 import type { CommonValues, ValuesOf } from "../../shared/command.ts";
 import { reloadAccounts, withLogin } from "../../shared/password.ts";
 
-interface LongLivedConnection {
+interface AgentConnectionSettings {
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
   /** The user to log in as; null without --user. */
@@ -18,9 +18,9 @@ interface LongLivedConnection {
 }
 
 /** Resolves addresses and credentials without needing a running cluster. Rejects with UsageError or RaftKvError. */
-export async function longLivedConnection(
+export async function resolveAgentConnection(
   values: ValuesOf<ConnectionFlags> & Pick<CommonValues, "given" | "httpsOption">,
-): Promise<LongLivedConnection> {
+): Promise<AgentConnectionSettings> {
   const { addresses, tlsFiles, user } = await resolveConnectionTarget(values);
   const dialer = createCommandDialer(values, tlsFiles);
   if (user === null) return { addresses, dialer, user };

@@ -2,7 +2,7 @@ import { createHistogram, type RecordableHistogram } from "node:perf_hooks";
 import { RaftKvError } from "../../../base/errors.ts";
 import { encodeWrite } from "../../../engine/kv/commands/write-codec.ts";
 import type { BenchReply, BenchTarget } from "./target.ts";
-import { keyName, BenchWorkload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
+import { benchKeyAt, BenchWorkload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
 
 export interface BenchOptions extends WorkloadOptions {
   /** The number of concurrent clients, each with one call in flight. */
@@ -76,7 +76,7 @@ export async function runBench(
   const workload = new BenchWorkload(options);
   if (options.reads > 0) await preloadKeys(target, options, workload, signal, onProgress);
   const load = new LoadGenerator(target, options, workload);
-  const reporting = setInterval(() => onProgress(load.progress), 200);
+  const reporting = setInterval(() => onProgress(load.progressText), 200);
   const cpuBefore = process.cpuUsage();
   const startMs = performance.now();
   await load.run(signal);
@@ -102,7 +102,7 @@ async function preloadKeys(
   for (let first = 0; first < keys && !signal.aborted; first += length) {
     const count = Math.min(length, keys - first);
     const writes = Array.from({ length: count }, (_, at) =>
-      encodeWrite({ key: keyName(first + at), value: workload.value() }),
+      encodeWrite({ key: benchKeyAt(first + at), value: workload.randomValue() }),
     );
     const { code, error } = await target.putMany(writes);
     if (code !== "OK") throw new RaftKvError("unavailable", `cannot write the keys to be read: ${error}`);
@@ -135,7 +135,7 @@ class LoadGenerator {
     this.#measureEndMs = this.#measureStartMs + options.durationMs;
   }
 
-  get progress(): string {
+  get progressText(): string {
     const seconds = ((performance.now() - this.#measureStartMs) / 1000).toFixed(0);
     return performance.now() < this.#measureStartMs
       ? "warming up"

@@ -33,18 +33,18 @@ export class BenchWorkload {
   }
 
   next(): LoadOperation {
-    const key = keyName(this.#random.int(0, this.#options.keys - 1));
+    const key = benchKeyAt(this.#random.int(0, this.#options.keys - 1));
     return this.#random.chance(this.#options.reads)
       ? { kind: "get", key }
-      : { kind: "put", key, value: this.value() };
+      : { kind: "put", key, value: this.randomValue() };
   }
 
-  value(): Buffer {
+  randomValue(): Buffer {
     const start = this.#random.int(0, DISTINCT_VALUE_COUNT - 1);
     return this.#randomValuePool.subarray(start, start + this.#options.valueBytes);
   }
 }
 
-export function keyName(key: number): Buffer {
+export function benchKeyAt(key: number): Buffer {
   return Buffer.from(`bench/${key}`);
 }

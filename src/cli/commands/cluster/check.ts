@@ -17,13 +17,13 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { memberSelectorReader, resolveServerId } from "../../shared/named-member.ts";
 import { successResult, type FinishedResult } from "../../shared/result.ts";
-import { backupLines, problemLine } from "./status.ts";
+import { formatBackupSummary, problemLine } from "./status.ts";
 import { mergeArchiveStatuses } from "../../../health/archives.ts";
 import { dialAndCompareMembers } from "../../../health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateNotes } from "./client-certificates.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
-import { formerSourceReport } from "../follow/former-source.ts";
+import { probeFormerSourceAddresses } from "../follow/former-source.ts";
 import { surveyEndpoints } from "./survey.ts";
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import { printable } from "../../../base/observability/printable.ts";
@@ -67,7 +67,7 @@ export const checkClusterCommand = clientCommand({
     const [verdicts, clientNotes, source] = await Promise.all([
       requestMemberComparison(frontend, members, leftMs),
       clientCertificateNotes(frontend, members, leftMs()),
-      takenOver ? formerSourceReport(takenOver, values) : { problems: [], notes: [] },
+      takenOver ? probeFormerSourceAddresses(takenOver, values) : { problems: [], notes: [] },
     ]);
     const problems = [
       ...source.problems.map((text) => problem("sourceRuns", null, text)),
@@ -116,7 +116,9 @@ function healthReport(
       (id) =>
         `note: The fsyncs, memory, connections and certificates of server ${id} are not checked: it, or the process at --address, is too old.`,
     ),
-    backupLagMs === null ? "backup: no agent of a continuous backup has reported" : backupLines(members),
+    backupLagMs === null
+      ? "backup: no agent of a continuous backup has reported"
+      : formatBackupSummary(members),
   ];
   return {
     ...successResult(lines.join("\n"), {

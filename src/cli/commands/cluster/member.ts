@@ -9,9 +9,9 @@ import { renderTable, type Cell } from "../../shared/table.ts";
 import { dialAddressReader, utf8TextReader } from "../../shared/values.ts";
 import {
   fetchMemberDetails,
-  NAME_HEADINGS,
-  nameCells,
-  namesToJson,
+  MEMBER_NAME_HEADINGS,
+  memberNameCells,
+  memberNamesToJson,
   resolveServerId,
 } from "../../shared/named-member.ts";
 import { peerUrlsReader } from "../../etcd/flag-values.ts";
@@ -26,7 +26,7 @@ export const memberListCommand = clientCommand({
     const leaderId = leaderOf({ members });
     const rows = members.map((member) => memberRow(member, leaderId));
     const json = members.map(memberToJson);
-    return successResult(renderTable(["ID", "ADDRESS", "VOTER", "STATE", ...NAME_HEADINGS], rows), {
+    return successResult(renderTable(["ID", "ADDRESS", "VOTER", "STATE", ...MEMBER_NAME_HEADINGS], rows), {
       clusterId,
       leaderId,
       members: json,
@@ -36,7 +36,7 @@ export const memberListCommand = clientCommand({
 
 function memberToJson(member: MemberStatus): object {
   const { id, address, voter, reachable } = member;
-  return { id, address, voter, reachable, ...namesToJson(member) };
+  return { id, address, voter, reachable, ...memberNamesToJson(member) };
 }
 
 function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell[] {
@@ -47,7 +47,7 @@ function memberRow(member: MemberStatus, leaderId: number | null): readonly Cell
     address,
     voter ? "yes" : "no",
     reachable ? state : { text: "unreachable", colour: "red" },
-    ...nameCells(member),
+    ...memberNameCells(member),
   ];
 }
 

@@ -9,7 +9,7 @@ import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { successResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
-import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
+import { MEMBER_NAME_HEADINGS, memberNameCells } from "../../shared/named-member.ts";
 import { mergeArchiveStatuses, archiveSummaryLine, archiveGapNotes } from "../../../health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { standbySummaryLines } from "../../../health/standby.ts";
@@ -26,7 +26,7 @@ const HEADINGS = [
   "SNAPSHOT",
   "KEYS",
   "PID",
-  ...NAME_HEADINGS,
+  ...MEMBER_NAME_HEADINGS,
 ];
 
 export const statusCommand = clientCommand({
@@ -42,7 +42,7 @@ export const statusCommand = clientCommand({
     const { address, tlsFiles, frontend } = values;
     const { clusterId, version, members } = await clusterStatus(frontend, address, tlsFiles);
     const leaderId = leaderOf({ members });
-    const rows = members.map((member) => memberRow(member, leaderId).concat(nameCells(member)));
+    const rows = members.map((member) => memberRow(member, leaderId).concat(memberNameCells(member)));
     const heading = `cluster ${clusterId}, ${leaderId === null ? "no leader" : `leader ${leaderId}`}`;
     const servers = members.flatMap(({ server }) => server ?? []);
     const versions = servers.map((server) => reportedVersion(server.clusterVersion));
@@ -58,7 +58,7 @@ export const statusCommand = clientCommand({
       `${heading}, ${versionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
       ...standbySummaryLines(members).map((note) => printable(note)),
-      ...(backupLagMs === null ? [] : [backupLines(members)]),
+      ...(backupLagMs === null ? [] : [formatBackupSummary(members)]),
       ...archiveGapNotes(members).map((note) => `note: ${printable(note)}`),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];
@@ -93,7 +93,7 @@ export async function clusterStatus(
   });
 }
 
-export function backupLines(members: readonly MemberStatus[]): string {
+export function formatBackupSummary(members: readonly MemberStatus[]): string {
   return mergeArchiveStatuses(members)
     .map((archive) => printable(`backup: ${archiveSummaryLine(archive)}`))
     .join("\n");

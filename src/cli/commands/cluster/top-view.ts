@@ -20,25 +20,29 @@ interface Column {
   readonly heading: string;
   /** In a narrow terminal, columns that show only zeros are dropped first, and then those with the highest `dropPriority`. */
   readonly dropPriority: number;
-  readonly text: (load: LoadFigures, reply: TopReply) => string;
+  readonly formatCell: (load: LoadFigures, reply: TopReply) => string;
 }
 
 const perSecondFormatter =
-  (field: Exclude<keyof LoadFigures, "isEstimate">, unit = ""): Column["text"] =>
+  (field: Exclude<keyof LoadFigures, "isEstimate">, unit = ""): Column["formatCell"] =>
   (load, { windowMs }) =>
     `${compactNumber((1000 * load[field]) / windowMs)}${unit}`;
 
 const COLUMNS: readonly Column[] = [
-  { heading: "LOAD", dropPriority: 0, text: loadShareText },
-  { heading: "CALLS", dropPriority: 1, text: perSecondFormatter("calls") },
-  { heading: "WRITES", dropPriority: 3, text: perSecondFormatter("writes") },
-  { heading: "EVENTS", dropPriority: 9, text: perSecondFormatter("events") },
-  { heading: "IN", dropPriority: 5, text: perSecondFormatter("bytesIn", "B") },
-  { heading: "OUT", dropPriority: 4, text: perSecondFormatter("bytesOut", "B") },
-  { heading: "TIME", dropPriority: 7, text: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs) },
-  { heading: "ERRORS", dropPriority: 2, text: perSecondFormatter("errors") },
-  { heading: "WATCHES", dropPriority: 8, text: ({ watches }) => compactNumber(watches) },
-  { heading: "LAGGING", dropPriority: 6, text: ({ laggingWatches }) => compactNumber(laggingWatches) },
+  { heading: "LOAD", dropPriority: 0, formatCell: loadShareText },
+  { heading: "CALLS", dropPriority: 1, formatCell: perSecondFormatter("calls") },
+  { heading: "WRITES", dropPriority: 3, formatCell: perSecondFormatter("writes") },
+  { heading: "EVENTS", dropPriority: 9, formatCell: perSecondFormatter("events") },
+  { heading: "IN", dropPriority: 5, formatCell: perSecondFormatter("bytesIn", "B") },
+  { heading: "OUT", dropPriority: 4, formatCell: perSecondFormatter("bytesOut", "B") },
+  {
+    heading: "TIME",
+    dropPriority: 7,
+    formatCell: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs),
+  },
+  { heading: "ERRORS", dropPriority: 2, formatCell: perSecondFormatter("errors") },
+  { heading: "WATCHES", dropPriority: 8, formatCell: ({ watches }) => compactNumber(watches) },
+  { heading: "LAGGING", dropPriority: 6, formatCell: ({ laggingWatches }) => compactNumber(laggingWatches) },
 ];
 
 /**
@@ -51,7 +55,7 @@ const EXAMPLE_CALL_WIDTH = 18;
 const MIN_NUMERIC_COLUMNS = 4;
 const MAX_HOST_ROWS = 5;
 
-export function topText(reply: TopReply, screen: TerminalSize, zone: string = "UTC"): string {
+export function formatTopTables(reply: TopReply, screen: TerminalSize, zone: string = "UTC"): string {
   const { total, windowMs, members, clients, hosts, prefixes } = reply;
   const missing = members.filter(({ error }) => error !== "");
   const hasEstimates = [...clients, ...prefixes].some(({ load }) => load.isEstimate);
@@ -99,12 +103,13 @@ function tableLines(
   const longest = Math.max("PREFIX".length, ...all.map(({ name }) => Bun.stringWidth(name)));
   let columns = COLUMNS.map((column) => ({
     column,
-    width: 2 + Math.max(column.heading.length, ...all.map(({ load }) => column.text(load, reply).length)),
+    width:
+      2 + Math.max(column.heading.length, ...all.map(({ load }) => column.formatCell(load, reply).length)),
   }));
   const freeWidth = (): number => width - columns.reduce((sum, each) => sum + each.width, 0);
   const leastWidth = Math.min(longest, NAME_WIDTH);
-  const isZero = ({ text }: Column): number =>
-    Number(all.every(({ load }) => !/[1-9]/.test(text(load, reply))));
+  const isZero = ({ formatCell }: Column): number =>
+    Number(all.every(({ load }) => !/[1-9]/.test(formatCell(load, reply))));
   for (const dropped of COLUMNS.slice(1).toSorted(
     (a, b) => isZero(b) - isZero(a) || b.dropPriority - a.dropPriority,
   )) {
@@ -125,7 +130,7 @@ function tableLines(
     "",
     line(heading, (column) => column.heading, heading === "PREFIX" ? "" : "MOSTLY"),
     ...rows.map(({ name, load, exampleCall }) =>
-      line(name, (column) => column.text(load, reply), exampleCall),
+      line(name, (column) => column.formatCell(load, reply), exampleCall),
     ),
   ]);
 }

@@ -13,7 +13,7 @@ import { flag, option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { printNotice, printText, markTrustedEscapeCodes, printData } from "../../shared/terminal.ts";
 import { pastTimeReader, timeoutMsReader } from "../../shared/values.ts";
-import { topJson, topText, type TerminalSize } from "./top-view.ts";
+import { topJson, formatTopTables, type TerminalSize } from "./top-view.ts";
 
 /** Escape codes that enter and leave the alternate screen, with the cursor and line wrapping off. */
 const ENTER_ALTERNATE_SCREEN = markTrustedEscapeCodes("\u001B[?1049h\u001B[?25l\u001B[?7l");
@@ -22,7 +22,7 @@ const CLEAR_SCREEN = markTrustedEscapeCodes("\u001B[H\u001B[J");
 
 const MIN_INTERVAL_MS = 100;
 const CTRL_C = 3;
-const PROCESS_STAT = "/proc/self/stat";
+const PROC_STAT_PATH = "/proc/self/stat";
 
 export const topCommand = clientCommand({
   name: "top",
@@ -60,7 +60,10 @@ export const topCommand = clientCommand({
       const reply = await ask(connection);
       // Release 0.3 ignores `atMs`, and returns the current load instead.
       if (at !== null && reply.atMs === undefined) throw serverTooOldError(address, "past load");
-      return successResult(topText(reply, { ...screenSize(), rows: Infinity }, at?.zone), topJson(reply));
+      return successResult(
+        formatTopTables(reply, { ...screenSize(), rows: Infinity }, at?.zone),
+        topJson(reply),
+      );
     }
     return {
       kind: "job",
@@ -116,8 +119,8 @@ function listenForQuitKey(): Disposable & { readonly signal: AbortSignal } {
  * `timeout`, is stopped with SIGTTIN if it reads the terminal.
  */
 function isInForeground(): boolean {
-  if (!existsSync(PROCESS_STAT)) return true;
-  const fields = readFileSync(PROCESS_STAT, "latin1")
+  if (!existsSync(PROC_STAT_PATH)) return true;
+  const fields = readFileSync(PROC_STAT_PATH, "latin1")
     .replace(/^.*\) /s, "")
     .split(" ");
   const [group, foregroundGroup] = [fields[2], fields[5]];
@@ -142,8 +145,8 @@ async function keepRefreshingDisplay(
       return printNotice(line).then(() => true);
     }
     if (json) return printData(`${JSON.stringify(topJson(reply))}\n`);
-    if (isLive) return printText(`${CLEAR_SCREEN}${topText(reply, screenSize())}`);
-    return printText(`${topText(reply, { ...screenSize(), rows: Infinity })}\n\n`);
+    if (isLive) return printText(`${CLEAR_SCREEN}${formatTopTables(reply, screenSize())}`);
+    return printText(`${formatTopTables(reply, { ...screenSize(), rows: Infinity })}\n\n`);
   };
   let reply: TopReply | RaftKvError = await ask();
   if (isLive) await printText(ENTER_ALTERNATE_SCREEN);

@@ -10,7 +10,7 @@ import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { archiveReadContextForCli } from "../../shared/archive/restore-options.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import type { FinishedResult } from "../../shared/result.ts";
-import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, outputName, writeBackup } from "./backup-output.ts";
 
 /**
  * Runs `snapshot save --from`. The file has etcd's format, which both etcd and RaftKV can restore. Passes on the errors
@@ -57,5 +57,5 @@ export async function saveArchivedState(
     revision: appliedPosition.revision,
     timeMs: appliedPosition.timeMs || null,
   };
-  return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+  return { kind: "done", exitCode: 0, output: backupSummaryOutput(file, text, warnings, json) };
 }

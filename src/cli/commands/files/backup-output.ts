@@ -42,7 +42,7 @@ export async function writeBackup(
     for await (const chunk of chunks) if (!(await printData(chunk))) throw new ClosedPipeError();
     return [];
   }
-  if (await belongsToServer(fs, file))
+  if (await isServerDataFile(fs, file))
     throw new RaftKvError("failedPrecondition", `${file} is a file of a server: choose another name`);
   const warnings: string[] = [];
   await writeOutputFile(fs, file, chunks, async (bytes) => {
@@ -60,7 +60,12 @@ export async function writeBackup(
  * Builds the summary that a command prints after `writeBackup`. If the backup itself went to stdout, the summary goes
  * to stderr.
  */
-export function backupOutput(file: string, text: string, warnings: readonly string[], json: object): Output {
+export function backupSummaryOutput(
+  file: string,
+  text: string,
+  warnings: readonly string[],
+  json: object,
+): Output {
   const remarks = warnings.map((warning) => `warning: ${warning}`);
   if (isStdout(file)) return { stdout: null, stderr: [text, ...remarks].join("\n"), json: null };
   const warning = warnings.length === 0 ? {} : { warning: warnings.join("; ") };
@@ -72,7 +77,7 @@ export function outputName(file: string): string {
   return isStdout(file) ? "stdout" : file;
 }
 
-async function belongsToServer(fs: FileSystem, file: string): Promise<boolean> {
+async function isServerDataFile(fs: FileSystem, file: string): Promise<boolean> {
   const path = await realpath(file).catch(() => null);
   if (path === null) return false;
   const serverDirectory = SERVER_DIRECTORY_FILE_PATTERN.exec(path)?.[1];

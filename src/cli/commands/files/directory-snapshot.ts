@@ -5,7 +5,7 @@ import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { findSurvivor } from "../../../engine/storage/recovery/stopped-server.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
 import type { FinishedResult } from "../../shared/result.ts";
-import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, outputName, writeBackup } from "./backup-output.ts";
 
 /** Runs `snapshot save --data-dir`. Passes on the errors of `findSurvivor`, `openDirectoryBackup` and `writeBackup`. */
 export async function saveSnapshotFromDataDir(
@@ -46,5 +46,5 @@ export async function saveSnapshotFromDataDir(
     clusterId,
     keys,
   };
-  return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+  return { kind: "done", exitCode: 0, output: backupSummaryOutput(file, text, warnings, json) };
 }

@@ -1,9 +1,9 @@
 import { dirname } from "node:path";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
-import { backupOutput, isStdout, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, isStdout, writeBackup } from "./backup-output.ts";
 import { exportLines, exportRevisionAsJsonLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
-import { inChunks } from "../../../backup/text-chunks.ts";
+import { joinIntoTextChunks } from "../../../backup/text-chunks.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -47,10 +47,10 @@ export const exportCommand = clientCommand({
       if (revision !== null) {
         let entries = 0;
         const lines = exportRevisionAsJsonLines(historySource, range, revision, signal, () => (entries += 1));
-        const warnings = await writeBackup(new OsFileSystem(), file, inChunks(lines));
+        const warnings = await writeBackup(new OsFileSystem(), file, joinIntoTextChunks(lines));
         const text = `exported the state at revision ${revision}${isStdout(file) ? "" : ` to ${file}`}`;
         const json = { ok: true, file, entries, ...extraJsonFields };
-        return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+        return { kind: "done", exitCode: 0, output: backupSummaryOutput(file, text, warnings, json) };
       }
       using frontend = new FrontendClient(address, timeout, dialer);
       using snapshot = await takeLeaderSnapshot(frontend, timeout);
@@ -63,10 +63,10 @@ export const exportCommand = clientCommand({
         () => (entries += 1),
         range,
       );
-      const warnings = await writeBackup(new OsFileSystem(), file, inChunks(lines));
+      const warnings = await writeBackup(new OsFileSystem(), file, joinIntoTextChunks(lines));
       const text = `exported the state at entry ${position.index}${isStdout(file) ? "" : ` to ${file}`}`;
       const json = { ok: true, file, index: position.index, entries, leaderId: snapshot.serverId };
-      return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
+      return { kind: "done", exitCode: 0, output: backupSummaryOutput(file, text, warnings, json) };
     },
   }),
 });

@@ -13,7 +13,7 @@ import {
   DIVERGED_MARKER_FILE,
   CORRUPT_MARKER_FILE,
   END_MARK_FILE,
-  isValueFile,
+  isSegmentFile,
   RETIRED_MARKER_FILE,
   STATE_COPY_FILE,
   serverIdOfStateFile,
@@ -48,7 +48,7 @@ const TEXT_FILES = new Set([
  */
 export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {
   const name = basename(path);
-  if (isValueFile(name)) return segmentRecords(fs, path);
+  if (isSegmentFile(name)) return segmentRecords(fs, path);
   if (serverIdOfStateFile(name) !== null || name === STATE_COPY_FILE || name === "cluster.json")
     return jsonFileRecords(fs, path);
   const hasText = TEXT_FILES.has(name) || /^users_\d+\.jsonl$/.test(name);

@@ -2,7 +2,7 @@ import { stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
 import { defined, unreachable } from "../../../base/assert.ts";
 import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
-import { NEW_PASSWORD_NEEDED } from "../../../engine/kv/auth/password-hash.ts";
+import { NON_BCRYPT_USERS_WARNING } from "../../../engine/kv/auth/password-hash.ts";
 import {
   findCurrentCheckpoint,
   toFileFault,
@@ -70,9 +70,9 @@ export const inspectCommand = command({
     const text =
       content === null
         ? faultLine(defined(damage, `${path} has neither content nor damage`))
-        : `${name}: ${contentText(content)}; not damaged`;
+        : `${name}: ${describeFileContent(content)}; not damaged`;
     const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
-    const advice = users === undefined ? "" : `\n${NEW_PASSWORD_NEEDED}: ${JSON.stringify(users)}`;
+    const advice = users === undefined ? "" : `\n${NON_BCRYPT_USERS_WARNING}: ${JSON.stringify(users)}`;
     return inspectionResult(content !== null, text + advice, snapshot);
   },
 });
@@ -132,7 +132,7 @@ async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<F
   const stderr =
     content === null || damage !== null
       ? faultLine(defined(damage, `${path} has neither content nor damage`))
-      : `${path}: ${contentText(content)}; not damaged`;
+      : `${path}: ${describeFileContent(content)}; not damaged`;
   return {
     kind: "done",
     exitCode: damage === null ? 0 : 1,
@@ -185,7 +185,7 @@ function serverLines(
     const name = path.slice(stateDir.length + 1);
     return content === null
       ? [name, null, { text: damage?.code ?? "damaged", colour: "red" }]
-      : [name, contentText(content), "ok"];
+      : [name, describeFileContent(content), "ok"];
   });
   const details = [
     ...(rows.length === 0 ? [] : renderTable(["FILE", "CONTENT", "CHECK"], rows).split("\n")),
@@ -209,7 +209,7 @@ function startOutcomeText(start: StartOutcome): string {
   }
 }
 
-function contentText(content: FileContent): string {
+function describeFileContent(content: FileContent): string {
   switch (content.kind) {
     case "state": {
       const { currentTerm, votedFor } = content.state.hardState;

@@ -16,7 +16,7 @@ import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { clientTls } from "../../../net/tls.ts";
 import { sendBackupWhenRequested } from "../../../server/lifecycle/steps/restore-transfer.ts";
-import { detectArchiveSource, type RestoreValues } from "../../shared/archive/restore-options.ts";
+import { detectArchiveSource, type RestoreFlagValues } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
 import { UsageError, type Service } from "../../shared/result.ts";
@@ -34,7 +34,7 @@ export const RESTORE_TO_OPTIONS = {
   "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
 };
 
-type RestoreToValues = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreValues;
+type RestoreToValues = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreFlagValues;
 
 /** Returns the service that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
 export function restoreSenderService(source: string, values: RestoreToValues): Service {
@@ -61,7 +61,7 @@ export function restoreSenderService(source: string, values: RestoreToValues): S
       const stopping = new AbortController();
       const ended = Promise.withResolvers<void>();
       sendBackupWhenRequested(
-        { address, dialer, order, log, newTransferId: randomUUID, read },
+        { address, dialer, order, log, newTransferId: randomUUID, readBackup: read },
         stopping.signal,
       ).catch(ended.reject);
       const stop = async (): Promise<void> => {

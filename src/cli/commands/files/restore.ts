@@ -47,19 +47,19 @@ export async function restoreClusterFiles(
   servers: number,
   bump: number = 0,
 ): Promise<RestoredCluster> {
-  await requireEmpty(fs, stateDir);
+  await requireEmptyDirectory(fs, stateDir);
   await using content = await (typeof source === "string" ? openSnapshotSource(fs, source, bump) : source());
   const lock = new FrontendLock(fs, stateDir);
   const isNew = (await fs.listDirectory(stateDir)) === null;
   await lock.take();
   try {
-    await requireEmpty(fs, stateDir);
+    await requireEmptyDirectory(fs, stateDir);
     const clusterId = await createCluster(fs, content, stateDir, servers);
     const { size: keys, revision } = content.state.store;
     const { info, archived, warnings } = content;
     return { clusterId, position: info.position, keys, revision, archived, warnings };
   } catch (error) {
-    await removeIfUnused(fs, stateDir, isNew).catch(() => {});
+    await cleanUpEmptyDirectory(fs, stateDir, isNew).catch(() => {});
     throw error;
   } finally {
     await lock.release();
@@ -70,13 +70,13 @@ export async function restoreClusterFiles(
  * Cleans up after a failed restore. Removes the lock file, and also the state directory if the restore created it.
  * Rejects if the directory holds other files.
  */
-async function removeIfUnused(fs: FileSystem, stateDir: string, isNew: boolean): Promise<void> {
-  await requireEmpty(fs, stateDir);
+async function cleanUpEmptyDirectory(fs: FileSystem, stateDir: string, isNew: boolean): Promise<void> {
+  await requireEmptyDirectory(fs, stateDir);
   await fs.removeFile(`${stateDir}/frontend.lock`);
   if (isNew) await fs.removeDirectory(stateDir);
 }
 
-async function requireEmpty(fs: FileSystem, stateDir: string): Promise<void> {
+async function requireEmptyDirectory(fs: FileSystem, stateDir: string): Promise<void> {
   const names = ((await fs.listDirectory(stateDir)) ?? []).filter((name) => name !== "frontend.lock");
   if (names.length === 0) return;
   throw new RaftKvError(
@@ -107,12 +107,12 @@ async function createCluster(
   } catch (error) {
     // Delete the partial files, because the usual cause of a failure is a full disk. cluster.json is deleted last,
     // because it marks the other files as incomplete.
-    await removeFiles(fs, stateDir).catch(() => {});
+    await removePartialClusterFiles(fs, stateDir).catch(() => {});
     throw error;
   }
 }
 
-async function removeFiles(fs: FileSystem, stateDir: string): Promise<void> {
+async function removePartialClusterFiles(fs: FileSystem, stateDir: string): Promise<void> {
   await eraseServers(fs, stateDir);
   const users = usersPath(stateDir, 0);
   for (const path of [temporaryPath(users), users]) await fs.removeFile(path);

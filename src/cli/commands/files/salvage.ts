@@ -4,15 +4,15 @@ import { bytesToJson, type JsonBytes } from "../../../base/json-bytes.ts";
 import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
 import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
-import { latestState, scanLog } from "../../../engine/storage/recovery/latest-state.ts";
+import { chooseLatestReadableFiles, scanLog } from "../../../engine/storage/recovery/latest-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { serverIdOfStateFile } from "../../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile, type ServerState, readStateCopy } from "../../../engine/storage/state-file.ts";
-import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, outputName, writeBackup } from "./backup-output.ts";
 import { exportStoreAsJsonLines } from "../../../backup/export.ts";
-import { inChunks } from "../../../backup/text-chunks.ts";
+import { joinIntoTextChunks } from "../../../backup/text-chunks.ts";
 import { argument, command } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { filePathReader } from "../../shared/values.ts";
@@ -35,7 +35,7 @@ export const salvageCommand = command({
       throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
     const fs = new OsFileSystem();
     const directory = `${dirname(server)}/${basename(server, ".json")}`;
-    const { state, snapshotDamage } = await latestState(
+    const { state, snapshotDamage } = await chooseLatestReadableFiles(
       fs,
       directory,
       await readState(fs, server, directory),
@@ -59,7 +59,9 @@ export const salvageCommand = command({
       () => (keys += 1),
       (key) => lost.push(bytesToJson(key)),
     );
-    const warnings = await writeBackup(fs, file, inChunks(lines)).finally(() => closeSegments(segments));
+    const warnings = await writeBackup(fs, file, joinIntoTextChunks(lines)).finally(() =>
+      closeSegments(segments),
+    );
     const index = machine.appliedIndex;
     const losses = [
       ...lost.map((key) => `lost: ${JSON.stringify(key)}`),
@@ -69,7 +71,11 @@ export const salvageCommand = command({
       "\n",
     );
     const json = { ok: losses.length === 0, file, index, keys, lost, logDamage };
-    return { kind: "done", exitCode: json.ok ? 0 : 1, output: backupOutput(file, text, warnings, json) };
+    return {
+      kind: "done",
+      exitCode: json.ok ? 0 : 1,
+      output: backupSummaryOutput(file, text, warnings, json),
+    };
   },
 });
 

@@ -1,7 +1,7 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { inputFile } from "../../../backup/backup-input.ts";
-import { backupOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
 import { dirname, resolve } from "node:path";
 import { SETTINGS } from "../../../base/config/settings.ts";
 import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
@@ -101,7 +101,7 @@ export const snapshotSaveCommand = clientCommand({
         keys: saved === null ? undefined : await countLiveKeys(saved),
       };
       const warnings = [...(isLinearizable ? [] : [warning]), ...fileWarnings];
-      return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, fields) };
+      return { kind: "done", exitCode: 0, output: backupSummaryOutput(file, text, warnings, fields) };
     },
   }),
 });

@@ -6,7 +6,7 @@ import { command, flag, option } from "../../shared/command.ts";
 import { retentionSecondsReader } from "../../shared/values.ts";
 import { REPLICATION_OPTIONS, createFollowDependencies, SOURCE_ARGUMENT } from "./sides.ts";
 import { StandbyAgent } from "../../../standby/agent.ts";
-import { reload } from "../../../standby/loading.ts";
+import { reloadStandbyFromSource } from "../../../standby/loading.ts";
 import { successResult } from "../../shared/result.ts";
 
 /**
@@ -56,7 +56,7 @@ export const followRunCommand = command({
     await (await parts.createScratch()).close();
     startPeriodicGc();
     if (values.reload) {
-      const revision = await reload(parts);
+      const revision = await reloadStandbyFromSource(parts);
       return successResult(`The standby has the source's revision ${revision}. Follow it without --reload.`, {
         revision,
       });

@@ -2,7 +2,7 @@ import { printable } from "../../../base/observability/printable.ts";
 import { isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { standbyPhaseOf } from "../../../health/standby-phase.ts";
 import {
-  sourceLoadText,
+  formatSourceCost,
   replicationHaltReason,
   standbyLagMs,
   standbyProblems,
@@ -14,7 +14,7 @@ import { StandbyClient } from "../../../standby/standby-client.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
-import { formerSourceReport } from "./former-source.ts";
+import { probeFormerSourceAddresses } from "./former-source.ts";
 import { standbyAccessFromFlags } from "./sides.ts";
 
 /**
@@ -44,7 +44,7 @@ export const followStatusCommand = command({
     const side = await standbyAccessFromFlags(values);
     using standby = new StandbyClient({ standby: side, clock: systemClock, retryTimeoutMs: values.timeout });
     const state = await standby.requireState();
-    const source = state.isOpen ? await formerSourceReport(state, side) : { problems: [], notes: [] };
+    const source = state.isOpen ? await probeFormerSourceAddresses(state, side) : { problems: [], notes: [] };
     const { notes } = source;
     const problems = [...source.problems, ...standbyProblems(state).map(({ text }) => text)];
     const lines = [...standbyStatusLines(state), ...problems, ...notes.map((note) => `note: ${note}`)];
@@ -71,7 +71,7 @@ function standbyStatusLines(state: StandbyState): readonly string[] {
     `lag:           ${lagMs === null ? "unknown" : `${(lagMs / 1000).toFixed(2)} s`}`,
     `proven equal:  ${equalMs === 0 ? "not yet" : `${isoTimeText(equalMs)}, at revision ${equalRevision}`}`,
     `loads:         ${loads}${loads === 0 ? "" : `; the last because ${loadReason}`}`,
-    `asked for:     ${cost ? sourceLoadText(cost) : "not counted: the agent or this member runs release 0.4"}`,
+    `asked for:     ${cost ? formatSourceCost(cost) : "not counted: the agent or this member runs release 0.4"}`,
   ];
 }
 

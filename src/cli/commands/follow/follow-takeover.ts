@@ -22,7 +22,7 @@ import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
 import { successResult, UsageError, type Job } from "../../shared/result.ts";
-import { askAtTerminal, printNotice } from "../../shared/terminal.ts";
+import { confirmInterruptibly, printNotice } from "../../shared/terminal.ts";
 import { anyTextReader } from "../../shared/values.ts";
 import {
   REPLICATION_OPTIONS,
@@ -33,7 +33,7 @@ import {
 } from "./sides.ts";
 
 const YES_FLAG = flag("Go on without asking");
-const STANDALONE_FENCE_ID = fenceAlarmMemberId("");
+const MANUAL_FENCE_ALARM_ID = fenceAlarmMemberId("");
 
 export const followTakeoverCommand = command({
   name: "follow takeover",
@@ -100,7 +100,7 @@ export const followFenceCommand = command({
 });
 
 async function planFence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
-  await checkFenceAlarm(source, STANDALONE_FENCE_ID);
+  await checkFenceAlarm(source, MANUAL_FENCE_ALARM_ID);
   const members = (await advertisedAddresses(source)).join() || "MEMBER";
   const lines = [
     `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
@@ -111,7 +111,7 @@ async function planFence(side: ClusterAccess, source: ClusterLink): Promise<Take
       `${UNSAFE_FENCE_WARNING} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
     );
   const run = async (): Promise<string> => {
-    await setFence(source, STANDALONE_FENCE_ID, true);
+    await setFence(source, MANUAL_FENCE_ALARM_ID, true);
     if (await refusesWrites(source)) return "The source is fenced.";
     throw followPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
   };
@@ -133,7 +133,7 @@ async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<Ta
       throw followPreconditionError("the source still has an alarm CORRUPT, and refuses writes");
     return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
   };
-  return { lines: fences.some((fence) => fence !== STANDALONE_FENCE_ID) ? [risk] : [], run };
+  return { lines: fences.some((fence) => fence !== MANUAL_FENCE_ALARM_ID) ? [risk] : [], run };
 }
 
 function confirmAndRunJob(plan: TakeoverPlan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
@@ -144,10 +144,10 @@ function confirmAndRunJob(plan: TakeoverPlan, isAgreed: boolean, interrupt: () =
       for (const line of plan.lines) await printNotice(line);
       if (!isAgreed && plan.lines.length > 0) {
         if (!process.stdin.isTTY) throw followPreconditionError("nothing was changed: go on with --yes");
-        await askAtTerminal("Go on?", signal);
+        await confirmInterruptibly("Go on?", signal);
       }
       const ask = (question: string): Promise<boolean> =>
-        askAtTerminal(question, signal).then(
+        confirmInterruptibly(question, signal).then(
           () => true,
           () => false,
         );

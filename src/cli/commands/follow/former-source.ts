@@ -19,7 +19,7 @@ interface FormerSourceReport {
  * Probes the addresses of the standby's former source, and reports a problem if the source is running again. The source
  * is recognised by its cluster id, because another cluster may have reused its addresses.
  */
-export async function formerSourceReport(
+export async function probeFormerSourceAddresses(
   state: StandbyState,
   own: ConnectionSettings,
 ): Promise<FormerSourceReport> {

@@ -7,7 +7,7 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { readPem } from "../../../net/grpc/tls/tls-pem.ts";
 import type { Account } from "../../../client-core/login.ts";
-import { fetchFrom } from "../../../net/dialing/http-fetch.ts";
+import { fetchBodyOrEmpty } from "../../../net/dialing/http-fetch.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
@@ -96,7 +96,7 @@ export async function sourceAccessFromFlags(values: SourceValues): Promise<Clust
       files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
     );
     const logins = reloadingAccountProvider(user === null ? [] : await sourceAccounts(user, file), file);
-    const metrics = (address: string): Promise<string> => fetchFrom(address, "/metrics", files);
+    const metrics = (address: string): Promise<string> => fetchBodyOrEmpty(address, "/metrics", files);
     const certificateName = files?.cert ? commonNameOf(new X509Certificate(readPem(files.cert))) : "";
     return {
       name: "source",
@@ -108,7 +108,7 @@ export async function sourceAccessFromFlags(values: SourceValues): Promise<Clust
     };
   } catch (error) {
     if (error instanceof UsageError) throw new UsageError(error.message.replaceAll("--", "--source-"));
-    throw errorNamingCluster("source", error);
+    throw wrapErrorWithClusterName("source", error);
   }
 }
 
@@ -131,11 +131,11 @@ export async function standbyAccessFromFlags(values: StandbyValues): Promise<Clu
       logins: reloadingAccountProvider(accounts, user?.passwordFile ?? null),
     };
   } catch (error) {
-    throw error instanceof UsageError ? error : errorNamingCluster("standby", error);
+    throw error instanceof UsageError ? error : wrapErrorWithClusterName("standby", error);
   }
 }
 
-function errorNamingCluster(name: ClusterAccess["name"], cause: unknown): RaftKvError {
+function wrapErrorWithClusterName(name: ClusterAccess["name"], cause: unknown): RaftKvError {
   return new RaftKvError(
     cause instanceof RaftKvError ? cause.code : "io",
     `for the ${name}: ${describeError(cause)}`,

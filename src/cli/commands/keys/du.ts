@@ -2,7 +2,7 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
-import { MAX_CHILDREN, type Size, type Sizes } from "../../../engine/kv/sizes/size-types.ts";
+import { MAX_LISTED_CHILDREN, type Size, type Sizes } from "../../../engine/kv/sizes/size-types.ts";
 import { CHILD_SIZES_RPC } from "../../../net/wire/sizes-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
@@ -19,7 +19,12 @@ export const duCommand = clientCommand({
     "last compaction. No value is read.",
   arguments: { PREFIX: optionalArgument(utf8TextReader, "Only keys that begin with this") },
   options: {
-    limit: option("N", integer(1, MAX_CHILDREN), "Print this many children, and the sum of the others", "20"),
+    limit: option(
+      "N",
+      integer(1, MAX_LISTED_CHILDREN),
+      "Print this many children, and the sum of the others",
+      "20",
+    ),
     separator: option("TEXT", utf8TextReader, "What ends the name of a child", "/"),
     ...BASE64_OPTION,
   },
@@ -49,7 +54,7 @@ export const duCommand = clientCommand({
 
 function renderSizeTable({ children, others, otherChildren, total }: Sizes): string {
   return renderTable(
-    ["KEYS", "BYTES".padStart(SIZE_WIDTH), "HISTORY", "NAME"],
+    ["KEYS", "BYTES".padStart(SIZE_COLUMN_WIDTH), "HISTORY", "NAME"],
     [
       ...children.map(({ name, size }) => sizeRow(size, keyToText(Buffer.from(name, "latin1")))),
       ...(otherChildren > 0 ? [sizeRow(others, `(${otherChildren} more)`)] : []),
@@ -58,10 +63,10 @@ function renderSizeTable({ children, others, otherChildren, total }: Sizes): str
   );
 }
 
-const SIZE_WIDTH = "12.3 MB".length;
+const SIZE_COLUMN_WIDTH = "12.3 MB".length;
 
 function sizeRow({ keys, bytes, historyBytes }: Size, name: string): readonly Cell[] {
-  return [keys, ...[bytes, historyBytes].map((size) => formatSize(size).padStart(SIZE_WIDTH)), name];
+  return [keys, ...[bytes, historyBytes].map((size) => formatSize(size).padStart(SIZE_COLUMN_WIDTH)), name];
 }
 
 function sizeReportJson(

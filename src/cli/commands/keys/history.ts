@@ -171,10 +171,13 @@ async function* jsonLines(
   pages: AsyncIterable<readonly HistoryChange[]>,
   zone: string,
 ): AsyncGenerator<string> {
-  for await (const changes of pages) for (const change of changes) yield jsonLine(change, zone);
+  for await (const changes of pages) for (const change of changes) yield changeToJsonLine(change, zone);
 }
 
-function jsonLine({ revision, stamp, isDeletion, key, value, lease }: HistoryChange, zone: string): string {
+function changeToJsonLine(
+  { revision, stamp, isDeletion, key, value, lease }: HistoryChange,
+  zone: string,
+): string {
   const author = stamp && {
     user: stamp.user || null,
     address: stamp.address || null,

@@ -3,7 +3,7 @@ import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { onAbort, type TimeBudget } from "../../../client-core/budget.ts";
 import { hasCode } from "../../../client-core/errors.ts";
 import { HeldLease } from "../../../sdk/lease.ts";
-import { acquire, type LockContender, type HeldLock } from "../../../sdk/locks.ts";
+import { acquireQueuedLock, type LockContender, type HeldLock } from "../../../sdk/locks.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
@@ -33,7 +33,7 @@ export const lockCommand = clientCommand({
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
       const connection = frontend.failoverConnection(login);
-      // Convert a KvError to a RaftKvError, so that `raftkv lock` fails during an outage. `acquire` would keep retrying
+      // Convert a KvError to a RaftKvError, so that `raftkv lock` fails during an outage. `acquireQueuedLock` would keep retrying
       // after a KvError "unavailable".
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
@@ -63,16 +63,16 @@ export const lockCommand = clientCommand({
 async function waitForLock(contender: LockContender, signal: AbortSignal): Promise<HeldLock> {
   using line = new ProgressLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
-  return await acquire(contender, { deadline: Infinity, signal });
+  return await acquireQueuedLock(contender, { deadline: Infinity, signal });
 }
 
 /** Returns whether the lock was lost because its key is gone, in which case another process may already hold it. */
-function isKeyGone({ signal }: HeldLock): boolean {
+function isLockKeyGone({ signal }: HeldLock): boolean {
   return hasCode(signal.reason.cause, "lockLost", "clusterChanged");
 }
 
 function lockLossReason(lock: HeldLock): string {
-  if (isKeyGone(lock)) return "its key is gone";
+  if (isLockKeyGone(lock)) return "its key is gone";
   return lock.lease.signal.aborted
     ? "the cluster did not renew it in time"
     : lock.signal.reason.cause.message;
@@ -94,7 +94,7 @@ async function runUnderLock(lock: HeldLock, words: readonly string[], signal: Ab
   let timer: NodeJS.Timeout | undefined;
   const forget = onAbort(lock.signal, () => {
     kill("SIGTERM");
-    timer = setTimeout(killAtOnce, isKeyGone(lock) ? 0 : lock.lease.remainingMs);
+    timer = setTimeout(killAtOnce, isLockKeyGone(lock) ? 0 : lock.lease.remainingMs);
   });
   // Kill the child when this process exits, which a second SIGINT or SIGTERM makes it do at once. Otherwise the child
   // would keep running without the lock.

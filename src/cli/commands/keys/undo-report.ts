@@ -15,13 +15,13 @@ const SKIP_REASON_TEXTS = {
 /** The preview of an undo lists at most this many skipped keys for each reason. The final report does not have this limit. */
 const MAX_SKIPPED_KEYS_IN_PLAN = 20;
 
-export function planText(tally: UndoTally): string {
+export function formatUndoPlan(tally: UndoTally): string {
   const writes = tally.samples.map(({ key, value }) =>
     value === null ? `delete  ${keyText(key)}` : `put     ${keyText(key)} = ${valueToText(keyBytes(value))}`,
   );
   return [
     `would put ${keyCountText(tally.counts.put)} and delete ${tally.counts.delete}:`,
-    ...indentWithOmittedCount(writes, tally.writes),
+    ...indentWithOmittedCount(writes, tally.writeCount),
     ...skippedKeyLines(tally, MAX_SKIPPED_KEYS_IN_PLAN),
   ].join("\n");
 }
@@ -30,7 +30,7 @@ export function planText(tally: UndoTally): string {
  * Returns the final report of an undo. `tally` counts the keys that were written or skipped. If the undo had nothing to
  * write, the caller passes the tally of the plan.
  */
-export function resultText(undo: UndoOperation, tally: UndoTally): string {
+export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string {
   const { put, delete: deleted } = tally.counts;
   const revisions = [...undo.revisions].toSorted((a, b) => a - b);
   const where =
@@ -40,7 +40,7 @@ export function resultText(undo: UndoOperation, tally: UndoTally): string {
   const back = commandToRevertUndo(undo);
   const caveat = back?.includes("--to") ? " (this also takes back what others have written there since)" : "";
   return [
-    tally.writes === 0 ? "no key was written" : `put ${keyCountText(put)} and deleted ${deleted}${where}`,
+    tally.writeCount === 0 ? "no key was written" : `put ${keyCountText(put)} and deleted ${deleted}${where}`,
     ...skippedKeyLines(tally, Infinity),
     ...(back === null ? [] : [`to take this back, with the same --address and login: ${back}${caveat}`]),
   ].join("\n");

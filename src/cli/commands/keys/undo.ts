@@ -17,7 +17,7 @@ import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
-import { askAtTerminal, printNotice, printText } from "../../shared/terminal.ts";
+import { confirmInterruptibly, printNotice, printText } from "../../shared/terminal.ts";
 import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
 import {
   FROM_ARCHIVE_OPTIONS,
@@ -26,7 +26,13 @@ import {
   resolvedPointJson,
   resolvedPointText,
 } from "./past-options.ts";
-import { commandToRevertUndo, planText, resultText, sampleWritesToJson, tallyToJson } from "./undo-report.ts";
+import {
+  commandToRevertUndo,
+  formatUndoPlan,
+  formatUndoResult,
+  sampleWritesToJson,
+  tallyToJson,
+} from "./undo-report.ts";
 import {
   findArchivedPoint,
   historyToUndoFrom,
@@ -40,7 +46,7 @@ import { lastCommonIndex } from "../../../backup/archive/ancestry.ts";
 const MAX_RETRIES = 7;
 const BACKOFF: Backoff = { firstMs: 100 };
 /** The interval between progress messages when stderr is not a terminal. */
-const LOG_INTERVAL_MS = 5000;
+const PROGRESS_LOG_INTERVAL_MS = 5000;
 
 export const undoCommand = clientCommand({
   name: "undo",
@@ -117,8 +123,8 @@ export const undoCommand = clientCommand({
         const undo = await UndoOperation.plan(context, { kind, revision: found.revision, range });
         progress.endPlanning(undo.planned.total);
         if (undo.hasUnreadableKeys) await printNotice("keys that you may not read are left out");
-        if (undo.planned.writes === 0 || values["dry-run"]) return planResult(undo, found);
-        if (!values.json) await printText(`${planText(undo.planned)}\n`);
+        if (undo.planned.writeCount === 0 || values["dry-run"]) return unappliedPlanResult(undo, found);
+        if (!values.json) await printText(`${formatUndoPlan(undo.planned)}\n`);
         if (!values.yes) await confirm(undo, values.json, signal);
         return await applyAndReport(undo, found, kind);
       },
@@ -154,17 +160,17 @@ async function confirm(undo: UndoOperation, json: boolean, signal: AbortSignal):
       "failedPrecondition",
       "nothing was changed: there is no terminal to ask at, so give --yes",
     );
-  if (json || !isTerminal("stdout")) await printNotice(planText(undo.planned));
-  await askAtTerminal("Go on?", signal);
+  if (json || !isTerminal("stdout")) await printNotice(formatUndoPlan(undo.planned));
+  await confirmInterruptibly("Go on?", signal);
 }
 
-function planResult(undo: UndoOperation, found: ResolvedPoint): FinishedResult {
+function unappliedPlanResult(undo: UndoOperation, found: ResolvedPoint): FinishedResult {
   const { planned } = undo;
   const stdout =
-    planned.writes > 0
-      ? planText(planned)
+    planned.writeCount > 0
+      ? formatUndoPlan(planned)
       : planned.total > 0
-        ? resultText(undo, planned)
+        ? formatUndoResult(undo, planned)
         : "nothing to undo";
   const ok = hasNoConflictsOrOversizedKeys(planned);
   const plan = {
@@ -203,8 +209,8 @@ async function applyAndReport(
     undoWith: commandToRevertUndo(undo),
     ...(failure && { error: { code: failure.code, message } }),
   };
-  const isUnknown = failure !== null && undo.hasUnknownOutcome && undo.applied.writes === 0;
-  const stdout = isUnknown ? "it is unknown whether keys were written" : resultText(undo, undo.applied);
+  const isUnknown = failure !== null && undo.hasUnknownOutcome && undo.applied.writeCount === 0;
+  const stdout = isUnknown ? "it is unknown whether keys were written" : formatUndoResult(undo, undo.applied);
   return {
     kind: "done",
     exitCode: ok ? 0 : 1,
@@ -225,7 +231,7 @@ class UndoProgress implements Disposable {
   readonly show: UndoContext["onProgress"] = (phase, keys) => {
     const text = `${phase}: ${keys}${this.#plannedKeyCount === null ? "" : ` of ${this.#plannedKeyCount}`} keys`;
     this.#line.show(text);
-    if (isTerminal("stderr") || performance.now() - this.#loggedAtMs < LOG_INTERVAL_MS) return;
+    if (isTerminal("stderr") || performance.now() - this.#loggedAtMs < PROGRESS_LOG_INTERVAL_MS) return;
     this.#loggedAtMs = performance.now();
     printNotice(text).catch(() => {});
   };

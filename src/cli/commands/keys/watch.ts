@@ -65,7 +65,7 @@ export const watchCommand = clientCommand({
             range,
             options,
           )) {
-            const line = json ? jsonLine(kv) : textLine(kv);
+            const line = json ? changeToJsonLine(kv) : changeToTextLine(kv);
             if (!(await (json ? printData(line) : printText(line)))) break;
             countGarbage(line.length + kv.value.length);
           }
@@ -84,7 +84,7 @@ export const watchCommand = clientCommand({
 });
 
 /** Formats a change as a JSON line. Version 0 marks a deletion. */
-function jsonLine(kv: KeyValue): string {
+function changeToJsonLine(kv: KeyValue): string {
   const key = keyToJson(kv.key);
   const revision = Number(kv.mod_revision);
   const change =
@@ -94,7 +94,7 @@ function jsonLine(kv: KeyValue): string {
   return `${JSON.stringify(change)}\n`;
 }
 
-function textLine(kv: KeyValue): string {
+function changeToTextLine(kv: KeyValue): string {
   const change =
     kv.version > 0n
       ? `put     ${keyToText(kv.key)}  ${valueToText(kv.value)}`

@@ -5,7 +5,7 @@
 import type { CliCommand } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 
-interface UserOption {
+interface UserFlagOccurrence {
   readonly argIndex: number;
   readonly text: string;
 }
@@ -16,7 +16,7 @@ export function withUserFlagAsLimitTarget(command: CliCommand): CliCommand {
 
 /** Rewrites the --user that names the limited user to --for-user. Throws UsageError. */
 function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): readonly string[] {
-  const users: UserOption[] = [];
+  const users: UserFlagOccurrence[] = [];
   for (let at = 0; at < args.length; at++) {
     const [, name, value] = /^--([^=]+)(=)?/.exec(args[at] ?? "") ?? [];
     if (name === undefined || name === "for-user") return args;

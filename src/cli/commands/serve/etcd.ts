@@ -34,9 +34,9 @@ import { ensureRuntimeSettings } from "../../shared/execute-again.ts";
 import { verifiesPeerAddressesByDefault, persistPeerAddressCheck } from "../../etcd/source-check.ts";
 import { raftTimingFromFlags } from "../../etcd/timing.ts";
 import {
-  CLIENT_PORT_FLAGS,
-  PEER_PORT_FLAGS,
-  TOKEN_FLAGS,
+  CLIENT_FLAGS_WITH_FALLBACK,
+  PEER_FLAGS_WITH_FALLBACK,
+  TOKEN_FLAGS_WITH_FALLBACK,
   withFlagFallback,
   warnOfIgnoredSettings,
 } from "../../legacy/tolerance.ts";
@@ -114,8 +114,8 @@ async function buildMemberOptions(
 ): Promise<MemberOptions> {
   const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
-  const limits = await withFlagFallback(settings, TOKEN_FLAGS, clientLimitsFromFlags);
-  const peers = await withFlagFallback(settings, PEER_PORT_FLAGS, (usable) =>
+  const limits = await withFlagFallback(settings, TOKEN_FLAGS_WITH_FALLBACK, clientLimitsFromFlags);
+  const peers = await withFlagFallback(settings, PEER_FLAGS_WITH_FALLBACK, (usable) =>
     buildPeerPortOptions(usable, stateDirectory),
   );
   return {
@@ -128,7 +128,7 @@ async function buildMemberOptions(
     hasEtcdFlags: true,
     ...limits,
     ...peers,
-    clientPorts: await withFlagFallback(settings, CLIENT_PORT_FLAGS, (usable) =>
+    clientPorts: await withFlagFallback(settings, CLIENT_FLAGS_WITH_FALLBACK, (usable) =>
       buildClientPorts(usable, stateDirectory),
     ),
     contacts: initialPeerAddresses(flags),

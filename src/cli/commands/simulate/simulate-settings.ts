@@ -108,7 +108,7 @@ const NESTED_SETTING_NAMES = ["network", "disk", "snapshot", "history", "store"]
 
 /** Returns the settings that are derived from `seed`, overridden by the JSON object in `text`. Throws UsageError. */
 export function parseSimulationSettings(seed: number, text: string): SimulationSettings {
-  const changes = parseObject(text);
+  const changes = parseSettingsJson(text);
   const drawn = settingsFromSeed(seed);
   const groups = NESTED_SETTING_NAMES.flatMap((name) =>
     isObject(changes[name]) ? [[name, { ...drawn[name], ...changes[name] }]] : [],
@@ -120,7 +120,7 @@ export function parseSimulationSettings(seed: number, text: string): SimulationS
   throw new UsageError(`--settings: ${where}${issue?.message ?? "invalid"}`);
 }
 
-function parseObject(text: string): Readonly<Record<string, unknown>> {
+function parseSettingsJson(text: string): Readonly<Record<string, unknown>> {
   try {
     const value: unknown = JSON.parse(text);
     if (isObject(value)) return value;

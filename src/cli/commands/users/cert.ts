@@ -20,8 +20,8 @@ import { successResult, type CliResult } from "../../shared/result.ts";
 import { clientNameReader, directoryPathReader, hostListReader } from "../../shared/values.ts";
 
 const CA_DIRECTORY = "ca";
-const CA_CERT = join(CA_DIRECTORY, "ca.crt");
-const CA_KEY = join(CA_DIRECTORY, "ca.key");
+const CA_CERT_PATH = join(CA_DIRECTORY, "ca.crt");
+const CA_KEY_PATH = join(CA_DIRECTORY, "ca.key");
 
 /** Hosts added to every server certificate, for local clients and frontends. */
 const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "::1"];
@@ -74,7 +74,7 @@ export const certCaCommand = command({
     "The key of the old CA is kept in ca.replaced-<time>. Delete that directory after the change.",
   async run() {
     const fs = new OsFileSystem();
-    const old = (await readText(fs, CA_CERT)) ?? "";
+    const old = (await readText(fs, CA_CERT_PATH)) ?? "";
     const ca = await createCa();
     const oldFiles = old === "" ? null : await backUpFiles(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
     await writeFiles(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
@@ -108,7 +108,7 @@ async function issueCertificateFiles(directory: string, subject: CertificateSubj
   await writeFiles(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
   const until = new Date(Date.now() + subject.days * 86_400_000).toISOString().slice(0, 10);
   const lines = [
-    ...(isNew ? [`created a CA: keep ${CA_KEY} secret`] : []),
+    ...(isNew ? [`created a CA: keep ${CA_KEY_PATH} secret`] : []),
     `created ${directory}/, valid until ${until}: use it with --tls ${directory}`,
     ...(oldFiles === null
       ? []
@@ -147,11 +147,11 @@ async function backUpFiles(fs: OsFileSystem, directory: string, names: readonly 
 async function findOrCreateCa(
   fs: OsFileSystem,
 ): Promise<{ readonly ca: Certificate; readonly isNew: boolean }> {
-  const cert = await readText(fs, CA_CERT);
-  const key = await readText(fs, CA_KEY);
+  const cert = await readText(fs, CA_CERT_PATH);
+  const key = await readText(fs, CA_KEY_PATH);
   if (cert !== null && key !== null) return { ca: { cert, key }, isNew: false };
   if (cert !== null || key !== null) {
-    const missing = cert === null ? CA_CERT : CA_KEY;
+    const missing = cert === null ? CA_CERT_PATH : CA_KEY_PATH;
     throw new RaftKvError("failedPrecondition", `${missing} is missing: run this where the CA was created`);
   }
   const ca = await createCa();

@@ -5,7 +5,7 @@ import { successResult } from "../../shared/result.ts";
 import { anyTextReader, hostListReader } from "../../shared/values.ts";
 
 /** The timeout of Kubernetes API calls, which must allow for slow admission webhooks. */
-const TIMEOUT_MS = 30_000;
+const KUBERNETES_API_TIMEOUT_MS = 30_000;
 
 /** An internal command for a Job of the Helm chart, hidden from `raftkv --help`. */
 export const chartSecretsCommand = command({
@@ -17,7 +17,10 @@ export const chartSecretsCommand = command({
     password: flag("Create NAME, with a password for root"),
   },
   async run(wanted) {
-    await createSecrets(new KubernetesApi({ ...inClusterApiAccess(), timeoutMs: TIMEOUT_MS }), wanted);
+    await createSecrets(
+      new KubernetesApi({ ...inClusterApiAccess(), timeoutMs: KUBERNETES_API_TIMEOUT_MS }),
+      wanted,
+    );
     return successResult("All Secrets exist.", { ok: true });
   },
 });

@@ -11,9 +11,9 @@ import { userOrRoleNameReader, filePathReader } from "../../shared/values.ts";
 const USER_ARGUMENT = argument(userOrRoleNameReader, "The name of the user");
 const ROLE_ARGUMENT = argument(userOrRoleNameReader, "The name of the role");
 
-const NEW_PASSWORD_FILE = "new-password-file";
+const NEW_PASSWORD_FILE_FLAG = "new-password-file";
 const NEW_PASSWORD_OPTION = {
-  [NEW_PASSWORD_FILE]: option(
+  [NEW_PASSWORD_FILE_FLAG]: option(
     "FILE",
     filePathReader,
     "Read the new password from the first line of this file, instead of the terminal",
@@ -55,9 +55,9 @@ export const userAddCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["user add alice", "user add backup --new-password-file backup.password"],
-  async run({ name, "without-password": withoutPassword, [NEW_PASSWORD_FILE]: file, etcd }) {
+  async run({ name, "without-password": withoutPassword, [NEW_PASSWORD_FILE_FLAG]: file, etcd }) {
     if (withoutPassword && file !== null) {
-      throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE} exclude each other`);
+      throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE_FLAG} exclude each other`);
     }
 
     const password = withoutPassword ? "" : await readNewPassword(name, file);
@@ -74,7 +74,7 @@ export const userPasswordCommand = clientCommand({
   options: NEW_PASSWORD_OPTION,
   timeoutSeconds: 5,
   examples: ["user password alice"],
-  async run({ name, [NEW_PASSWORD_FILE]: file, etcd }) {
+  async run({ name, [NEW_PASSWORD_FILE_FLAG]: file, etcd }) {
     const password = await readNewPassword(name, file);
     await etcd.call("Auth/UserChangePassword", { name, password });
     return successResult(`changed the password of ${printable(name)}`, { ok: true, name });
@@ -130,8 +130,8 @@ async function readNewPassword(user: string, file: string | null): Promise<strin
     : "";
   const password = askPassword(
     `${hint}New password of ${user.replace(/:.*/s, ":…")}: `,
-    `--${NEW_PASSWORD_FILE}`,
+    `--${NEW_PASSWORD_FILE_FLAG}`,
   );
-  if (askPassword("The same again: ", `--${NEW_PASSWORD_FILE}`) === password) return password;
+  if (askPassword("The same again: ", `--${NEW_PASSWORD_FILE_FLAG}`) === password) return password;
   throw new RaftKvError("invalidArgument", "the two passwords differ: nothing was changed");
 }

@@ -16,7 +16,7 @@ import { UsageError } from "../../shared/result.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";
 import { dataDirectoryOf } from "../flags.ts";
-import { hasData } from "../initial-cluster.ts";
+import { directoryHasMemberData } from "../initial-cluster.ts";
 import { isWildcard, shortHostName, thisMachine, type LocalHost } from "./machine.ts";
 import {
   checkInitialMembers,
@@ -158,7 +158,7 @@ async function identityFromDns(
       selfAndPeers: { self: peerNameOf(own), peers },
     };
   };
-  if (await hasData(dataDirectoryOf(flags))) {
+  if (await directoryHasMemberData(dataDirectoryOf(flags))) {
     const known =
       (await readCachedSrvRecord(flags)) ??
       (flags["auto-join"] ? flags["initial-advertise-peer-urls"]?.[0] : undefined);

@@ -47,9 +47,9 @@ export const ARCHIVE_OPTIONS = {
   "s3-instance-metadata": flag("Ask the metadata service of EC2 for credentials if there are no others"),
 };
 
-export type ArchiveValues = ValuesOf<typeof ARCHIVE_OPTIONS>;
+export type ArchiveFlagValues = ValuesOf<typeof ARCHIVE_OPTIONS>;
 
-export function archiveAccessFromFlags(values: ArchiveValues): ArchiveAccess {
+export function archiveAccessFromFlags(values: ArchiveFlagValues): ArchiveAccess {
   return {
     keyFile: values["archive-key"],
     s3: {
@@ -65,7 +65,7 @@ export function archiveAccessFromFlags(values: ArchiveValues): ArchiveAccess {
  * Returns the arguments with which another command can open the archive. Paths are made absolute, and credentials are
  * removed from the URL.
  */
-export function archiveCliArguments(location: string, values: ArchiveValues): readonly string[] {
+export function archiveCliArguments(location: string, values: ArchiveFlagValues): readonly string[] {
   const { keyFile, s3 } = archiveAccessFromFlags(values);
   return [
     location.startsWith("s3://") ? location : resolve(location),
@@ -78,8 +78,8 @@ export function archiveCliArguments(location: string, values: ArchiveValues): re
 }
 
 /** Returns the first --s3-* flag that was given, or null. */
-export function givenS3Flag(values: ArchiveValues): string | null {
-  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
+export function givenS3Flag(values: ArchiveFlagValues): string | null {
+  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveFlagValues)[];
   const given = names.find(
     (name) => name.startsWith("s3-") && values[name] !== null && values[name] !== false,
   );
@@ -89,7 +89,7 @@ export function givenS3Flag(values: ArchiveValues): string | null {
 /** Opens the objects of an archive. Rejects with UsageError or RaftKvError. */
 export async function openArchiveObjects(
   location: string,
-  values: ArchiveValues,
+  values: ArchiveFlagValues,
   purpose: "read" | "write",
   readKey: ArchiveKey | null = null,
 ): Promise<EnvelopeStore> {

@@ -36,7 +36,7 @@ export const RESTORE_OPTIONS = {
   ...ARCHIVE_OPTIONS,
 };
 
-export type RestoreValues = ValuesOf<typeof RESTORE_OPTIONS>;
+export type RestoreFlagValues = ValuesOf<typeof RESTORE_OPTIONS>;
 
 /** Opens an archive for reading. If `point` is a time too recent to be archived, waits for the backup agent's next upload. */
 export async function openArchiveAt(
@@ -66,7 +66,7 @@ function printUploadWaitNotice(maxMs: number): Promise<void> {
 }
 
 /** Returns a lazily opened archive source. Opening rejects with UsageError if --at is in the future. */
-export function lazyArchiveSource(location: string, values: RestoreValues): ArchiveSource {
+export function lazyArchiveSource(location: string, values: RestoreFlagValues): ArchiveSource {
   const { at: point, "from-cluster": clusterId } = values;
   const open = async (signal?: AbortSignal): ReturnType<ArchiveSource["open"]> => {
     if (point?.kind === "time" && point.timeMs > Date.now())
@@ -84,7 +84,7 @@ export function lazyArchiveSource(location: string, values: RestoreValues): Arch
  */
 export function detectArchiveSource(
   path: string | null,
-  values: RestoreValues,
+  values: RestoreFlagValues,
   needed: string,
 ): ArchiveSource | null {
   // An --s3-* flag with a local path is an error, but it is reported only when the archive is opened. A member that

@@ -1,7 +1,7 @@
 /** Determines a command's addresses and credentials from its options and from etcdctl's environment variables. */
 import { existsSync } from "node:fs";
 import { loadFrontendPort } from "../../../base/config/config.ts";
-import { clientFilesIn } from "../../../base/config/tls.ts";
+import { clientTlsFilesIn } from "../../../base/config/tls.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { requireTlsForHttpsUrls, type CommonValues, type GivenOptions } from "../command.ts";
 import type { LoginOptions } from "../password.ts";
@@ -50,7 +50,7 @@ export function resolveTlsFiles(
   if (given["tls"] !== undefined) {
     const other = ["cacert", "cert", "key"].find((name) => name in given);
     if (other !== undefined) throw new UsageError(`--tls and --${other} exclude each other`);
-    return clientFilesIn(given["tls"]);
+    return clientTlsFilesIn(given["tls"]);
   }
   const { cacert = null, cert = null, key = null } = { ...variables, ...given };
   if ((cert === null) !== (key === null)) {

@@ -42,14 +42,16 @@ export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVari
   const variables: EtcdctlVariables = Object.fromEntries(entries.filter(([, text]) => text));
   if (Object.keys(variables).length === 0 || "address" in given) return {};
   const usesDiscovery = variables.endpoints === undefined && Boolean(process.env["ETCDCTL_DISCOVERY_SRV"]);
-  if (usesDiscovery) return ignoreVariables("ETCDCTL_DISCOVERY_SRV is not supported");
+  if (usesDiscovery) return ignoreVariablesWithNotice("ETCDCTL_DISCOVERY_SRV is not supported");
   if (given["endpoints"] !== undefined) {
     const meant = parseEndpointAddresses(variables.endpoints ?? given["endpoints"]);
     const other = parseEndpointAddresses(given["endpoints"]).find((address) => !meant.includes(address));
-    return other === undefined ? variables : ignoreVariables(`${other} is not in ETCDCTL_ENDPOINTS`);
+    return other === undefined
+      ? variables
+      : ignoreVariablesWithNotice(`${other} is not in ETCDCTL_ENDPOINTS`);
   }
   const sign = await reasonToUseLocalFrontend(given);
-  if (sign !== null) return ignoreVariables(`${sign}. To use them, give --endpoints`);
+  if (sign !== null) return ignoreVariablesWithNotice(`${sign}. To use them, give --endpoints`);
   const { endpoints = DEFAULT_ENDPOINT } = variables;
   const addresses = dialAddressesReader.read(endpoints);
   if (addresses === null) {
@@ -61,7 +63,7 @@ export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVari
   return { ...variables, endpoints };
 }
 
-async function ignoreVariables(why: string): Promise<EtcdctlVariables> {
+async function ignoreVariablesWithNotice(why: string): Promise<EtcdctlVariables> {
   await printNotice(`ignoring the ETCDCTL_ variables, because ${why}`);
   return {};
 }

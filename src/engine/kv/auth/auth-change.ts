@@ -46,7 +46,7 @@ const CHANGE_KINDS = [
 const KIND_FIELD = 1;
 const USER_FIELD = 2;
 const ROLE_FIELD = 3;
-const SECRET_FIELD = 4;
+const KEY_OR_HASH_FIELD = 4;
 const RANGE_START_FIELD = 5;
 const RANGE_END_FIELD = 6;
 const IS_UNBOUNDED_FIELD = 7;
@@ -58,7 +58,7 @@ export function encodeAuthChange(change: AuthChange): Buffer {
     [KIND_FIELD, CHANGE_KINDS.indexOf(change.kind)],
     [USER_FIELD, "user" in change ? change.user : ""],
     [ROLE_FIELD, "role" in change ? change.role : ""],
-    [SECRET_FIELD, tokenKeyOrPasswordHash(change)],
+    [KEY_OR_HASH_FIELD, tokenKeyOrPasswordHash(change)],
     [RANGE_START_FIELD, range?.start ?? ""],
     [RANGE_END_FIELD, range?.end ?? ""],
     [IS_UNBOUNDED_FIELD, Number(range?.end === null)],
@@ -79,7 +79,7 @@ export function decodeAuthChange(cursor: MessageCursor): AuthChange {
     if (tag === integerTag(KIND_FIELD)) kindAt = cursor.integer();
     else if (tag === bytesTag(USER_FIELD)) user = cursor.byteString();
     else if (tag === bytesTag(ROLE_FIELD)) role = cursor.byteString();
-    else if (tag === bytesTag(SECRET_FIELD)) secret = cursor.byteString();
+    else if (tag === bytesTag(KEY_OR_HASH_FIELD)) secret = cursor.byteString();
     else if (tag === bytesTag(RANGE_START_FIELD)) start = cursor.byteString();
     else if (tag === bytesTag(RANGE_END_FIELD)) end = cursor.byteString();
     else if (tag === integerTag(IS_UNBOUNDED_FIELD)) hasNoEnd = cursor.integer() !== 0;

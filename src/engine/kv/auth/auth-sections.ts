@@ -11,7 +11,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { ROOT } from "../log-rules.ts";
 import { AuthState, type User } from "./auth-state.ts";
-import { ACCESS_TYPES, byRange, type Permission } from "./permission.ts";
+import { ACCESS_TYPES, comparePermissionRanges, type Permission } from "./permission.ts";
 import { isCount } from "../state/sections.ts";
 
 export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;
@@ -122,7 +122,7 @@ export class AuthLoader {
     if (typeof start !== "string" || (typeof end !== "string" && end !== null)) return false;
     const permission = { range: { start, end }, access };
     const last = permissions.at(-1);
-    if (last !== undefined && byRange(last, permission) >= 0) return false;
+    if (last !== undefined && comparePermissionRanges(last, permission) >= 0) return false;
     permissions.push(permission);
     return true;
   }

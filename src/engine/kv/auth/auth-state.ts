@@ -3,7 +3,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ROOT } from "../log-rules.ts";
 import type { AuthChange } from "./auth-change.ts";
-import { byRange, PermittedKeys, type Permission } from "./permission.ts";
+import { comparePermissionRanges, PermittedKeys, type Permission } from "./permission.ts";
 
 export interface User {
   /** The hash of the password, or null if the user cannot log in with a password. */
@@ -36,7 +36,7 @@ interface AuthContent {
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
 }
 
-interface Rights {
+interface EffectivePermissions {
   readonly isRoot: boolean;
   readonly read: PermittedKeys;
   readonly write: PermittedKeys;
@@ -58,7 +58,7 @@ export class AuthState implements AuthContent {
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
   /** A lazily filled cache of each user's merged permissions. */
-  readonly #rightsByUser = new Map<ByteString, Rights>();
+  readonly #rightsByUser = new Map<ByteString, EffectivePermissions>();
 
   constructor({ revision, tokenKey, users, roles }: AuthContent = INITIAL_CONTENT) {
     this.revision = revision;
@@ -107,7 +107,10 @@ export class AuthState implements AuthContent {
         const others = permissions.filter(({ range }) => !isSameRange(range, change.range));
         if (change.kind === "grantPermission") {
           const { range, access } = change;
-          return this.#withRole(change.role, [...others, { range, access }].toSorted(byRange));
+          return this.#withRole(
+            change.role,
+            [...others, { range, access }].toSorted(comparePermissionRanges),
+          );
         }
         const isMissing = others.length === permissions.length;
         return isMissing ? "permissionNotGranted" : this.#withRole(change.role, others);
@@ -180,7 +183,7 @@ export class AuthState implements AuthContent {
     return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
   }
 
-  #rightsOf(user: ByteString): Rights {
+  #rightsOf(user: ByteString): EffectivePermissions {
     let rights = this.#rightsByUser.get(user);
     if (rights === undefined) {
       const roles = this.users.get(user)?.roles ?? [];

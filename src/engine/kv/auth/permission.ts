@@ -21,7 +21,7 @@ export class PermittedKeys {
 
   constructor(permissions: readonly Permission[], access: "read" | "write") {
     const ranges: { start: ByteString; end: ByteString | null }[] = [];
-    for (const { range, access: granted } of permissions.toSorted(byRange)) {
+    for (const { range, access: granted } of permissions.toSorted(comparePermissionRanges)) {
       if (granted !== access && granted !== "readWrite") continue;
       const last = ranges.at(-1);
       if (last === undefined || isBefore(last.end, range.start)) ranges.push({ ...range });
@@ -45,7 +45,7 @@ function isBefore(end: ByteString | null, other: ByteString | null): boolean {
 }
 
 /** Orders permissions by the start of their ranges, then by the end. */
-export function byRange({ range: a }: Permission, { range: b }: Permission): number {
+export function comparePermissionRanges({ range: a }: Permission, { range: b }: Permission): number {
   if (a.start !== b.start) return a.start < b.start ? -1 : 1;
   return Number(isBefore(b.end, a.end)) - Number(isBefore(a.end, b.end));
 }

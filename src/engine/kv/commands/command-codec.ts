@@ -53,8 +53,13 @@ const TIME_FIELD_BYTES = 10;
 /** The values of the field `kind`. */
 const PUT_KIND = COMMAND_DECLARATIONS.put.number;
 const OPERATION_KIND = COMMAND_DECLARATIONS.operation.number;
-const CODECS = new Map(Object.values(COMMAND_DECLARATIONS).map(({ number, codec }) => [number, codec]));
-assert(CODECS.size === Object.keys(COMMAND_DECLARATIONS).length, "each kind of command has its own number");
+const CODEC_BY_KIND_NUMBER = new Map(
+  Object.values(COMMAND_DECLARATIONS).map(({ number, codec }) => [number, codec]),
+);
+assert(
+  CODEC_BY_KIND_NUMBER.size === Object.keys(COMMAND_DECLARATIONS).length,
+  "each kind of command has its own number",
+);
 
 /**
  * A command that was decoded for validation is cached until it is applied, but only within these limits. They are low
@@ -136,7 +141,7 @@ function readTime(cursor: MessageCursor): number {
   return timeMs;
 }
 
-let lastAuthor: ByteString = "";
+let lastDecodedAuthor: ByteString = "";
 
 /** Reads the author. Reuses the previous string if it is equal, which is common and cheaper than allocating. */
 function readAuthor(cursor: MessageCursor): ByteString {
@@ -144,10 +149,10 @@ function readAuthor(cursor: MessageCursor): ByteString {
   const { bytes, at } = cursor;
   cursor.advance(length);
   let same = 0;
-  if (length === lastAuthor.length)
-    while (same < length && bytes[at + same] === lastAuthor.charCodeAt(same)) same++;
-  if (same < length || length === 0) lastAuthor = bytes.toString("latin1", at, at + length);
-  return lastAuthor;
+  if (length === lastDecodedAuthor.length)
+    while (same < length && bytes[at + same] === lastDecodedAuthor.charCodeAt(same)) same++;
+  if (same < length || length === 0) lastDecodedAuthor = bytes.toString("latin1", at, at + length);
+  return lastDecodedAuthor;
 }
 
 /**
@@ -299,7 +304,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
 }
 
 function readWithCodec(bytes: Buffer, kind: number, shared: CommandIds & CommandStamp): Command {
-  const codec = CODECS.get(kind);
+  const codec = CODEC_BY_KIND_NUMBER.get(kind);
   if (typeof codec !== "object") throw invalid(`entry kind ${kind} is not known to this version`);
   return { ...codec.decode(bytes, shared), ...shared };
 }

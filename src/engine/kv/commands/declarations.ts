@@ -27,7 +27,7 @@ import {
   type RequiredPermission,
 } from "../auth/required-permissions.ts";
 import { singleKey } from "../key-range.ts";
-import { addsData, decodeStep, encodeStep } from "../standby/standby-step.ts";
+import { addsData, decodeStandbyStep, encodeStandbyStep } from "../standby/standby-step.ts";
 
 /** Describes one kind of command. All fields are required, so that a new command cannot skip a check by omission. */
 interface CommandDeclaration<C extends CommandContent> {
@@ -165,7 +165,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       decode: (entry) => ({
         kind: "grantLease",
         lease: decodeLease(entry),
-        ttlSeconds: findField(entry, integerTag(TTL_SECONDS_FIELD))?.integer() ?? 0,
+        ttlSeconds: findLastField(entry, integerTag(TTL_SECONDS_FIELD))?.integer() ?? 0,
       }),
     },
     minClusterVersion: () => FIRST_VERSION,
@@ -198,7 +198,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ revision }) => [[REVISION_FIELD, revision]],
       decode: (entry) => ({
         kind: "compact",
-        revision: findField(entry, integerTag(REVISION_FIELD))?.integer() ?? 0,
+        revision: findLastField(entry, integerTag(REVISION_FIELD))?.integer() ?? 0,
       }),
     },
     minClusterVersion: () => FIRST_VERSION,
@@ -215,7 +215,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ change }) => [[AUTH_CHANGE_FIELD, encodeAuthChange(change)]],
       decode: (entry) => {
-        const message = findField(entry, bytesTag(AUTH_CHANGE_FIELD))?.message();
+        const message = findLastField(entry, bytesTag(AUTH_CHANGE_FIELD))?.message();
         if (message === undefined) throw invalid("an entry has no change of users or roles");
         return { kind: "auth", change: decodeAuthChange(message) };
       },
@@ -234,7 +234,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ change }) => [[INFO_CHANGE_FIELD, JSON.stringify(change)]],
       decode: (entry) => {
-        const change = parseInfoChange(findField(entry, bytesTag(INFO_CHANGE_FIELD))?.byteString() ?? "");
+        const change = parseInfoChange(findLastField(entry, bytesTag(INFO_CHANGE_FIELD))?.byteString() ?? "");
         if (change === null) throw invalid("an entry has no change of a member or an alarm");
         return { kind: "clusterInfo", change };
       },
@@ -271,11 +271,11 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
   standby: {
     number: 11,
     codec: {
-      encode: ({ step }) => [[STANDBY_STEP_FIELD, encodeStep(step)]],
+      encode: ({ step }) => [[STANDBY_STEP_FIELD, encodeStandbyStep(step)]],
       decode: (entry) => {
-        const message = findField(entry, bytesTag(STANDBY_STEP_FIELD))?.message();
+        const message = findLastField(entry, bytesTag(STANDBY_STEP_FIELD))?.message();
         if (message === undefined) throw invalid("an entry has no step of a standby");
-        return { kind: "standby", step: decodeStep(message) };
+        return { kind: "standby", step: decodeStandbyStep(message) };
       },
     },
     minClusterVersion: () => STANDBY_VERSION,
@@ -295,7 +295,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         [FINGERPRINT_FIELD, fingerprint],
       ],
       decode: (entry, { request }) => {
-        const fingerprint = findField(entry, bytesTag(FINGERPRINT_FIELD))?.byteString() ?? "";
+        const fingerprint = findLastField(entry, bytesTag(FINGERPRINT_FIELD))?.byteString() ?? "";
         if (request !== null && !isFingerprint(fingerprint)) throw invalid("an entry has no fingerprint");
         return { kind: "baseWrites", writes: decodeBatch(entry), fingerprint };
       },
@@ -352,17 +352,17 @@ function repeatedField(entry: Buffer, tag: number): MessageCursor[] {
 }
 
 /** Returns a cursor at the last value of a field, which is the one that counts in protobuf. */
-function findField(entry: Buffer, tag: number): MessageCursor | undefined {
+function findLastField(entry: Buffer, tag: number): MessageCursor | undefined {
   return repeatedField(entry, tag).at(-1);
 }
 
 function decodeBatch(entry: Buffer): readonly Write[] {
-  const batch = findField(entry, bytesTag(BATCH_FIELD));
+  const batch = findLastField(entry, bytesTag(BATCH_FIELD));
   return batch === undefined ? [] : decodeWriteList(batch.view());
 }
 
 function decodeLease(entry: Buffer): LeaseId {
-  return findField(entry, integerTag(LEASE_FIELD))?.bigInteger() ?? NO_LEASE;
+  return findLastField(entry, integerTag(LEASE_FIELD))?.bigInteger() ?? NO_LEASE;
 }
 
 function savedTtlField({ id, grantIndex, remainingSeconds }: SavedTtl): Field {

@@ -66,7 +66,7 @@ function decodeWrite(bytes: Buffer): Write {
 }
 
 /** Returns the beginning of a message PutManyArgs, up to the end of its `count`-th write. Throws if it is malformed. */
-export function firstWrites(bytes: Buffer, count: number): Buffer {
+export function truncateEncodedWrites(bytes: Buffer, count: number): Buffer {
   const cursor = new MessageCursor(bytes);
   for (let found = 0; found < count;) {
     const tag = cursor.nextTag();

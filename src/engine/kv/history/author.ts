@@ -14,14 +14,14 @@ import type { StoredStamp } from "../store/stamp-block.ts";
 import type { Stamp } from "./history-types.ts";
 
 /** Longer user names are truncated, because the name is stored with each of the user's writes. */
-const MAX_USER_BYTES = 256;
+const MAX_USER_NAME_BYTES = 256;
 
 const AUTHOR_PATTERN = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;
 
 /** Formats the author for a client. `user` is empty if the client is not authenticated. */
 export function authorOfClient(address: string, user: ByteString): ByteString {
   if (user === "") return address;
-  return `${address} ${user.length > MAX_USER_BYTES ? `${user.slice(0, MAX_USER_BYTES)}...` : user}`;
+  return `${address} ${user.length > MAX_USER_NAME_BYTES ? `${user.slice(0, MAX_USER_NAME_BYTES)}...` : user}`;
 }
 
 /** Returns the author of the revision that a command makes. */

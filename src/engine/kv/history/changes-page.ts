@@ -11,13 +11,13 @@ import type { HistoryChange, ChangesPage, ChangesQuery, PastVersion } from "./hi
 import { THRESHOLDS } from "../store/tuning.ts";
 
 /** The keys and client addresses that the caller of a history query is permitted to see. */
-export interface Visibility {
+export interface HistoryVisibility {
   /** The key ranges that the reader may see, or null for all keys. */
   readonly ranges: readonly KeyRange[] | null;
   readonly showsClientAddresses: boolean;
 }
 
-export const FULL_VISIBILITY: Visibility = { ranges: null, showsClientAddresses: true };
+export const FULL_VISIBILITY: HistoryVisibility = { ranges: null, showsClientAddresses: true };
 
 const MAX_CHANGES_PER_PAGE = 4096;
 /** The size overhead of a change in a page, excluding its key, values and author. */
@@ -46,7 +46,7 @@ interface HistoryRange {
 export function* changesPage(
   store: StoreReader,
   query: ChangesQuery,
-  visibility: Visibility = FULL_VISIBILITY,
+  visibility: HistoryVisibility = FULL_VISIBILITY,
 ): Steps<ChangesPage> {
   const { revision, compactedRevision, history } = store;
   const span = remainingRangeOf(store, query);
@@ -201,7 +201,7 @@ function toHistoryChange(
   store: StoreReader,
   id: VersionId,
   { withValues = false, withPrevious = false }: ChangesQuery,
-  visibility: Visibility,
+  visibility: HistoryVisibility,
   compacted: Revision,
 ): HistoryChange {
   const current = store.version(id);

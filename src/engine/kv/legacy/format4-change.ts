@@ -24,7 +24,7 @@ const KIND_SAME_VALUE = 2;
 const HAS_LEASE_FLAG = 4;
 
 /** Unchanged values shorter than this are stored again, because looking them up would cost more than it saves. */
-const MIN_SHARED_VALUE_BYTES = 64;
+const MIN_DEDUPLICATED_VALUE_BYTES = 64;
 /**
  * Every 32nd version of a key stores its value even if unchanged. This limits how far a reader must search for an
  * omitted value.
@@ -80,7 +80,8 @@ function placeholderPreviousVersion(revision: Revision): PreviousVersion {
 function writePreviousVersion(former: PreviousVersion, change: KeyVersion): number {
   const { createRevision, modRevision, version, lease, value } = former;
   const revision = change.modRevision;
-  const maybeSame = value.length >= MIN_SHARED_VALUE_BYTES && former.valueChecksum === change.valueChecksum;
+  const maybeSame =
+    value.length >= MIN_DEDUPLICATED_VALUE_BYTES && former.valueChecksum === change.valueChecksum;
   const isSame = maybeSame && version % FULL_VALUE_INTERVAL !== 0 && value === change.value;
   if (!isSame) writeString(value);
   if (lease !== NO_LEASE) writer.bigInteger(lease);

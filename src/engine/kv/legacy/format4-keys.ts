@@ -10,7 +10,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
-import { isCount, isId, packSections } from "../state/sections.ts";
+import { isCount, isInt64String, packSections } from "../state/sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.ts";
@@ -40,16 +40,16 @@ export function* format4Sections(store: FrozenStore): Generator<string, void, un
   if (bytes > 0) yield section();
 }
 
-interface Version extends VersionNumbers {
+interface DecodedKeyVersion extends VersionNumbers {
   /** The value, which is empty for a deletion. */
   readonly value: ByteString;
 }
 
 /** Builds a store from the sections of a format 4 snapshot. Rejects malformed or inconsistent sections. */
-export class Format4Keys {
+export class Format4KeyLoader {
   readonly #revision: Revision;
   readonly #compactedRevision: Revision;
-  readonly #latestVersions = new Map<ByteString, Version>();
+  readonly #latestVersions = new Map<ByteString, DecodedKeyVersion>();
   readonly #changes: ChangeRecord[] = [];
   /** The keys that were created by their most recent change. */
   readonly #justCreatedKeys = new Set<ByteString>();
@@ -102,7 +102,7 @@ export class Format4Keys {
     const versions = this.#latestVersions;
     const historyStart = this.#changes[0]?.revision ?? this.#revision + 1;
     // Undo the changes from newest to oldest. That leaves each key as it was before the first change in the history.
-    const made: (readonly [key: ByteString, version: Version])[] = [];
+    const made: (readonly [key: ByteString, version: DecodedKeyVersion])[] = [];
     for (let change = this.#changes.pop(); change !== undefined; change = this.#changes.pop()) {
       const { key, revision, previousVersion } = change;
       const version = versions.get(key) ?? { ...TOMBSTONE_FIELDS, modRevision: revision };
@@ -133,5 +133,5 @@ const TOMBSTONE_FIELDS = { value: "", createRevision: 0, version: 0, lease: NO_L
 /** Parses a lease id. Returns null if it is malformed. */
 function parseLeaseField(value: unknown): LeaseId | null {
   if (value === 0) return NO_LEASE;
-  return isId(value) ? BigInt(value) : null;
+  return isInt64String(value) ? BigInt(value) : null;
 }

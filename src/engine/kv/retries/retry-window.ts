@@ -66,7 +66,7 @@ export class RetryWindow {
   }
 
   /** Returns whether the write is a duplicate, like `repeatsRequest`, but does not record it. */
-  hasRequest(write: Command): boolean {
+  isDuplicateRequest(write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
     const name = formatRequestId(request);

@@ -3,8 +3,8 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 
-export const DEFAULT_CHILDREN = 100;
-export const MAX_CHILDREN = 1000;
+export const DEFAULT_LISTED_CHILDREN = 100;
+export const MAX_LISTED_CHILDREN = 1000;
 
 export interface Size {
   readonly keys: number;

@@ -15,7 +15,7 @@ import type { StoreReader } from "../store/store-reader.ts";
 import type { VersionNumbers } from "../store/writing/store-writer.ts";
 import { decodeStepItems, type LeaseItem, type VersionItem } from "./items.ts";
 import type { Standby, StandbyStep, StepRefusal } from "./standby-step.ts";
-import { withSourceUsers, parseUsers } from "./users.ts";
+import { withSourceUsers, parseAuthStateJson } from "./users.ts";
 
 interface StateAfterStep {
   readonly store: RevisionStore;
@@ -45,7 +45,7 @@ export function* applyStandbyStep(
   if (standby?.agent === agent && sequence <= standby.sequence) return { ...context, standby };
   const refusal = findRefusalReason(context, step);
   if (refusal !== null) return refusal;
-  const users = step.users === "" ? auth : parseUsers(step.users);
+  const users = step.users === "" ? auth : parseAuthStateJson(step.users);
   const store = users === null ? null : yield* applyToStore(context, step);
   if (users === null || store === null) return "misfit";
   const loads = (standby?.loads ?? 0) + Number(action === "load");

@@ -42,7 +42,11 @@ export class StagedParts {
 
   /** Stages the next part. `bytes` is not copied, so the caller must not modify it. */
   add(bytes: Buffer): void {
-    this.#tables.segments.append(this.#newRow(this.count), { bytes, start: 0, length: bytes.length }, true);
+    this.#tables.segments.append(
+      this.#allocatePartRecord(this.count),
+      { bytes, start: 0, length: bytes.length },
+      true,
+    );
   }
 
   /** Reads a staged part, or returns null if it does not exist. Throws DamagedValue if the stored bytes are corrupt. */
@@ -77,10 +81,10 @@ export class StagedParts {
   restoreRecord(version: number): VersionId | null {
     return this.#versionIdsByPart.has(version - FIRST_PART_VERSION)
       ? null
-      : this.#newRow(version - FIRST_PART_VERSION);
+      : this.#allocatePartRecord(version - FIRST_PART_VERSION);
   }
 
-  #newRow(number: number): VersionId {
+  #allocatePartRecord(number: number): VersionId {
     const { keys, versions } = this.#tables;
     const id = versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), 1, FIRST_PART_VERSION + number);
     this.#versionIdsByPart.set(number, id);

@@ -65,7 +65,7 @@ export interface StandbyStep extends Pick<Standby, "agent" | "sequence" | "notes
 export type StepRefusal = "notEmpty" | "superseded" | "misfit";
 
 /** A step without data, which only updates the standby's notes (its stored progress). */
-export const EMPTY_STEP: StandbyStep = {
+export const EMPTY_STANDBY_STEP: StandbyStep = {
   action: "apply",
   agent: 0,
   sequence: 0,
@@ -96,7 +96,7 @@ export function addsData({ items, parts }: StandbyStep): boolean {
   return items.length > 0 || parts > 0;
 }
 
-export function encodeStep(step: StandbyStep): Buffer {
+export function encodeStandbyStep(step: StandbyStep): Buffer {
   return encodeMessage([
     [ACTION_FIELD, ACTIONS.indexOf(step.action)],
     [ITEMS_FIELD, step.items],
@@ -110,8 +110,8 @@ export function encodeStep(step: StandbyStep): Buffer {
  * Decodes a step. Throws RaftKvError "invalidArgument" if it is malformed. Its items and users are validated later,
  * when it is applied.
  */
-export function decodeStep(cursor: MessageCursor): StandbyStep {
-  const step = { ...EMPTY_STEP };
+export function decodeStandbyStep(cursor: MessageCursor): StandbyStep {
+  const step = { ...EMPTY_STANDBY_STEP };
   let action: StandbyStep["action"] | undefined = ACTIONS[0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const count = INTEGER_FIELDS.find((_, at) => tag === integerTag(FIRST_INTEGER_FIELD + at));

@@ -4,12 +4,12 @@ import { AUTH_SECTIONS, authSectionItems, AuthLoader } from "../auth/auth-sectio
 import { AuthState } from "../auth/auth-state.ts";
 
 /** Encodes users and roles as a JSON array. Each element holds the content of one snapshot section in AUTH_SECTIONS. */
-export function encodeUsersJson(auth: AuthState): ByteString {
+export function encodeAuthStateJson(auth: AuthState): ByteString {
   return JSON.stringify(authSectionItems(auth).map(([, items]) => items.flat()));
 }
 
-/** Parses the output of `encodeUsersJson`. Returns null if it is malformed. */
-export function parseUsers(text: ByteString): AuthState | null {
+/** Parses the output of `encodeAuthStateJson`. Returns null if it is malformed. */
+export function parseAuthStateJson(text: ByteString): AuthState | null {
   const loader = new AuthLoader();
   try {
     const sections: unknown[][] = JSON.parse(text);

@@ -3,8 +3,8 @@ import { ClusterInfo, parseInfoChange } from "../cluster-info.ts";
 import { SEGMENTS_VERSION } from "../cluster-version.ts";
 import type { CommandRefusal } from "../commands/command.ts";
 import type { Revision } from "../key-version.ts";
-import { Format4Keys } from "../legacy/format4-keys.ts";
-import { isCount, isId, isIdPair, restoreStamps } from "./sections.ts";
+import { Format4KeyLoader } from "../legacy/format4-keys.ts";
+import { isCount, isInt64String, isIdPair, restoreStamps } from "./sections.ts";
 import type { SegmentList } from "../store/segment-loader.ts";
 import { RECORD_HEAD_BYTES, type SegmentInfo } from "../store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
@@ -39,13 +39,13 @@ type SectionKind = (typeof SECTION_KINDS)[number];
 export class KvStateLoader {
   readonly #appliedIndex: number;
   readonly #store = new RevisionStore();
-  readonly #auth = new AuthLoader();
+  readonly #authLoader = new AuthLoader();
   #clusterInfo = new ClusterInfo();
   #lineage = NO_LINEAGE;
   #revision: Revision = 0;
   #compactedRevision: Revision = 0;
   /** Collects the keys of a format 4 snapshot. Null before the "revisions" section, and if the keys are in segments. */
-  #keys: Format4Keys | null = null;
+  #format4KeyLoader: Format4KeyLoader | null = null;
   #segmentList: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
   /** The retry window is null until the first section gives its capacity. */
   #retries: RetryWindow | null = null;
@@ -86,9 +86,9 @@ export class KvStateLoader {
   finish(): KvState | null {
     if (this.#retries === null || this.#revision === 0) return null;
     if (this.#segmentList !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
-    if (this.#keys?.finish(this.#store) === false) return null;
-    if (this.#keys !== null && this.#lacksChangeAtCompactedRevision()) return null;
-    const auth = this.#auth.finish();
+    if (this.#format4KeyLoader?.finish(this.#store) === false) return null;
+    if (this.#format4KeyLoader !== null && this.#lacksChangeAtCompactedRevision()) return null;
+    const auth = this.#authLoader.finish();
     if (auth === null) return null;
     this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
     return {
@@ -112,28 +112,29 @@ export class KvStateLoader {
         if (values.length !== 2 || this.#revision !== 0 || !isCount(revision) || revision === 0) return false;
         if (!isCount(compacted) || compacted > revision) return false;
         [this.#revision, this.#compactedRevision] = [revision, compacted];
-        this.#keys = new Format4Keys(revision, compacted);
+        this.#format4KeyLoader = new Format4KeyLoader(revision, compacted);
         return true;
       }
       case "leases":
         return groupsOf(2, values).every(([id, ttlSeconds]) => {
-          return isId(id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds);
+          return isInt64String(id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds);
         });
       case "leaseTimes":
         return groupsOf(3, values).every(([id, grantIndex, remainingSeconds]) => {
-          if (!isId(id) || !isCount(grantIndex) || !isCount(remainingSeconds)) return false;
+          if (!isInt64String(id) || !isCount(grantIndex) || !isCount(remainingSeconds)) return false;
           return this.#store.leases.restore({ id: BigInt(id), grantIndex, remainingSeconds });
         });
       case "stamps":
         return restoreStamps(this.#store.stamps, values);
       case "keys":
-        return this.#keys?.addKeys(values) === true;
+        return this.#format4KeyLoader?.addKeys(values) === true;
       case "changes":
-        return this.#keys?.addChanges(values) === true;
+        return this.#format4KeyLoader?.addChanges(values) === true;
       case "history": {
         const [historyStart] = values;
-        if (this.#keys === null || !isCount(historyStart) || historyStart > this.#revision + 1) return false;
-        [this.#keys, this.#segmentList] = [null, { historyStart, segments: [] }];
+        if (this.#format4KeyLoader === null || !isCount(historyStart) || historyStart > this.#revision + 1)
+          return false;
+        [this.#format4KeyLoader, this.#segmentList] = [null, { historyStart, segments: [] }];
         return true;
       }
       case "segments":
@@ -157,7 +158,7 @@ export class KvStateLoader {
         });
       case "sessions":
         return groupsOf(3, values).every(([id, pending, forgotten]) => {
-          if (!isId(id) || !isCount(pending) || !isCount(forgotten)) return false;
+          if (!isInt64String(id) || !isCount(pending) || !isCount(forgotten)) return false;
           return retries.sessions.restoreSession(Number(id), {
             lowestPendingCall: pending,
             highestEvictedCall: forgotten,
@@ -173,7 +174,7 @@ export class KvStateLoader {
         this.#lineage = (values.every(isCount) ? decodeLineageFields(values) : null) ?? NO_LINEAGE;
         return this.#lineage !== NO_LINEAGE;
       default:
-        return this.#auth.add(kind, values);
+        return this.#authLoader.add(kind, values);
     }
   }
 

@@ -43,7 +43,7 @@ export interface Lineage {
 export const NO_LINEAGE: Lineage = { checksum: 0, samples: [], samplesNextEntry: true };
 
 /** Returns the running checksum after an entry. It is never 0. */
-export function checksumAfter(checksum: number, { index, term, payload }: ChecksummedEntry): number {
+export function lineageChecksumAfter(checksum: number, { index, term, payload }: ChecksummedEntry): number {
   if (payload.kind === "command") return crc32(payload.command, checksum) || 1;
   const ids = payload.kind === "configuration" ? payload.configuration.map(({ id }) => id) : [];
   return crc32(`${index} ${term} ${ids.join()}`, checksum) || 1;
@@ -92,7 +92,7 @@ export class LineageRecorder {
     const isCommand = entry.payload.kind === "command";
     // The lineage starts at the first command, because unrelated clusters begin with the same no-op.
     if (!isCommand && this.#checksum === 0) return;
-    this.#checksum = checksumAfter(this.#checksum, entry);
+    this.#checksum = lineageChecksumAfter(this.#checksum, entry);
     if (isCommand && !this.#samplesNextEntry) return;
     this.#samplesNextEntry = !isCommand;
     const waypoint = { index: entry.index, checksum: this.#checksum };

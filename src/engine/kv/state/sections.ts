@@ -78,7 +78,7 @@ const INT64_PATTERN = "(?:0|-?[1-9][0-9]{0,18})";
 const ID_REGEX = new RegExp(`^${INT64_PATTERN}$`);
 const ID_PAIR_REGEX = new RegExp(`^${INT64_PATTERN}/${INT64_PATTERN}$`);
 
-export function isId(value: unknown): value is string {
+export function isInt64String(value: unknown): value is string {
   return typeof value === "string" && ID_REGEX.test(value);
 }
 

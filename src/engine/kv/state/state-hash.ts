@@ -23,7 +23,7 @@ type HashedParts = Omit<StateParts, "retryCapacity">;
 type HashItem = readonly [fields: readonly unknown[] | null];
 
 /** Hashes a frozen state, while the state machine continues. */
-export class StateHash {
+export class IncrementalStateHash {
   readonly #store: FrozenStore;
   readonly #items: Iterator<HashItem, void>;
   readonly #hash = createHash("sha256");

@@ -57,7 +57,7 @@ export class ReadAhead {
     const number = handle * SEGMENT_ADDRESS_SPACE + offset - start;
     let block = this.#blocks.get(number) ?? null;
     if (block === null || start + length > block.length) {
-      if (!this.#hasMissedBefore(number)) return false;
+      if (!this.#checkAndRecordMiss(number)) return false;
       block = this.#load(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
     } else block.wasRecentlyHit = true;
@@ -70,7 +70,7 @@ export class ReadAhead {
     return true;
   }
 
-  #hasMissedBefore(number: number): boolean {
+  #checkAndRecordMiss(number: number): boolean {
     if (this.#misses.includes(number)) return true;
     this.#misses[this.#nextMissSlot] = number;
     this.#nextMissSlot = (this.#nextMissSlot + 1) % MAX_RECENT_MISSES;

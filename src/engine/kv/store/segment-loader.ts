@@ -1,5 +1,5 @@
 import type { Revision } from "../key-version.ts";
-import type { UnsortedKeys } from "./index/unsorted-keys.ts";
+import type { KeyIndexBuilder } from "./index/unsorted-keys.ts";
 import type { RevisionStore } from "./revision-store.ts";
 import { isStampRecord } from "./stamps.ts";
 import {
@@ -31,7 +31,7 @@ export class SegmentLoader {
   readonly #info: SegmentInfo;
   readonly #historyStart: Revision;
   readonly #segmentHandle: number;
-  readonly #unsortedKeys: UnsortedKeys | null;
+  readonly #unsortedKeys: KeyIndexBuilder | null;
   #valueOffset = 0;
 
   /** If `unsorted` is given, keys are collected there instead of being inserted into the index. */
@@ -39,7 +39,7 @@ export class SegmentLoader {
     store: RevisionStore,
     info: SegmentInfo,
     historyStart: Revision,
-    unsorted: UnsortedKeys | null = null,
+    unsorted: KeyIndexBuilder | null = null,
   ) {
     this.#unsortedKeys = unsorted;
     this.#store = store;

@@ -200,7 +200,7 @@ export class Stamps {
   restoreRecord(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
     const held = this.#blockRefAt(start);
-    return held.id === NO_VERSION ? (held.id = this.#newRow(start)) : null;
+    return held.id === NO_VERSION ? (held.id = this.#allocateBlockRecord(start)) : null;
   }
 
   /**
@@ -222,7 +222,7 @@ export class Stamps {
   #storeBlock(start: Revision, bytes: Buffer): void {
     const held = this.#blockRefs.get(start);
     if (held?.id !== NO_VERSION) return;
-    held.id = this.#newRow(start);
+    held.id = this.#allocateBlockRecord(start);
     this.#tables.segments.append(held.id, { bytes, start: 0, length: bytes.length }, false);
   }
 
@@ -238,7 +238,7 @@ export class Stamps {
     return held;
   }
 
-  #newRow(start: Revision): VersionId {
+  #allocateBlockRecord(start: Revision): VersionId {
     const { keys, versions } = this.#tables;
     return versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), start + REVISIONS_PER_BLOCK - 1, 1);
   }

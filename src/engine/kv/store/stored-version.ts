@@ -55,7 +55,7 @@ export class StoredVersion implements KeyVersion {
   }
 
   get value(): ByteString | null {
-    return this.version === 0 ? null : textOfValue(this, false);
+    return this.version === 0 ? null : readValueAsString(this, false);
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {
@@ -77,7 +77,7 @@ export function readValueOf(
 }
 
 /** Returns the value of a live version as a string. `isAlone` disables read-ahead. */
-export function textOfValue(version: KeyVersion, isAlone: boolean): ByteString {
+export function readValueAsString(version: KeyVersion, isAlone: boolean): ByteString {
   return readIntoScratch(version, isAlone).toString("latin1", 0, version.valueLength);
 }
 

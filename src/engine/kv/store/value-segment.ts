@@ -46,7 +46,12 @@ export function writeRecordHead(bytes: Buffer, at: number, head: KeyRecordHeader
   bytes.writeUInt32LE(head.keyLength, at + 40);
 }
 
-export function writeDeletionHead(bytes: Buffer, at: number, modRevision: Revision, keyLength: number): void {
+export function writeTombstoneHeader(
+  bytes: Buffer,
+  at: number,
+  modRevision: Revision,
+  keyLength: number,
+): void {
   bytes.writeDoubleLE(modRevision, at);
   for (let zeros = at + 8; zeros < at + 40; zeros += 8) bytes.writeDoubleLE(0, zeros);
   bytes.writeUInt32LE(keyLength, at + 40);

@@ -90,7 +90,7 @@ export function resultBytes(result: OperationResult, maxBytes: number): number {
   // list.
   if (list.length > maxBytes) return list.length;
   for (let at = 0; at < list.length && bytes <= maxBytes; at++)
-    bytes += versionBytes(list.view(at), list.includedFields);
+    bytes += keyValueFieldBytes(list.view(at), list.includedFields);
   return bytes;
 }
 
@@ -109,18 +109,24 @@ export function versionListsIn(result: OperationResult): readonly VersionList[] 
 /** Writes versions as a repeated KeyValue field. Starts with the last one, because MessageWriter writes backwards. */
 function writeVersions(out: MessageWriter, field: number, versions: VersionList, isAlone: boolean): void {
   for (let at = versions.length - 1; at >= 0; at--)
-    writeVersion(out, field, versions.view(at), versions.includedFields, isAlone && versions.length === 1);
+    writeKeyValueField(
+      out,
+      field,
+      versions.view(at),
+      versions.includedFields,
+      isAlone && versions.length === 1,
+    );
 }
 
 /** Encodes a version as an etcd KeyValue in the protobuf field `field`. */
-export function encodeVersion(field: number, version: LiveVersion): Buffer {
+export function encodeKeyValueField(field: number, version: LiveVersion): Buffer {
   writer.clear();
-  writeVersion(writer, field, version);
+  writeKeyValueField(writer, field, version);
   return writer.toBuffer(0);
 }
 
 /** Writes a version as an etcd KeyValue in the protobuf field `field`. */
-export function writeVersion(
+export function writeKeyValueField(
   out: MessageWriter,
   field: number,
   version: EncodableVersion,
@@ -154,8 +160,8 @@ export function writeKeyValue(
   else out.rangeField(KEY_VALUE.key, key);
 }
 
-/** Returns how many bytes `writeVersion` writes. Assumes a field number up to 15, whose tag takes one byte. */
-export function versionBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
+/** Returns how many bytes `writeKeyValueField` writes. Assumes a field number up to 15, whose tag takes one byte. */
+export function keyValueFieldBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
   return fieldBytes(keyValueBytes(version, shown));
 }
 
@@ -167,7 +173,7 @@ export function keyValueBytes(version: EncodableVersion, shown: IncludedFields =
     (shown !== "all" || valueLength === 0 ? 0 : fieldBytes(valueLength));
   const numbers =
     varintFieldBytes(createRevision) + varintFieldBytes(modRevision) + varintFieldBytes(version.version);
-  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : leaseBytes(lease));
+  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : leaseFieldBytes(lease));
 }
 
 /** Returns the encoded size of a length-delimited protobuf field with `byteLength` bytes of content. */
@@ -184,7 +190,7 @@ function varintFieldBytes(value: number): number {
   return bytes;
 }
 
-function leaseBytes(lease: LeaseId): number {
+function leaseFieldBytes(lease: LeaseId): number {
   // Compare as bigints, because Number() could round an id up across a varint size boundary.
   if (lease >= 0x100_0000_0000_0000n) return 10;
   return lease >= 0x2_0000_0000_0000n ? 9 : varintFieldBytes(Number(lease));

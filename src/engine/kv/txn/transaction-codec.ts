@@ -40,7 +40,7 @@ const FIRST_OPERAND_FIELD = COMPARE.version;
 const UNBOUNDED_RANGE_END = "\0";
 
 /** Values longer than this stay views of the request, instead of being copied into a string. */
-const MAX_STRING_BYTES = 64;
+const MAX_COPIED_VALUE_BYTES = 64;
 
 const writer = new MessageWriter();
 
@@ -149,7 +149,9 @@ function readValue(cursor: MessageCursor): ByteString | ByteRange {
   const length = cursor.integer();
   const { bytes, at: start } = cursor;
   cursor.advance(length);
-  return length > MAX_STRING_BYTES ? { bytes, start, length } : bytes.toString("latin1", start, cursor.at);
+  return length > MAX_COPIED_VALUE_BYTES
+    ? { bytes, start, length }
+    : bytes.toString("latin1", start, cursor.at);
 }
 
 /** Decodes a DeleteRangeRequest. */

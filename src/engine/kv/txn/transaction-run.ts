@@ -83,7 +83,7 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
     maxResultKeys === null
       ? exceedsLegacyResultLimit(store, operations)
       : maxResultKeys < Infinity &&
-        operations.some(returnsRange) &&
+        operations.some(mayReturnManyKeys) &&
         (yield* countResultKeys(run, operations)) > maxResultKeys;
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
   if (operations.length > 1) store.counts.transactions += 1;
@@ -117,7 +117,7 @@ function* chooseBranch(run: TxnContext, { compare, success, failure }: TxnOperat
       succeeded =
         comparison.field === "value"
           ? yield* matchesValue(run, version, comparison)
-          : matches(version, comparison);
+          : comparisonHolds(version, comparison);
       if (run.pace.spend(comparisonCost(version, comparison))) yield;
     }
     if (!succeeded) break;
@@ -137,13 +137,13 @@ function* matchesWholeRange(run: TxnContext, comparison: TxnComparison): Steps<b
       const isMatch =
         comparison.field === "value"
           ? yield* matchesValue(run, version, comparison)
-          : matches(version, comparison);
+          : comparisonHolds(version, comparison);
       if (!isMatch) return false;
     }
     isEmpty &&= version === null;
     if (pace.spend(comparisonCost(version, comparison))) yield;
   }
-  return !isEmpty || matches(null, comparison);
+  return !isEmpty || comparisonHolds(null, comparison);
 }
 
 /**
@@ -158,7 +158,7 @@ function* matchesValue(
   const { relation, operand } = comparison;
   for (;;) {
     try {
-      return matches(version, comparison);
+      return comparisonHolds(version, comparison);
     } catch (error) {
       const isLost = error instanceof DamagedValue && error.hasNoCopy;
       if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
@@ -189,7 +189,7 @@ function comparisonCost(version: LiveVersion | null, { field }: TxnComparison): 
   return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_WORK_UNIT : 1;
 }
 
-function matches(version: LiveVersion | null, { field, relation, operand }: TxnComparison): boolean {
+function comparisonHolds(version: LiveVersion | null, { field, relation, operand }: TxnComparison): boolean {
   if (version === null && field === "value") return false;
   if (version === null || field !== "value")
     return satisfiesRelation(
@@ -242,7 +242,7 @@ function findRefusalReason(
   return (value === null || lease === null) && store.get(key) === null ? "keyNotFound" : null;
 }
 
-function returnsRange(operation: SingleOperation): boolean {
+function mayReturnManyKeys(operation: SingleOperation): boolean {
   if (operation.kind === "put" || onlyKeyOf(operation.range) !== null) return false;
   return operation.kind === "range" ? !operation.countOnly : operation.wantsFormer;
 }
@@ -257,7 +257,7 @@ function* countResultKeys(
 ): Steps<number> {
   let sum = 0;
   for (const operation of operations) {
-    if (operation.kind === "put" || !returnsRange(operation)) continue;
+    if (operation.kind === "put" || !mayReturnManyKeys(operation)) continue;
     const isRange = operation.kind === "range";
     const at = isRange && operation.revision > 0 ? operation.revision : Math.min(revision, store.revision);
     const count = yield* store.countAt(operation.range, at, pace);
@@ -298,7 +298,7 @@ function* executeBranch(
         former: new VersionList(store, former),
       });
     } else if (operation.sortBy === "value" && writer !== undefined)
-      results.push(yield* sortedByValue(run, operation));
+      results.push(yield* readSortedByValue(run, operation));
     else {
       const present = writer?.pendingRevision ?? revision;
       results.push(
@@ -333,7 +333,7 @@ function requireWriter({ writer }: TxnContext): StoreWriter {
   return defined(writer, "only an entry of the log changes the store");
 }
 
-function* sortedByValue(run: TxnContext, operation: RangeOperation): Steps<OperationResult> {
+function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<OperationResult> {
   for (;;) {
     try {
       return yield* readRange(run.store, operation, requireWriter(run).pendingRevision, run.pace);

@@ -15,7 +15,7 @@ import type { Transport } from "../transport.ts";
 
 const LEADER_PROBE_INTERVAL_MS = 1000;
 /** The delay before a failed call to the leader is retried. */
-const RETRY_MS = 200;
+const PROBE_RETRY_DELAY_MS = 200;
 /**
  * A follower reports its leader as unreachable when its probes have gone unanswered for this long. This exceeds a
  * probe's timeout, so a single lost probe does not trigger the report.
@@ -93,7 +93,7 @@ export class FollowerReport {
     calls.unansweredSinceMs = Math.min(calls.unansweredSinceMs, this.#nowMs);
     this.#transport.send(leaderId, request, (reply) => {
       const isAnswered = reply?.kind === "readIndexReply" ? reply.readIndex !== null : reply !== null;
-      calls.nextProbeAtMs = this.#nowMs + (isAnswered ? LEADER_PROBE_INTERVAL_MS : RETRY_MS);
+      calls.nextProbeAtMs = this.#nowMs + (isAnswered ? LEADER_PROBE_INTERVAL_MS : PROBE_RETRY_DELAY_MS);
       if (isAnswered) calls.unansweredSinceMs = Infinity;
     });
   }

@@ -24,7 +24,7 @@ import type { PeerReply, PeerRequest, SnapshotChunk } from "../peer-message.ts";
 import type { CommandOutcome } from "../pending-proposals.ts";
 import type { Transport } from "../transport.ts";
 import { alarmMemberId } from "./corruption-alarms.ts";
-import { haveLogsDiverged, conflictsWithLeaderLog, HistoryReader } from "./log-history.ts";
+import { haveLogsDiverged, conflictsWithLeaderLog, LogSummaryReader } from "./log-history.ts";
 
 /** A peer counts as having a diverged log for this long after its last message that showed the divergence. */
 const CONFLICT_EXPIRY_MS = 10_000;
@@ -39,7 +39,7 @@ export class HistoryGuard {
   readonly transport: Transport;
   readonly #node: NodeContext;
   readonly #execute: (command: Command) => Promise<CommandOutcome>;
-  readonly #logSummaryReader: HistoryReader;
+  readonly #logSummaryReader: LogSummaryReader;
   /**
    * A unique id of this process. The member id and term do not identify a leader, because after a disk rollback the
    * same member can lead the same term again with a different log.
@@ -56,7 +56,7 @@ export class HistoryGuard {
     const { transport } = node;
     this.#node = node;
     this.#execute = execute;
-    this.#logSummaryReader = new HistoryReader(node);
+    this.#logSummaryReader = new LogSummaryReader(node);
     this.#runId = node.runId ?? 0;
     this.transport = {
       send: (to, request, settle) => this.#send(to, request, settle),

@@ -37,12 +37,15 @@ interface ReplicationStall {
   readonly stalledForMs: number;
 }
 
-type Parts = Pick<NodeContext, "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake">;
+type LeaderFitnessDependencies = Pick<
+  NodeContext,
+  "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake"
+>;
 
 export class LeaderFitness {
   /** The health information that this server sends to its leader while it is a follower. */
   readonly report: FollowerReport;
-  readonly #parts: Parts;
+  readonly #dependencies: LeaderFitnessDependencies;
   readonly #stallTimeoutMs: number;
   /** The latest reply of each follower to a heartbeat. */
   readonly #lastHeartbeatReplies = new Map<MemberId, AppendEntriesReply>();
@@ -54,9 +57,9 @@ export class LeaderFitness {
   /** The remaining cooldown before this member may give up leadership again. */
   #resignCooldownMs = 0;
 
-  constructor(parts: Parts) {
+  constructor(parts: LeaderFitnessDependencies) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.#stallTimeoutMs = Math.max(STALL_TIMEOUT_MS, electionTimeoutMs);
     this.report = new FollowerReport(parts.transport, electionTimeoutMs);
   }
@@ -66,14 +69,14 @@ export class LeaderFitness {
   }
 
   tick(): void {
-    this.#sinceLastCheckMs += this.#parts.tickMs;
+    this.#sinceLastCheckMs += this.#dependencies.tickMs;
     if (this.#sinceLastCheckMs < CHECK_EVERY_MS) return;
-    this.#check(this.#parts.raft.status(), this.#sinceLastCheckMs);
+    this.#check(this.#dependencies.raft.status(), this.#sinceLastCheckMs);
     this.#sinceLastCheckMs = 0;
   }
 
   #check(status: RaftStatus, elapsedMs: number): void {
-    const { raft, onEvent, wake } = this.#parts;
+    const { raft, onEvent, wake } = this.#dependencies;
     this.report.update(status, elapsedMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
@@ -108,14 +111,14 @@ export class LeaderFitness {
     const waits = new Map<MemberId, ReplicationStall>();
     let cutOff = 0;
     let starved = 0;
-    for (const { id, matchIndex } of this.#parts.raft.successors) {
+    for (const { id, matchIndex } of this.#dependencies.raft.successors) {
       const reply = this.#lastHeartbeatReplies.get(id);
       if (reply?.term !== this.#term) continue;
       if (reply.cannotCallLeader === true) cutOff += 1;
       if (matchIndex === lastLogIndex || reply.isWritingSlowly === true) continue;
       const before = this.#stallsByFollower.get(id);
       const waitedMs = before?.matchIndex === matchIndex ? before.stalledForMs + elapsedMs : 0;
-      const ms = Math.min(waitedMs, this.#parts.transport.sinceProgressMs?.(id) ?? Infinity);
+      const ms = Math.min(waitedMs, this.#dependencies.transport.sinceProgressMs?.(id) ?? Infinity);
       waits.set(id, { matchIndex, stalledForMs: ms });
       if (ms >= this.#stallTimeoutMs) starved += 1;
     }

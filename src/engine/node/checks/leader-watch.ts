@@ -15,7 +15,7 @@ import type { NodeContext } from "../node-parts.ts";
 import type { ConnectionEnd, Transport } from "../transport.ts";
 
 /** The interval between attempts to reopen the idle connection to the leader, while its heartbeats still arrive. */
-const RETRY_MS = 1000;
+const RECONNECT_INTERVAL_MS = 1000;
 
 interface WatchedLeader {
   readonly id: MemberId;
@@ -26,7 +26,7 @@ interface WatchedLeader {
   disconnectedAtTick: number;
 }
 
-interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
+interface CrashDetectorDependencies extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
   readonly transport: Pick<Transport, "openIdleConnection" | "send">;
   /** Runs the ticks that the node has skipped while it was idle, and requests a turn. */
@@ -34,17 +34,17 @@ interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
 }
 
 export class LeaderWatch {
-  readonly #parts: Parts;
+  readonly #dependencies: CrashDetectorDependencies;
   #watchedLeader: WatchedLeader | null = null;
   #nowTick = 0;
 
-  constructor(parts: Parts) {
-    this.#parts = parts;
+  constructor(parts: CrashDetectorDependencies) {
+    this.#dependencies = parts;
   }
 
   tick(): void {
     this.#nowTick += 1;
-    const { id, leaderId, currentTerm: term } = this.#parts.raft.status();
+    const { id, leaderId, currentTerm: term } = this.#dependencies.raft.status();
     if (leaderId === id || this.#watchedLeader?.term !== term) this.stop();
     if (leaderId === null || leaderId === id) return;
     this.#watchedLeader ??= {
@@ -55,7 +55,8 @@ export class LeaderWatch {
       disconnectedAtTick: -Infinity,
     };
     const watched = this.#watchedLeader;
-    const isDue = (this.#nowTick - watched.connectedAtTick) * this.#parts.tickMs >= RETRY_MS;
+    const isDue =
+      (this.#nowTick - watched.connectedAtTick) * this.#dependencies.tickMs >= RECONNECT_INTERVAL_MS;
     if (watched.close === null && (isDue || this.#isLeaderCrashSuspected(watched))) this.#connect(watched);
   }
 
@@ -70,20 +71,20 @@ export class LeaderWatch {
    * leader can make this member follow it again, and the crash must then be reported again.
    */
   #isLeaderCrashSuspected({ disconnectedAtTick }: WatchedLeader): boolean {
-    const { raft, raftOptions } = this.#parts;
+    const { raft, raftOptions } = this.#dependencies;
     const overdueTicks = raftOptions.heartbeatTicks + 2;
     return this.#nowTick - disconnectedAtTick < overdueTicks || raft.leaderSilenceTicks >= overdueTicks;
   }
 
   #connect(watched: WatchedLeader): void {
     watched.connectedAtTick = this.#nowTick;
-    watched.close = this.#parts.transport.openIdleConnection(watched.id, (end) =>
+    watched.close = this.#dependencies.transport.openIdleConnection(watched.id, (end) =>
       this.#onConnectionEnd(watched, end),
     );
   }
 
   #onConnectionEnd(watched: WatchedLeader, end: ConnectionEnd): void {
-    this.#parts.catchUp();
+    this.#dependencies.catchUp();
     if (this.#watchedLeader !== watched) return;
     watched.close = null;
     if (end === "refused" && this.#isLeaderCrashSuspected(watched)) this.#reportLeaderGone(watched);
@@ -91,14 +92,14 @@ export class LeaderWatch {
     watched.disconnectedAtTick = this.#nowTick;
     // Reconnect at most once per tick, to avoid a busy loop if the leader closes every connection immediately.
     if (watched.connectedAtTick < this.#nowTick) this.#connect(watched);
-    this.#parts.transport.send(watched.id, { kind: "readIndex" }, (reply) => {
+    this.#dependencies.transport.send(watched.id, { kind: "readIndex" }, (reply) => {
       if (reply?.kind === "readIndexReply" && reply.readIndex === null) this.#reportLeaderGone(watched);
     });
   }
 
   #reportLeaderGone(watched: WatchedLeader): void {
     if (this.#watchedLeader !== watched) return;
-    this.#parts.raft.leaderGone(watched.id, watched.term);
-    this.#parts.wake();
+    this.#dependencies.raft.leaderGone(watched.id, watched.term);
+    this.#dependencies.wake();
   }
 }

@@ -6,13 +6,13 @@ import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { LogHistory, TermRun } from "../../raft/message.ts";
 import type { NodeContext } from "../node-parts.ts";
 
-const MAX_TERMS = 256;
+const MAX_TERMS_IN_SUMMARY = 256;
 
 /**
  * Builds the summary of this member's log that peers use to detect divergence. Its checksums cover both applied and
  * unapplied entries.
  */
-export class HistoryReader {
+export class LogSummaryReader {
   readonly #node: Pick<NodeContext, "raft" | "machine">;
   /** Caches the lineage (running checksum) over the unapplied entries, so that each entry is read only once. */
   #unappliedLineageCache: {
@@ -52,7 +52,7 @@ export class HistoryReader {
   #termRunsBetween(from: LogIndex, to: LogIndex): readonly TermRun[] {
     const { raft } = this.#node;
     const runs: TermRun[] = [];
-    for (let last = to; last >= from && runs.length < MAX_TERMS;) {
+    for (let last = to; last >= from && runs.length < MAX_TERMS_IN_SUMMARY;) {
       const term = raft.termAt(last) ?? 0;
       const first = binarySearchFirst(from, last, (index) => raft.termAt(index) === term);
       runs.push({ term, first, last });

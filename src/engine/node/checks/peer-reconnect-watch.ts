@@ -15,13 +15,13 @@ import type { Transport } from "../transport.ts";
  */
 const STARTUP_DELAY_MS = 150;
 
-interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
+interface ReconnectWatchDependencies extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "electionTimeoutMinTicks" | "heartbeatTicks">;
   readonly transport: Pick<Transport, "reachPeers">;
 }
 
 export class PeerReconnectWatch {
-  readonly #parts: Parts;
+  readonly #dependencies: ReconnectWatchDependencies;
   #term: Term;
   #hasVoted: boolean;
   /**
@@ -36,15 +36,15 @@ export class PeerReconnectWatch {
   #mayPreemptCandidate = true;
   #campaignDelayTicks: number;
 
-  constructor(parts: Parts) {
-    this.#parts = parts;
+  constructor(parts: ReconnectWatchDependencies) {
+    this.#dependencies = parts;
     this.#term = parts.raft.status().currentTerm;
     this.#hasVoted = parts.raft.status().votedFor !== null;
     this.#campaignDelayTicks = Math.floor(STARTUP_DELAY_MS / parts.tickMs);
   }
 
   tick(): void {
-    const { raft, raftOptions, transport, wake } = this.#parts;
+    const { raft, raftOptions, transport, wake } = this.#dependencies;
     const { leaderId, currentTerm, votedFor, configuration } = raft.status();
     if (currentTerm !== this.#term) this.#delayCampaignForNewTerm(currentTerm);
     if (votedFor !== null && !this.#hasVoted) {
@@ -80,7 +80,7 @@ export class PeerReconnectWatch {
   #delayCampaignForNewTerm(term: Term): void {
     this.#term = term;
     this.#hasVoted = false;
-    this.#campaignDelayTicks = 3 * this.#parts.raftOptions.heartbeatTicks;
+    this.#campaignDelayTicks = 3 * this.#dependencies.raftOptions.heartbeatTicks;
     this.#reachablePeerCount = this.#mayPreemptCandidate ? 0 : Infinity;
     this.#mayPreemptCandidate = false;
   }

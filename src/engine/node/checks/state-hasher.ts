@@ -1,4 +1,4 @@
-import type { StateHash } from "../../kv/state/state-hash.ts";
+import type { IncrementalStateHash } from "../../kv/state/state-hash.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, HashStateReply } from "../peer-message.ts";
@@ -13,13 +13,13 @@ export interface IndexedHash {
 
 interface HashWaiter {
   index: LogIndex;
-  hashInProgress: StateHash | null;
+  hashInProgress: IncrementalStateHash | null;
   readonly resolve: (hash: IndexedHash | null) => void;
 }
 
 interface HashJob {
   readonly request: HashState;
-  hashInProgress: StateHash | null;
+  hashInProgress: IncrementalStateHash | null;
   hash: string | null;
 }
 
@@ -120,7 +120,7 @@ export class StateHasher {
     waiter.resolve(hash);
   }
 
-  #scheduleHashStep(job: HashJob, hashing: StateHash): void {
+  #scheduleHashStep(job: HashJob, hashing: IncrementalStateHash): void {
     this.#node.clock.defer(() => {
       if (this.#job !== job) return;
       job.hash = hashing.step();

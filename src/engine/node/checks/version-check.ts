@@ -7,7 +7,7 @@
  * A follower asks the leader for the cluster version, because it might be unable to decode the entry or snapshot that
  * carries the version (rule V4). Asking once is enough: the version rises further only if this follower supports it.
  */
-import { SUPPORTED_VERSION, tooOldError } from "../../kv/cluster-version.ts";
+import { SUPPORTED_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
@@ -53,7 +53,7 @@ export class VersionCheck {
 
   /** Stops the node, and returns true, if this program does not support the cluster version. */
   stopIfUnsupported(version: number): boolean {
-    const error = tooOldError(version, this.#supportedVersion);
+    const error = programTooOldError(version, this.#supportedVersion);
     if (error !== null) this.#node.fail(error);
     return error !== null;
   }

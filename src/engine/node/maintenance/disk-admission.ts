@@ -22,9 +22,12 @@ import {
 /** A follower that has been silent for this many election timeouts does not count towards a majority. */
 const REPORT_EXPIRY_ELECTION_TIMEOUTS = 2;
 /** Kubernetes must write this key before it compacts, so that write is admitted periodically even on a full disk. */
-const KUBERNETES_COMPACTOR = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
+const KUBERNETES_COMPACTION_WRITE = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
 
-type Parts = Pick<NodeContext, "raft" | "machine" | "diskSpace" | "clock" | "tickMs" | "raftOptions">;
+type DiskAdmissionContext = Pick<
+  NodeContext,
+  "raft" | "machine" | "diskSpace" | "clock" | "tickMs" | "raftOptions"
+>;
 
 interface FreeSpaceReport {
   availableBytes: number;
@@ -32,7 +35,7 @@ interface FreeSpaceReport {
 }
 
 export class DiskAdmission {
-  readonly #node: Parts;
+  readonly #node: DiskAdmissionContext;
   readonly #transferLeadership: (to: MemberId) => void;
   readonly #freeSpaceReports = new Map<MemberId, FreeSpaceReport>();
   /** Whether any follower reports low disk space. */
@@ -55,7 +58,7 @@ export class DiskAdmission {
   #usedReserveBytes = 0;
   #nextKubernetesCompactAtMs = 0;
 
-  constructor(node: Parts, transfer: (to: MemberId) => void) {
+  constructor(node: DiskAdmissionContext, transfer: (to: MemberId) => void) {
     this.#node = node;
     this.#transferLeadership = transfer;
   }
@@ -120,7 +123,8 @@ export class DiskAdmission {
     const puts = possiblePuts(command);
     if (puts.length === 0 || bytes > SMALL_UPDATE_BYTES) return false;
     const isOfCompactor =
-      bytes <= KUBERNETES_COMPACTOR.maxBytes && puts.every(({ key }) => key === KUBERNETES_COMPACTOR.key);
+      bytes <= KUBERNETES_COMPACTION_WRITE.maxBytes &&
+      puts.every(({ key }) => key === KUBERNETES_COMPACTION_WRITE.key);
     const addsKeys = !isOfCompactor && puts.some(({ key }) => store.get(key) === null);
     if (addsKeys && bytes > SMALL_NEW_KEY_BYTES) return false;
     const shareBytes = smallWriteReserveBytes(store.segments.size);
@@ -133,7 +137,7 @@ export class DiskAdmission {
       return true;
     }
     if (!isOfCompactor || clock.nowMs() < this.#nextKubernetesCompactAtMs) return false;
-    this.#nextKubernetesCompactAtMs = clock.nowMs() + KUBERNETES_COMPACTOR.pauseMs;
+    this.#nextKubernetesCompactAtMs = clock.nowMs() + KUBERNETES_COMPACTION_WRITE.pauseMs;
     return true;
   }
 

@@ -48,7 +48,7 @@ const REPAIR_BUDGET_FRACTION = 1 / 2;
  */
 const COPY_BUDGET_FRACTION = 1 / 4;
 const COPY_FREE_DISK_FRACTION = 1 / 16;
-const COPIED_BYTES_PER_MS = 20_000;
+const ASSUMED_COPY_BYTES_PER_MS = 20_000;
 
 const SWEEP_INTERVAL_MS = 1000;
 /** The pause between two chunks when segments are read back for verification: at most 200 MB/s. */
@@ -198,7 +198,7 @@ export class FileRetention implements RetentionPolicy {
     const { isLowOnSpace, availableBytes } = this.#node.diskSpace;
     if (copyMs === 0 || this.#isStopped || isLowOnSpace) return [];
     const maxBytes = COPY_FREE_DISK_FRACTION * availableBytes;
-    const needs = { afterMs: this.nowMs() - copyMs - this.#dataBytes / COPIED_BYTES_PER_MS };
+    const needs = { afterMs: this.nowMs() - copyMs - this.#dataBytes / ASSUMED_COPY_BYTES_PER_MS };
     const hold = { consumerName: null, neededFiles: needs, maxBytes, keepWhenOverBudget: "newest" } as const;
     // Give old checkpoint files priority. They are small, and a tool that copies files in name order reaches them only
     // after all segments.

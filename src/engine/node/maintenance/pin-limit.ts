@@ -33,7 +33,7 @@ const EVICTION_RETRY_MS = 100;
 /** How long a write waits for compacted versions to be freed. This is less than the client's timeout of 7 s. */
 const MAX_WAIT_MS = 4000;
 
-type Parts = Pick<NodeContext, "machine" | "history" | "diskSpace" | "clock" | "wake" | "onEvent">;
+type PinLimitContext = Pick<NodeContext, "machine" | "history" | "diskSpace" | "clock" | "wake" | "onEvent">;
 
 interface HistorySize {
   readonly length: number;
@@ -41,7 +41,7 @@ interface HistorySize {
 }
 
 export class PinLimit {
-  readonly #node: Parts;
+  readonly #node: PinLimitContext;
   /** The pins of stores that a snapshot has replaced. */
   #replacedStorePins: Pins[] = [];
   /**
@@ -52,7 +52,7 @@ export class PinLimit {
   #freeCompactedWaiter: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
   #nextEvictionMs = 0;
 
-  constructor(node: Parts) {
+  constructor(node: PinLimitContext) {
     this.#node = node;
   }
 

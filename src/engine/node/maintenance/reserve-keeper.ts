@@ -8,10 +8,13 @@ const LOW_DISK_INTERVAL_MS = 100;
 /** Measure again after writing this fraction of the available space, because several members may share a disk. */
 const REMEASURE_AFTER_FRACTION = 1 / 16;
 
-type Parts = Pick<NodeContext, "machine" | "storage" | "diskSpace" | "clock" | "wake" | "fail" | "onEvent">;
+type ReserveKeeperContext = Pick<
+  NodeContext,
+  "machine" | "storage" | "diskSpace" | "clock" | "wake" | "fail" | "onEvent"
+>;
 
 export class ReserveKeeper {
-  readonly #node: Parts;
+  readonly #node: ReserveKeeperContext;
   readonly #reserve: DiskReserve;
   #measurementInProgress: Promise<void> | null = null;
   #nextMeasurementAtMs = 0;
@@ -20,7 +23,7 @@ export class ReserveKeeper {
   #segmentBytes = 0;
   #isStopped = false;
 
-  constructor(node: Parts, reserve: DiskReserve) {
+  constructor(node: ReserveKeeperContext, reserve: DiskReserve) {
     this.#node = node;
     this.#reserve = reserve;
     reserve.onReserveUsed = () => {

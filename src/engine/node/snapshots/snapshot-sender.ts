@@ -123,7 +123,7 @@ export class SnapshotSender {
     this.#node.onEvent({ kind: "snapshotSending", to, index: snapshot.index });
     const { info } = source;
     const { clock, snapshots } = this.#node;
-    const maxChunkBytes = this.#chunkBytes();
+    const maxChunkBytes = this.#maxChunkBytes();
     let chunkBytes = snapshots.chunkBytes;
     let [offset, furthest, failedAttempts] = [0, 0, 0];
     let progressedAtMs = -Infinity;
@@ -173,7 +173,7 @@ export class SnapshotSender {
     );
   }
 
-  #chunkBytes(): number {
+  #maxChunkBytes(): number {
     const { chunkBytes, checkpointChunkBytes = 0, transferBytesPerSecond } = this.#node.snapshots;
     if (this.#node.storage.snapshotFile?.hasKeys !== false) return chunkBytes;
     return Math.max(

@@ -76,7 +76,7 @@ export class SnapshotTaker {
    * Set while a newly written snapshot waits to become the storage's current one. `done` is called once the storage has
    * replaced the old snapshot (`before`) with one that covers `index`.
    */
-  #activationWaiter: {
+  #snapshotSwitchWaiter: {
     readonly index: LogIndex;
     readonly before: SnapshotInfo | null;
     readonly done: (info: SnapshotInfo) => void;
@@ -139,7 +139,7 @@ export class SnapshotTaker {
     // once, and block the event loop.
     if (machine.store.deletions.hasDeferredRecords) return;
     const share = nowMs - this.#lastApplyAtMs < IDLE_MS ? LOG_GROWTH_FRACTION : IDLE_LOG_GROWTH_FRACTION;
-    const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
+    const dropsLog = this.#shouldDropIdleLog(status, nowMs) || this.#shouldDropLogForSpace(status, nowMs);
     const isWanted = dropsLog || this.#snapshotWaiters.length > 0;
     if (
       !isWanted &&
@@ -166,11 +166,11 @@ export class SnapshotTaker {
     if (info === null) return;
     const { index } = info.position;
     if (
-      this.#activationWaiter !== null &&
-      this.#activationWaiter.index <= index &&
-      this.#activationWaiter.before !== info
+      this.#snapshotSwitchWaiter !== null &&
+      this.#snapshotSwitchWaiter.index <= index &&
+      this.#snapshotSwitchWaiter.before !== info
     )
-      this.#activationWaiter.done(info);
+      this.#snapshotSwitchWaiter.done(info);
     if (this.#snapshotWaiters.length === 0 || this.#isCheckpointDamaged) return;
     for (const caller of this.#snapshotWaiters) if (caller.index <= index) caller.resolve(info);
     this.#snapshotWaiters = this.#snapshotWaiters.filter((caller) => caller.index > index);
@@ -280,7 +280,7 @@ export class SnapshotTaker {
    * Returns whether to take a checkpoint and discard the log because disk space is low. Entries that followers still
    * need survive this, so it is repeated periodically even without new entries.
    */
-  #mustDropLog({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
+  #shouldDropLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isLowOnSpace || !this.#takesCheckpoints) return false;
     const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : QUIET_PERIOD_MS;
@@ -310,7 +310,7 @@ export class SnapshotTaker {
   }
 
   /** Returns whether an idle server should drop its whole log. That needs every entry to be applied and replicated. */
-  #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
+  #shouldDropIdleLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsWhenQuiet === true) return false;
     if (
@@ -378,7 +378,7 @@ export class SnapshotTaker {
       if ((await this.#writeSections(frozen, writer)) && this.#compact(position, store)) {
         const before = this.#node.storage.snapshotInfo;
         return await this.#waits.until(
-          (done) => (this.#activationWaiter = { index: position.index, before, done }),
+          (done) => (this.#snapshotSwitchWaiter = { index: position.index, before, done }),
         );
       }
     } catch (error) {
@@ -388,7 +388,7 @@ export class SnapshotTaker {
       if (isRetryableError(error)) throw error;
       return null;
     } finally {
-      this.#activationWaiter = null;
+      this.#snapshotSwitchWaiter = null;
     }
     await writer.abandon();
     return null;

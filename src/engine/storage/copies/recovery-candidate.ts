@@ -22,7 +22,7 @@ import { readRequiredFile } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
 import {
   isLogFile,
-  isValueFile,
+  isSegmentFile,
   logFileName,
   snapshotIndexOf,
   snapshotNamesNewestFirst,
@@ -59,7 +59,7 @@ export interface RecoveryCandidate {
   readonly firstKnownMissingIndex: LogIndex;
 }
 
-interface Directory {
+interface CandidateSearch {
   readonly fs: FileSystem;
   readonly path: string;
   readonly names: readonly string[];
@@ -83,7 +83,7 @@ export async function* recoveryCandidates(
   fs: FileSystem,
   path: string,
   state: ServerState,
-  { stopsAtDamage }: Pick<Directory, "stopsAtDamage"> = { stopsAtDamage: false },
+  { stopsAtDamage }: Pick<CandidateSearch, "stopsAtDamage"> = { stopsAtDamage: false },
 ): AsyncGenerator<RecoveryCandidate> {
   const names = (await fs.listDirectory(path)) ?? [];
   for (const name of new Set([state.snapshot, ...snapshotNamesNewestFirst(names), null])) {
@@ -112,7 +112,10 @@ export async function findCompleteCandidate(
   return null;
 }
 
-async function buildCandidate(directory: Directory, name: string | null): Promise<RecoveryCandidate | null> {
+async function buildCandidate(
+  directory: CandidateSearch,
+  name: string | null,
+): Promise<RecoveryCandidate | null> {
   const { fs, path, names, state } = directory;
   const { identity } = state;
   const snapshot = name === null ? null : await readSnapshotFile(fs, `${path}/${name}`);
@@ -143,7 +146,7 @@ async function buildCandidate(directory: Directory, name: string | null): Promis
 
 /** Resolves to the name of the checkpoint that an interrupted --force-new-cluster may have left after `last`, or to null. */
 async function findForcedClusterCheckpoint(
-  { fs, path, names, state }: Directory,
+  { fs, path, names, state }: CandidateSearch,
   last: SnapshotPosition,
 ): Promise<string | null> {
   const name = names.find((each) => snapshotIndexOf(each) === last.index + 1);
@@ -164,7 +167,7 @@ function lastIndexImpliedBy(name: string): LogIndex {
  * Reads the log files that follow the entry `base` without a gap. Rejects if a record is damaged. A record that was
  * copied while the member was still writing it does not count as damaged.
  */
-async function readLogChainAfter(directory: Directory, base: SnapshotPosition): Promise<LogChain> {
+async function readLogChainAfter(directory: CandidateSearch, base: SnapshotPosition): Promise<LogChain> {
   const { fs, path, names, state, stopsAtDamage } = directory;
   let chain: LogChain = {
     names: [],
@@ -226,11 +229,11 @@ function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
  * are compared, because a keys file contains the checksums of its values.
  */
 async function findSegments(
-  { fs, path, names, state }: Directory,
+  { fs, path, names, state }: CandidateSearch,
   segments: readonly SegmentInfo[],
 ): Promise<readonly number[] | null> {
   const sizes = new Map<string, number>();
-  for (const name of names.filter(isValueFile)) {
+  for (const name of names.filter(isSegmentFile)) {
     const file = await fs.openRead(`${path}/${name}`);
     sizes.set(name, file?.size ?? -1);
     await file?.close();

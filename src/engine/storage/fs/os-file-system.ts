@@ -40,7 +40,7 @@ export interface FileMeter {
 const MAX_LOCK_ATTEMPTS = 10;
 
 /** Errors that may be over a moment later: no free space, quota exceeded, no free descriptor in this process or system. */
-const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
+const RESOURCE_ERRNOS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
 
 /**
  * The minimum time between checks that an open file is still at its path. A check in every sync would cost 3 % of a
@@ -481,7 +481,7 @@ async function nullOnErrno<T>(
 
 /** Converts a system error to "diskFull" or "io". Not for sync errors, because a failed sync must never be retried. */
 function asRaftKvError(what: string, error: unknown): RaftKvError {
-  return TRANSIENT_ERRORS.has(errnoOf(error))
+  return RESOURCE_ERRNOS.has(errnoOf(error))
     ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })
     : ioError(what, error);
 }

@@ -8,11 +8,11 @@ import { encodeText } from "../../../base/text.ts";
 import { encodeCommand } from "../../kv/commands/command-codec.ts";
 import { textFingerprint } from "../../kv/retries/retry-window.ts";
 import type { Entry } from "../../raft/entry.ts";
-import type { Format1Retries } from "./format1-retries.ts";
+import type { Format1DuplicateFilter } from "./format1-retries.ts";
 import type { Format1Entry } from "./format1-log-file.ts";
 
 /** Converts one entry. `retries` must have seen all earlier entries. A write that had no effect becomes a no-op. */
-export function convertEntry(entry: Format1Entry, retries: Pick<Format1Retries, "admit">): Entry {
+export function convertEntry(entry: Format1Entry, retries: Pick<Format1DuplicateFilter, "admit">): Entry {
   const { index, term, clientId, requestId = 0 } = entry;
   const noop: Entry = { index, term, payload: { kind: "noop" } };
   if (entry.kind === "noop") return noop;

@@ -73,15 +73,15 @@ export function scanFormat1LogFile(
   if (header === null) throw corruptFileError(path, 0, "the log file's header is damaged");
   if (header.format !== 1) throw wrongFormatError(path, header.format, BASE_FILE_FORMAT);
   let last: SnapshotPosition = { index: header.firstIndex - 1, term: header.previousTerm };
-  let end = nextLine(bytes, 0);
-  for (; end < bytes.length; end = nextLine(bytes, end)) {
+  let end = nextLineOffset(bytes, 0);
+  for (; end < bytes.length; end = nextLineOffset(bytes, end)) {
     const line = recordAt(bytes, end) as Line | null;
     const index = last.index + 1;
     if (line === null) {
       throwUnlessTornWrite(path, bytes, end, index);
       break;
     }
-    if (line.nextIndex === index && nextLine(bytes, end) === bytes.length) {
+    if (line.nextIndex === index && nextLineOffset(bytes, end) === bytes.length) {
       return { header, last, end, tornBytes: 0, isSealed: true };
     }
     if (line.index !== index || line.term < last.term || !ENTRY_KINDS.has(line.kind)) {
@@ -94,9 +94,9 @@ export function scanFormat1LogFile(
 }
 
 function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
-  for (let start = offset; start < bytes.length; start = nextLine(bytes, start)) {
+  for (let start = offset; start < bytes.length; start = nextLineOffset(bytes, start)) {
     // A zeroed sector may have erased a newline, so the next record may start right after the NULs.
-    const afterNuls = start + bytes.subarray(start, nextLine(bytes, start)).lastIndexOf(0) + 1;
+    const afterNuls = start + bytes.subarray(start, nextLineOffset(bytes, start)).lastIndexOf(0) + 1;
     const { synced = 0, nextIndex = 0 } = (recordAt(bytes, afterNuls) ?? {}) as Line;
     if (synced >= index || nextIndex > index) {
       throw corruptFileError(
@@ -106,7 +106,7 @@ function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index
       );
     }
   }
-  if (containsZeroedSector(bytes, offset, nextLine(bytes, offset))) return;
+  if (containsZeroedSector(bytes, offset, nextLineOffset(bytes, offset))) return;
   if (bytes.includes(NEWLINE, offset) || decodeTextRecord(bytes, offset, bytes.length - 1) !== null) {
     throw corruptFileError(path, offset, `entry ${index} is complete, but damaged`);
   }
@@ -118,7 +118,7 @@ function recordAt(bytes: Buffer, start: number): object | null {
   return json === null ? null : parseFields(json);
 }
 
-function nextLine(bytes: Buffer, start: number): number {
+function nextLineOffset(bytes: Buffer, start: number): number {
   const newline = bytes.indexOf(NEWLINE, start);
   return newline === -1 ? bytes.length : newline + 1;
 }

@@ -14,7 +14,7 @@ import type { MemberId } from "../../raft/entry.ts";
 import { LOG_ORIGIN } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { LogRecords } from "../log/log-record.ts";
+import { LogRecordEncoder } from "../log/log-record.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
 import { isServerData, logFileName, snapshotName, type ServerFiles } from "../server-files.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
@@ -96,7 +96,7 @@ async function writeLog(
 ): Promise<readonly string[]> {
   if (entries.length === 0) return [];
   const { index, term } = snapshot?.info.position ?? LOG_ORIGIN;
-  const records = new LogRecords();
+  const records = new LogRecordEncoder();
   // The whole file is synced before it is used, so it cannot contain a torn write. `followsSync` tells recovery that
   // the preceding entries were durable, so that damage to them is reported as corruption.
   for (const entry of entries) records.add({ entry, followsSync: true });

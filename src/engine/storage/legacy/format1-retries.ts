@@ -24,9 +24,9 @@ interface Session {
 
 const MAX_CALLS_FORGOTTEN_AT_ONCE = 256;
 
-export class Format1Retries {
+export class Format1DuplicateFilter {
   /** The fingerprint of each applied request's keys and values, by "clientId/requestId". */
-  readonly requests: FifoMap<string>;
+  readonly requestFingerprints: FifoMap<string>;
   /** The set of applied calls. Key and value are both "routerId/routerCall". */
   readonly calls: FifoMap<string>;
   /** The session of each frontend, by router id. */
@@ -34,7 +34,7 @@ export class Format1Retries {
   #hasExpiredSessions: boolean;
 
   constructor(retryCapacity = 65_536, sessionCapacity = 1024, expiredSessions = 0) {
-    this.requests = new FifoMap(retryCapacity);
+    this.requestFingerprints = new FifoMap(retryCapacity);
     this.calls = new FifoMap(retryCapacity);
     this.sessions = new FifoMap(sessionCapacity);
     this.#hasExpiredSessions = expiredSessions > 0;
@@ -45,8 +45,8 @@ export class Format1Retries {
     if (ids.routerId !== undefined && !this.#admitCall(ids)) return false;
     if (ids.clientId === undefined) return true;
     const name = `${ids.clientId}/${ids.requestId}`;
-    if (this.requests.get(name) === fingerprint) return false;
-    this.requests.set(name, fingerprint);
+    if (this.requestFingerprints.get(name) === fingerprint) return false;
+    this.requestFingerprints.set(name, fingerprint);
     return true;
   }
 

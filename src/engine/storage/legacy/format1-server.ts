@@ -7,7 +7,7 @@ import type { ServerFiles } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { convertEntry } from "./format1-entry.ts";
 import { format1FilesInUse } from "./format1-names.ts";
-import { Format1Retries } from "./format1-retries.ts";
+import { Format1DuplicateFilter } from "./format1-retries.ts";
 import {
   hasIncompleteHeader,
   scanFormat1LogFile,
@@ -60,7 +60,7 @@ export async function readFormat1Server(
   const names = format1FilesInUse((await fs.listDirectory(directory)) ?? []);
   const { content: snapshot, retries } =
     names.snapshot === null
-      ? { content: null, retries: new Format1Retries() }
+      ? { content: null, retries: new Format1DuplicateFilter() }
       : await readSnapshot(fs, `${directory}/${names.snapshot}`, state);
   const logFiles = await readLogFiles(fs, directory, names.log, state);
   const entries = entriesAfter(snapshot?.info.position ?? LOG_ORIGIN, directory, logFiles, state);

@@ -23,14 +23,14 @@ import { readFileInChunks, readLinesWithOffsets } from "../snapshot/snapshot-fil
 import type { SnapshotContent } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
 import { textToByteString, splitIntoRows } from "./format1-entry.ts";
-import { Format1Retries } from "./format1-retries.ts";
+import { Format1DuplicateFilter } from "./format1-retries.ts";
 import { membersOf, parseFields } from "./format1-state.ts";
 import { snapshotInfoOf } from "../snapshot/snapshot-stream.ts";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 import { lazyShape, zod, type InferShape } from "../../../base/shapes/lazy-shape.ts";
 
 const FILE_PREFIX = '[["';
-const PREFIX_BYTES = ',["00000000",'.length;
+const LINE_PREFIX_BYTES = ',["00000000",'.length;
 const LINE_SUFFIX = "]\n";
 
 const headerShape = lazyShape((z) =>
@@ -67,12 +67,12 @@ export async function isFormat1Snapshot(fs: FileSystem, path: string): Promise<b
 export async function readFormat1Snapshot(
   fs: FileSystem,
   path: string,
-): Promise<{ readonly content: SnapshotContent; readonly retries: Format1Retries }> {
+): Promise<{ readonly content: SnapshotContent; readonly retries: Format1DuplicateFilter }> {
   let begun = null as {
     readonly header: InferShape<typeof headerShape>;
     readonly loader: KvStateLoader;
   } | null;
-  let retries = new Format1Retries();
+  let retries = new Format1DuplicateFilter();
   const file = await readElements(fs, path, (fields, offset) => {
     if (begun === null) {
       const header = decodeHeader(path, fields);
@@ -83,7 +83,7 @@ export async function readFormat1Snapshot(
     if (section === undefined) throw corruptFileError(path, offset, "not a section of a state");
     const { retryCapacity, sessionCapacity, expiredSessions } = section;
     if (retryCapacity !== undefined)
-      retries = new Format1Retries(retryCapacity, sessionCapacity, expiredSessions);
+      retries = new Format1DuplicateFilter(retryCapacity, sessionCapacity, expiredSessions);
     loadRetryState(retries, section);
     for (const converted of convertSection(section)) {
       const wrong = begun.loader.add(JSON.stringify(converted));
@@ -132,11 +132,11 @@ function* convertSection({
 }
 
 function loadRetryState(
-  retries: Format1Retries,
+  retries: Format1DuplicateFilter,
   { requests = [], routedCalls = [], sessions = [] }: InferShape<typeof sectionShape>,
 ): void {
   for (const [name, fingerprint] of splitIntoRows(3, requests))
-    retries.requests.set(`${name}`, `${TEXT_FINGERPRINT_PREFIX}${fingerprint}`);
+    retries.requestFingerprints.set(`${name}`, `${TEXT_FINGERPRINT_PREFIX}${fingerprint}`);
   for (const [name] of splitIntoRows(2, routedCalls)) retries.calls.set(`${name}`, `${name}`);
   for (const [name, ...numbers] of splitIntoRows(6, sessions)) {
     const [pending = 0, released = 0, forgotten = 0, opener = 0] = numbers.map(Number);
@@ -175,8 +175,8 @@ async function readElements(
 }
 
 function decodeLine(path: string, line: Buffer, offset: number): string {
-  const json = line.subarray(PREFIX_BYTES, -LINE_SUFFIX.length);
-  const frame = line.toString("latin1", 0, PREFIX_BYTES) + line.subarray(-LINE_SUFFIX.length).toString();
+  const json = line.subarray(LINE_PREFIX_BYTES, -LINE_SUFFIX.length);
+  const frame = line.toString("latin1", 0, LINE_PREFIX_BYTES) + line.subarray(-LINE_SUFFIX.length).toString();
   if (frame === `${offset === 0 ? FILE_PREFIX : ',["'}${checksumText(crc32(json))}",${LINE_SUFFIX}`)
     return json.toString();
   throw corruptFileError(path, offset, "this line is damaged");

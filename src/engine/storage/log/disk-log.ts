@@ -22,7 +22,7 @@ import { TermRuns } from "../../raft/term-runs.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeOnError, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { readEntries } from "./log-reading.ts";
-import { LogRecords } from "./log-record.ts";
+import { LogRecordEncoder } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
 import { truncateOpenFile, removeFile } from "../fs/removal.ts";
@@ -92,11 +92,11 @@ export class DiskLog {
   /** The last log file, which takes the appends; null if there is none. */
   #file: AppendFile | null;
   /** Whether entries were appended since the last sync. */
-  #dirty = false;
+  #hasUnsyncedWrites = false;
   /** The offset at which the last log file's padding ends, or 0 if it has not been padded since it was opened or truncated. */
   #paddingEnd = 0;
   /** The records that are being appended. */
-  readonly #records = new LogRecords();
+  readonly #records = new LogRecordEncoder();
   /** The first entry that is being appended or removed. */
   #firstIndexBeingWritten: LogIndex = Infinity;
   /** Counts truncations, so that a read which races with one is not taken for damage. */
@@ -128,7 +128,7 @@ export class DiskLog {
   ): Promise<DiskLog> {
     const last = logFiles.at(-1);
     if (last === undefined) return new DiskLog(parts, base, logFiles, null, options);
-    const file = await reopen(parts, last, (size) => size === end + tornBytes, paddingBytes);
+    const file = await reopenLogFile(parts, last, (size) => size === end + tornBytes, paddingBytes);
     return closeOnError(file, async () => {
       if (tornBytes > 0) await truncateOpenFile(file, end, "uncommitted");
       await file.sync();
@@ -228,7 +228,7 @@ export class DiskLog {
   }
 
   async #truncateFiles(from: LogIndex): Promise<void> {
-    await this.#keepOnly(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
+    await this.#unlistAndDropAllExcept(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
     const last = defined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - last.firstIndex;
@@ -239,7 +239,7 @@ export class DiskLog {
     last.terms.removeFrom(from);
     last.end = file.size;
     this.#paddingEnd = 0;
-    this.#dirty = false;
+    this.#hasUnsyncedWrites = false;
   }
 
   /**
@@ -266,9 +266,9 @@ export class DiskLog {
 
   /** Makes the appended entries durable. */
   async sync(): Promise<void> {
-    if (!this.#dirty) return;
+    if (!this.#hasUnsyncedWrites) return;
     await this.#file?.sync();
-    this.#dirty = false;
+    this.#hasUnsyncedWrites = false;
   }
 
   async close(): Promise<void> {
@@ -316,8 +316,8 @@ export class DiskLog {
       const entry = defined(entries[next], "the position is inside the array");
       last.terms.append(entry.index, entry.term);
       last.offsets.push(start + this.#records.size);
-      this.#records.add({ entry, followsSync: !this.#dirty });
-      this.#dirty = true;
+      this.#records.add({ entry, followsSync: !this.#hasUnsyncedWrites });
+      this.#hasUnsyncedWrites = true;
       next++;
     }
     const { bytes } = this.#records;
@@ -342,7 +342,7 @@ export class DiskLog {
       // The file is not full, so it is being closed early because of damage. Remove its padding, because only the last
       // log file may have padding.
       await truncateOpenFile(this.#file, this.#file.size, "noData");
-      this.#dirty = true;
+      this.#hasUnsyncedWrites = true;
     }
     await this.sync();
     const { fs, directory, owner, saveLogFileNames } = this.#dependencies;
@@ -365,7 +365,7 @@ export class DiskLog {
   }
 
   /** Rewrites the state file so that it lists only the `kept` log files, and then deletes the other log files. */
-  async #keepOnly(kept: readonly LogFile[]): Promise<void> {
+  async #unlistAndDropAllExcept(kept: readonly LogFile[]): Promise<void> {
     if (kept.length === this.#logFiles.length) return;
     await this.#dependencies.saveLogFileNames(kept.map(({ name }) => name));
     await this.#dropAllExcept(kept);
@@ -379,9 +379,13 @@ export class DiskLog {
       await this.#file?.close();
       this.#file = null;
       if (last !== undefined)
-        this.#file = await reopen(this.#dependencies, last, (size) => size > (last.offsets.at(-1) ?? 0));
+        this.#file = await reopenLogFile(
+          this.#dependencies,
+          last,
+          (size) => size > (last.offsets.at(-1) ?? 0),
+        );
       // The remaining files need no sync, because each was synced before the next one was started.
-      this.#dirty = false;
+      this.#hasUnsyncedWrites = false;
       this.#paddingEnd = 0;
     }
     this.#logFiles = kept;
@@ -401,7 +405,7 @@ export function isPossibleLogFileSize(size: number, recordEnds: readonly number[
 }
 
 /** Reopens a log file, and rejects if it was deleted or replaced, because appends to another file would be lost. */
-async function reopen(
+async function reopenLogFile(
   parts: DiskLogDependencies,
   logFile: LogFile,
   isExpectedSize: (size: number) => boolean,

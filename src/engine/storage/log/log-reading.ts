@@ -59,13 +59,13 @@ export function scanIntactFile(
   owner: LogOwner,
   keeps: (entry: Entry) => boolean,
 ): Promise<LogFileContent | null> {
-  return withFile(fs, path, (file) => scan(file, path, owner, keeps)).catch((error: unknown) => {
+  return withFile(fs, path, (file) => scanOpenLogFile(file, path, owner, keeps)).catch((error: unknown) => {
     if (isCorruptionError(error)) return null;
     throw error;
   });
 }
 
-async function scan(
+async function scanOpenLogFile(
   file: ReadFile,
   path: string,
   owner: LogOwner,

@@ -28,7 +28,7 @@ const ESCAPE_XOR_MASK = 0x20;
 const CHECKSUM_BYTES = 4;
 /** Zeros stand in for the checksum while it is computed. */
 const CRC_OF_ZEROED_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
-const END_BYTE_BUFFER = Buffer.of(RECORD_TERMINATOR);
+const TERMINATOR_BUFFER = Buffer.of(RECORD_TERMINATOR);
 
 const INITIAL_BUFFER_BYTES = 16 * 1024;
 /**
@@ -68,7 +68,7 @@ export interface LogRecord {
 }
 
 /** Encodes records one after the other into one buffer, so that a single write appends them all. */
-export class LogRecords {
+export class LogRecordEncoder {
   #bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
   readonly #view = new DataViewCache();
   #size = 0;
@@ -104,7 +104,7 @@ export class LogRecords {
     const checksum =
       long === null
         ? crc32(buffer.subarray(start))
-        : crc32(END_BYTE_BUFFER, crc32(long, crc32(buffer.subarray(start, -1))));
+        : crc32(TERMINATOR_BUFFER, crc32(long, crc32(buffer.subarray(start, -1))));
     buffer.writeUInt32LE(checksum, start);
     this.#reserve(2 * (writer.byteLength + (long?.length ?? 0)));
     this.#addEscaped(buffer, start, buffer.length - 1);
@@ -158,7 +158,7 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
       ? unescapeShortRecord(bytes, start, end)
       : unescapeLongRecord(bytes.subarray(start, end));
   if (content.length <= CHECKSUM_BYTES) return null;
-  const checksum = crc32(END_BYTE_BUFFER, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_ZEROED_CHECKSUM));
+  const checksum = crc32(TERMINATOR_BUFFER, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_ZEROED_CHECKSUM));
   if (content.readUInt32LE() !== checksum) return null;
   const cursor = new MessageCursor(content, CHECKSUM_BYTES);
   const position = cursor.integer();

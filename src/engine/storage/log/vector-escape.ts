@@ -40,7 +40,7 @@ class VectorEscape {
   escape(source: Buffer, target: Buffer, at: number): number {
     let size = at;
     for (let start = 0; start < source.length; start += BLOCK_BYTES) {
-      const length = this.#load(source, start, Math.min(start + BLOCK_BYTES, source.length));
+      const length = this.#copyBlockToWasm(source, start, Math.min(start + BLOCK_BYTES, source.length));
       const fillers = -length & (VECTOR_BYTES - 1);
       size += this.#memory.copy(
         target,
@@ -59,7 +59,7 @@ class VectorEscape {
       let end = Math.min(start + BLOCK_BYTES, source.length);
       // Do not split a two-byte escape sequence between blocks.
       if (end < source.length && source[end - 1] === ESCAPE) end -= 1;
-      const length = this.#load(source, start, end);
+      const length = this.#copyBlockToWasm(source, start, end);
       size += this.#memory.copy(
         target,
         size,
@@ -72,7 +72,7 @@ class VectorEscape {
   }
 
   /** Copies a block of input into the WebAssembly memory, and returns the block's length. */
-  #load(source: Buffer, start: number, end: number): number {
+  #copyBlockToWasm(source: Buffer, start: number, end: number): number {
     const length = source.copy(this.#memory, 0, start, end);
     for (let n = 0; n < VECTOR_BYTES; n++) this.#memory[length + n] = PADDING_BYTE;
     return length;

@@ -38,13 +38,13 @@ interface Anchor extends LengthAndChecksum {
 export class AnchorSearch {
   /** The values found so far, by length and checksum. */
   readonly #foundValues = new Map<string, Uint8Array>();
-  readonly #byChecksum: ReadonlyMap<number, readonly ValueIdentity[]>;
+  readonly #wantedByChecksum: ReadonlyMap<number, readonly ValueIdentity[]>;
   readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, Anchor>>;
 
   constructor(allNames: readonly ValueIdentity[]) {
     // Search for equal values only once. Otherwise the work would be quadratic in the number of equal values.
     const names = [...new Map(allNames.map((name) => [lengthAndChecksumKey(name), name])).values()];
-    this.#byChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
+    this.#wantedByChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
     this.#anchors = new Map(names.map((name) => [name, new Map()]));
     for (const name of names)
       if (name.valueLength <= MAX_COLLISION_FREE_BYTES) this.#addAnchor(name, name, 0);
@@ -55,7 +55,7 @@ export class AnchorSearch {
   }
 
   /** Reads a keys file, which may be damaged, and records the neighbours of each wanted value as anchors for the search. */
-  async readKeys(chunks: AsyncIterable<Uint8Array>): Promise<void> {
+  async collectAnchors(chunks: AsyncIterable<Uint8Array>): Promise<void> {
     /** The preceding records, nearest first. */
     const recent: LengthAndChecksum[] = [];
     for await (const heads of scanForRecordHeaders(chunks)) {
@@ -104,7 +104,7 @@ export class AnchorSearch {
     { valueLength, valueChecksum }: LengthAndChecksum,
     distance: number,
   ): void {
-    for (const wanted of this.#byChecksum.get(value.valueChecksum) ?? []) {
+    for (const wanted of this.#wantedByChecksum.get(value.valueChecksum) ?? []) {
       const anchors = this.#anchors.get(wanted);
       if (anchors !== undefined && anchors.size < MAX_ANCHORS)
         anchors.set(`${valueLength} ${valueChecksum} ${distance}`, {

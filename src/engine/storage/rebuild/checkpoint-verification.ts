@@ -29,14 +29,14 @@ export async function findDamagedValues(
   for (const [at, info] of (segmentList?.segments ?? []).entries()) {
     const number = numbers[at] ?? 0;
     const id = `${number} ${info.keys.checksum} ${info.values.checksum}`;
-    const damaged = verifiedSegments.has(id) ? [] : await checkSegment(source, number, info);
+    const damaged = verifiedSegments.has(id) ? [] : await findDamagedValuesInSegment(source, number, info);
     if (damaged.length > 0) return damaged;
     verifiedSegments.add(id);
   }
   return [];
 }
 
-async function checkSegment(
+async function findDamagedValuesInSegment(
   source: FileSource,
   number: number,
   info: SegmentInfo,

@@ -20,10 +20,10 @@ import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.
 import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
-import { LogRecords } from "../log/log-record.ts";
+import { LogRecordEncoder } from "../log/log-record.ts";
 import { versionRaisesAfter, withVersionRaise } from "../raised-format.ts";
 import {
-  isValueFile,
+  isSegmentFile,
   logFileName,
   receivedSnapshotName,
   snapshotIndexOf,
@@ -255,7 +255,7 @@ async function gatherSegments(
 ): Promise<readonly number[] | null> {
   const { fs, files, localMember } = rebuild;
   const names = (await fs.listDirectory(files.directory)) ?? [];
-  const present = names.filter(isValueFile).map((name) => Number(name.replaceAll(/\D/g, "")));
+  const present = names.filter(isSegmentFile).map((name) => Number(name.replaceAll(/\D/g, "")));
   const firstNew = Math.max(0, ...present, ...(localMember.state.segments ?? [])) + 1;
   const numbers: number[] = [];
   let isComplete = false;
@@ -317,7 +317,7 @@ async function writeLog(
 ): Promise<readonly string[]> {
   if (entries.length === 0) return [];
   const firstIndex: LogIndex = index + 1;
-  const records = new LogRecords();
+  const records = new LogRecordEncoder();
   // The whole file is synced before it is used. `followsSync` keeps recovery from mistaking later damage for a torn
   // write.
   for (const entry of entries) records.add({ entry, followsSync: true });

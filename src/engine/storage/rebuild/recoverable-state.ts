@@ -79,7 +79,7 @@ export async function readRecoverableState(
   const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT_FILE}`)) ?? []);
   let clusterId = state?.identity.clusterId ?? snapshot.clusterId ?? identity?.clusterId;
   const fragments = new Map<string, LogFragment>();
-  const later = logFilesAfter(snapshot.position?.index ?? 0, names);
+  const later = logFilesFromIndex(snapshot.position?.index ?? 0, names);
   for (const name of new Set([...later, ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
     // Read the file directly. `readAvailableBytes` hides read errors, so a partial read would be mistaken for the whole log.
@@ -133,7 +133,7 @@ export async function readRecoverableState(
  * Returns the log files that may have the entry `index` or later ones. Older log files are skipped, because they may
  * not fit into memory.
  */
-function logFilesAfter(index: LogIndex, names: readonly string[]): readonly string[] {
+function logFilesFromIndex(index: LogIndex, names: readonly string[]): readonly string[] {
   const all = names.filter(isLogFile);
   return all.slice(
     Math.max(

@@ -34,7 +34,7 @@ export async function findOrMergeIntactCopy(
   for (const base of copies.filter(({ length }) => length === sum.size)) {
     for (const other of copies) {
       const combined =
-        other === base ? null : (mergeDamagedCopies(base, other, sum) ?? fillZeros(base, other, sum));
+        other === base ? null : (mergeDamagedCopies(base, other, sum) ?? repairZeroedBytes(base, other, sum));
       if (combined !== null) return combined;
     }
   }
@@ -51,7 +51,7 @@ function extendsRange({ end }: DiffRange, at: number, base: Buffer, other: Buffe
 }
 
 /** Fills the zero bytes of `base` from `other`, which repairs any number of lost blocks. Returns null if the checksum fails. */
-function fillZeros(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | null {
+function repairZeroedBytes(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | null {
   const filled = Buffer.from(base);
   for (let at = 0; at < other.length; at++) if (base[at] === 0) filled[at] = other[at] ?? 0;
   return matchesSizeAndChecksum(filled, sum) ? filled : null;

@@ -41,7 +41,7 @@ export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<
  * state file, and calls `setAside`.
  */
 export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: ServerState): Promise<void> {
-  const aside = await openDirectory(fs, files);
+  const aside = await ensureSetAsideDirectory(fs, files);
   const contents: readonly (readonly [string, Uint8Array | null])[] = [
     [nextStatePath(aside), encodeStateFile(next)],
     [aside.stateFile, await fs.readFile(files.stateFile)],
@@ -72,7 +72,7 @@ export async function hasUnfinishedSetAside(
 
 /** Moves the named files to the directory that `beginSetAside` has prepared, or else to a new set-aside directory. */
 export async function setAside(fs: FileSystem, files: ServerFiles, names: readonly string[]): Promise<void> {
-  const aside = await openDirectory(fs, files, names);
+  const aside = await ensureSetAsideDirectory(fs, files, names);
   for (const name of names.filter((each) => fs.exists(`${files.directory}/${each}`)))
     await moveFile(fs, `${files.directory}/${name}`, `${aside.directory}/${name}`);
   await fs.syncDirectory(aside.directory);
@@ -108,7 +108,7 @@ export function hasOnlyGarbageFiles(fs: FileSystem, aside: ServerFiles): boolean
  */
 export async function recordLostLogTail(fs: FileSystem, files: ServerFiles): Promise<void> {
   const mark = (await fs.readFile(`${files.directory}/${END_MARK_FILE}`)) ?? new Uint8Array();
-  await replaceFile(fs, `${(await openDirectory(fs, files)).directory}/${END_MARK_FILE}`, mark);
+  await replaceFile(fs, `${(await ensureSetAsideDirectory(fs, files)).directory}/${END_MARK_FILE}`, mark);
 }
 
 /** Returns whether a set-aside directory records that the log has lost synced entries. */
@@ -132,7 +132,7 @@ export async function discardSetAside(
  * Resolves to the directory for files that are set aside. Reuses the one from `beginSetAside`, unless it already
  * contains one of `names`.
  */
-async function openDirectory(
+async function ensureSetAsideDirectory(
   fs: FileSystem,
   files: ServerFiles,
   names: readonly string[] = [],

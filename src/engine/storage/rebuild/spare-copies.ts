@@ -10,7 +10,7 @@ import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import { isIntactCopy, type ValueIdentity, type CopyLookup } from "../../kv/damaged-values.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../log/log-record.ts";
-import { isLogFile, isValueFile, type ServerFiles } from "../server-files.ts";
+import { isLogFile, isSegmentFile, type ServerFiles } from "../server-files.ts";
 import { readSourceChunks, localSource, type FileSource } from "./file-source.ts";
 import { decodeKeyRecords } from "./key-records.ts";
 import { AnchorSearch } from "./anchor-search.ts";
@@ -130,7 +130,7 @@ export class SpareCopies {
       for (const name of names.filter(isLogFile).toSorted().toReversed())
         if (this.#valuesNotYetFound(wanted).length > 0)
           await this.#searchLog(source, name, wanted).catch(failed);
-      for (const name of names.filter(isValueFile)) {
+      for (const name of names.filter(isSegmentFile)) {
         if (name.endsWith(".keys")) keysFiles.unshift({ source, name });
         else if (withSegments.includes(place)) {
           const path = `${place.directory}/${name}`;
@@ -186,7 +186,7 @@ export class SpareCopies {
     if (missing.length === 0 || valuesPaths.length === 0) return;
     const search = new AnchorSearch(missing);
     for (const { source, name } of keysFiles)
-      await search.readKeys(readSourceChunks(source, name)).catch(failed);
+      await search.collectAnchors(readSourceChunks(source, name)).catch(failed);
     for (const path of valuesPaths) {
       const file = await this.#fs.openRead(path).catch(failed);
       if (file !== null)

@@ -33,7 +33,7 @@ import {
   LISTED_BY_OTHER_CLUSTER_FILE,
   DAMAGE_MARKER_FILE,
 } from "../server-files.ts";
-import { requireServer } from "./server-recovery.ts";
+import { requireServerFilesExist } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
 import type { SnapshotHeader } from "../snapshot/snapshot-file.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
@@ -99,7 +99,7 @@ export async function forceNewClusterOnDisk(
 ): Promise<ForcedCluster> {
   const files = serverFiles(stateDir, id);
   const hasCopy = fs.exists(`${files.directory}/${STATE_COPY_FILE}`);
-  if (!hasCopy) await requireServer(fs, files, id);
+  if (!hasCopy) await requireServerFilesExist(fs, files, id);
   const lock = await takeLock(fs, files, id);
   let valueFiles: ValueFiles | null = null;
   try {

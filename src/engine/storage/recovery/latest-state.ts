@@ -37,7 +37,7 @@ interface Candidate {
  * Chooses the snapshot and log files that reach the latest entry. If nothing is readable, returns the files that the
  * state file lists, so that the caller gets an error when it reads them.
  */
-export async function latestState(
+export async function chooseLatestReadableFiles(
   fs: FileSystem,
   directory: string,
   saved: ServerState,
@@ -45,7 +45,7 @@ export async function latestState(
   const stateFiles = stateFilesNewestFirst(saved, await readStateCopy(fs, directory));
   const [named = saved] = stateFiles;
   let best: Candidate | null = null;
-  for await (const each of candidates(fs, directory, named, stateFiles))
+  for await (const each of readableFileSets(fs, directory, named, stateFiles))
     if (isLessUpToDate(best?.last ?? LOG_ORIGIN, each.last)) best = each;
   if (best === null) return { state: named, snapshotDamage: null };
   const { state, last } = best;
@@ -76,7 +76,7 @@ function stateFilesNewestFirst(saved: ServerState, copy: ServerState | null): re
   return isLater && copy.identity.clusterId === saved.identity.clusterId ? [copy, saved] : [saved, copy];
 }
 
-async function* candidates(
+async function* readableFileSets(
   fs: FileSystem,
   directory: string,
   named: ServerState,

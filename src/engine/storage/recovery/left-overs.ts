@@ -14,7 +14,7 @@ import { corruptFileError, unusableFileError } from "../refusal.ts";
 import {
   isLogFile,
   isServerData,
-  isValueFile,
+  isSegmentFile,
   logFileName,
   snapshotIndexOf,
   valueFileName,
@@ -83,7 +83,7 @@ export async function findLeftOvers(
     if (!(await isOfThisCluster(fs, `${files.directory}/${name}`, state))) areCovered = false;
   if (names.some((name) => (snapshotIndexOf(name) ?? 0) > last.index)) areCovered = false;
   const newest = (state.segments ?? []).reduce((a, b) => Math.max(a, b), 0);
-  const collected = names.filter((name) => isValueFile(name) && name < valueFileName(newest, "keys"));
+  const collected = names.filter((name) => isSegmentFile(name) && name < valueFileName(newest, "keys"));
   const snapshotIndex = snapshotIndexOf(state.snapshot ?? "") ?? 0;
   const replaced = names.filter((name) =>
     isLogFile(name) ? name <= logFileName(base.index) : (snapshotIndexOf(name) ?? Infinity) <= snapshotIndex,
@@ -110,7 +110,7 @@ export function describeLeftOvers(
 ): string[] {
   const isKept = (name: string): boolean => !areSafeToDelete || collected.includes(name);
   return names
-    .filter((name) => !isValueFile(name) || collected.includes(name))
+    .filter((name) => !isSegmentFile(name) || collected.includes(name))
     .filter((name) => isKept(name) || !replaced.includes(name))
     .map(
       (name) => `${directory}/${name}: ${isKept(name) ? "set aside" : "removed"} a file that was left over`,

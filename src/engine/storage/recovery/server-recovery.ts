@@ -58,11 +58,11 @@ export async function readServer(
 ): Promise<ServerContent> {
   const content = await readWithoutSegments(fs, { ...files, serverId }, undefined, keeps);
   if (content.log.lostEnd !== null) throw lostLogTailError(content.log.lostEnd);
-  return withSegments(fs, files, content, verifiedBytes, repairsValues);
+  return loadServerSegments(fs, files, content, verifiedBytes, repairsValues);
 }
 
 /** Loads the segments, and adds them to the result of `readWithoutSegments`. Rejects with RaftKvError "corruption" or "io". */
-export async function withSegments(
+export async function loadServerSegments(
   fs: FileSystem,
   files: ServerFiles,
   content: Omit<ServerContent, "segments">,
@@ -91,7 +91,7 @@ export async function readWithoutSegments(
   keeps: EntryFilter = ALL_ENTRIES,
 ): Promise<Omit<ServerContent, "segments">> {
   const { serverId } = files;
-  await requireServer(fs, files, serverId);
+  await requireServerFilesExist(fs, files, serverId);
   throwIfMarkedCorrupt(fs, files, serverId);
   const copy = await readStateCopy(fs, files.directory);
   const saved = await readState(fs, files, serverId);
@@ -123,7 +123,11 @@ export function latestConfiguration({
 }
 
 /** Rejects with RaftKvError "failedPrecondition" unless the server's state file and its directory exist. */
-export async function requireServer(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<void> {
+export async function requireServerFilesExist(
+  fs: FileSystem,
+  files: ServerFiles,
+  serverId: MemberId,
+): Promise<void> {
   const names = await fs.listDirectory(files.directory);
   if (fs.exists(files.stateFile)) {
     if (names !== null) return;

@@ -5,7 +5,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
-import { tooOldError } from "../../kv/cluster-version.ts";
+import { programTooOldError } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../kv/log-rules.ts";
 import { RetryWindow } from "../../kv/retries/retry-window.ts";
@@ -126,7 +126,7 @@ export async function applyWholeLog(
     const loss = await applyOffline(machine, entry, spares, spillValues);
     if (loss !== null) leftOut.push(loss);
     machine.addToLineage(entry);
-    const unsupported = tooOldError(machine.clusterInfo.version);
+    const unsupported = programTooOldError(machine.clusterInfo.version);
     if (unsupported !== null) throw unsupported;
     await spillValues();
   }

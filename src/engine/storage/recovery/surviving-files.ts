@@ -15,10 +15,10 @@ import { snapshotIndexOf, STATE_COPY_FILE, type ServerFiles } from "../server-fi
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { readStateCopy } from "../state-file.ts";
 import { throwIfMarkedCorrupt } from "./corrupt-mark.ts";
-import { latestState } from "./latest-state.ts";
+import { chooseLatestReadableFiles } from "./latest-state.ts";
 import { unreferencedFiles } from "./left-overs.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
-import { readWithoutSegments, withSegments, type ServerContent } from "./server-recovery.ts";
+import { readWithoutSegments, loadServerSegments, type ServerContent } from "./server-recovery.ts";
 
 type ContentWithoutSegments = Omit<ServerContent, "segments">;
 
@@ -40,7 +40,7 @@ export async function readSurvivingFiles(
     content: ContentWithoutSegments,
     stateDamage: string | null,
   ): Promise<SurvivingFiles> => ({
-    ...(await withSegments(fs, files, content, undefined, repairsValues)),
+    ...(await loadServerSegments(fs, files, content, undefined, repairsValues)),
     stateDamage,
   });
   throwIfMarkedCorrupt(fs, files, files.serverId);
@@ -51,7 +51,8 @@ export async function readSurvivingFiles(
     const { lostEnd } = found.log;
     if (lostEnd === null && !hasNewerUnlistedSnapshot(found)) return found;
     const longer =
-      (await readFromCandidate(fs, files).catch(nullIfExpected)) ?? (await readLatest(fs, files));
+      (await readFromCandidate(fs, files).catch(nullIfExpected)) ??
+      (await readNewestReadableFiles(fs, files));
     if (longer === null || !isLessUpToDate(lastPosition(found), lastPosition(longer))) return found;
     await closeSegments(found.segments);
     return load(longer, lostEnd?.description ?? `${files.stateFile}: it does not name the latest snapshot`);
@@ -60,13 +61,13 @@ export async function readSurvivingFiles(
   const other =
     (await readFromCandidate(fs, files)) ??
     (await readByStateCopy(fs, files)) ??
-    (await readLatest(fs, files));
+    (await readNewestReadableFiles(fs, files));
   if (other === null) throw found;
   const leftOvers = { names: other.leftOvers.names, areSafeToDelete: other.leftOvers.names.length === 0 };
   const why = withoutAdvice(found.message);
   return load({ ...other, leftOvers }, why).catch(async (error: unknown) => {
     // The state file's copy may list a missing segment too. Fall back to the newest files that are readable.
-    const latest = isCorruptionError(error) ? await readLatest(fs, files) : null;
+    const latest = isCorruptionError(error) ? await readNewestReadableFiles(fs, files) : null;
     if (latest === null || isLessUpToDate(lastPosition(latest), lastPosition(other))) throw error;
     return load(latest, why);
   });
@@ -123,9 +124,12 @@ async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Cont
   return content === null || hasNewerUnlistedSnapshot(content) ? null : content;
 }
 
-async function readLatest(fs: FileSystem, files: ServerFiles): Promise<ContentWithoutSegments | null> {
+async function readNewestReadableFiles(
+  fs: FileSystem,
+  files: ServerFiles,
+): Promise<ContentWithoutSegments | null> {
   const reading = readWithoutSegments(fs, files, async (saved) => {
-    const { state, snapshotDamage } = await latestState(fs, files.directory, saved);
+    const { state, snapshotDamage } = await chooseLatestReadableFiles(fs, files.directory, saved);
     return snapshotDamage === null ? state : saved;
   });
   const content = await reading.catch(nullIfExpected);

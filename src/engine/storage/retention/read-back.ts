@@ -34,7 +34,7 @@ export class ReadBackVerifier {
       return true;
     }
     try {
-      this.#verifiedPrefixes.set(next.path, await this.#readChunk(next));
+      this.#verifiedPrefixes.set(next.path, await this.#verifyNextChunk(next));
     } catch (error) {
       if (!this.#onError(next.path, error)) throw error;
       this.#verifiedPrefixes.set(next.path, next.sum);
@@ -46,7 +46,7 @@ export class ReadBackVerifier {
     return this.#verifiedPrefixes.get(path) ?? EMPTY_FILE_CHECKSUM;
   }
 
-  async #readChunk({ path, sum }: StreamedFile): Promise<SizeAndChecksum> {
+  async #verifyNextChunk({ path, sum }: StreamedFile): Promise<SizeAndChecksum> {
     const before = this.#verifiedPrefixOf(path);
     const size = Math.min(sum.size, before.size + SEGMENT_CHUNK_BYTES);
     const { file } = await openFilePart(this.#fs, path, sum.size);

@@ -90,7 +90,7 @@ export class ReplacedFiles {
   async addLogFiles(logFiles: readonly LogFile[]): Promise<void> {
     const nowMs = this.policy.nowMs();
     const filled = logFiles.filter(({ offsets }) => offsets.length > 0);
-    await this.#add(
+    await this.#trackOrDelete(
       filled.map(({ name, terms, end }) => this.#oldLogFile(name, terms.lastIndex, end, nowMs)),
     );
     // Delete empty log files at once, because the next log file reuses the name.
@@ -100,7 +100,7 @@ export class ReplacedFiles {
 
   /** Takes over a replaced segment or checkpoint file, whose name is never reused. Rejects with file system errors. */
   add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
-    return this.#add([{ kind, path, bytes, replacedAtMs: this.policy.nowMs(), lastIndex: 0 }]);
+    return this.#trackOrDelete([{ kind, path, bytes, replacedAtMs: this.policy.nowMs(), lastIndex: 0 }]);
   }
 
   /**
@@ -141,7 +141,7 @@ export class ReplacedFiles {
    * Tracks newly replaced files, and deletes those that are not needed. Older files are left to the periodic cleanup,
    * because log writes wait for this call.
    */
-  async #add(added: readonly ReplacedFile[]): Promise<void> {
+  async #trackOrDelete(added: readonly ReplacedFile[]): Promise<void> {
     this.#files = [...this.#files, ...added];
     for (const { path } of this.#takeDeletableFiles(added)) await removeFile(this.#fs, path, "covered");
   }

@@ -1,4 +1,4 @@
-import { UnsortedKeys } from "../../kv/store/index/unsorted-keys.ts";
+import { KeyIndexBuilder } from "../../kv/store/index/unsorted-keys.ts";
 import { SegmentLoader } from "../../kv/store/segment-loader.ts";
 import type { SizeAndChecksum, SegmentInfo, ValueSegment } from "../../kv/store/value-segment.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
@@ -52,7 +52,7 @@ export async function loadSegments(
   const { segments = [], historyStart = 0 } = segmentList ?? {};
   const records = segments.reduce((sum, info) => sum + info.records, 0);
   const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
-  const unsorted = reader === null ? null : new UnsortedKeys(store.keys, records, seed);
+  const unsorted = reader === null ? null : new KeyIndexBuilder(store.keys, records, seed);
   const load = async (info: SegmentInfo, keys: FilePart): Promise<ValueSegment> =>
     reader?.load(new SegmentLoader(store, info, historyStart, unsorted), keys, info.keys) ??
     loadSegment(store, info, historyStart, keys);

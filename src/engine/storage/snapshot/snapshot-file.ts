@@ -15,7 +15,7 @@ import { crc32 } from "node:zlib";
 
 import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { defined } from "../../../base/assert.ts";
-import { FIRST_VERSION, tooOldError } from "../../kv/cluster-version.ts";
+import { FIRST_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -145,7 +145,7 @@ export async function loadSnapshot(
   const { clusterId, position, configuration } = defined(header, "a complete snapshot has a header");
   const state = loader?.finish() ?? null;
   if (state === null) throw corruptFileError(path, null, "the state is not complete");
-  const unsupported = tooOldError(state.clusterInfo.version);
+  const unsupported = programTooOldError(state.clusterInfo.version);
   if (unsupported !== null) throw unusableFileError(path, unsupported.message);
   const [file, segmentList] = [{ size: totalBytes, checksum }, loader?.segmentList ?? null];
   const info = snapshotInfoOf(position, file, segmentList?.segments ?? []);

@@ -7,7 +7,7 @@ export class Scrubber {
   readonly #fs: FileSystem;
   readonly #onError: (path: string, error: unknown) => boolean;
   /** The files left in this pass, as a stack with the next one at the end. */
-  #files: StreamedFile[] = [];
+  #remainingFiles: StreamedFile[] = [];
   #verifier: ChecksumVerifier | null = null;
 
   /** If `onError` returns true, the error counts as handled, and scrubbing continues with the next file. */
@@ -21,9 +21,9 @@ export class Scrubber {
    * Resolves to whether all files have been scanned. Rejects with file system errors.
    */
   async step(named: readonly StreamedFile[]): Promise<boolean> {
-    if (this.#files.length === 0) this.#files = named.toReversed();
+    if (this.#remainingFiles.length === 0) this.#remainingFiles = named.toReversed();
     for (let left = SEGMENT_CHUNK_BYTES; left > 0;) {
-      const next = this.#files.at(-1);
+      const next = this.#remainingFiles.at(-1);
       if (next === undefined) break;
       const check = (this.#verifier ??= new ChecksumVerifier(next.path, next.sum));
       try {
@@ -37,9 +37,9 @@ export class Scrubber {
       } catch (error) {
         if (!this.#onError(next.path, error)) throw error;
       }
-      this.#files.pop();
+      this.#remainingFiles.pop();
       this.#verifier = null;
     }
-    return this.#files.length === 0;
+    return this.#remainingFiles.length === 0;
   }
 }

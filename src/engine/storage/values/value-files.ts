@@ -159,7 +159,7 @@ export class ValueFiles {
    */
   spill(segments: SegmentSet): Promise<void> {
     return this.#enqueue(async () => {
-      await this.#close(segments.takeUnused());
+      await this.#closeSegments(segments.takeUnused());
       try {
         for (const segment of segments.takeUnwritten()) await this.#write(segment, null);
       } catch (error) {
@@ -199,14 +199,14 @@ export class ValueFiles {
 
   /** Closes segments of a store that was never used. */
   discard(segments: readonly ValueSegment[]): Promise<void> {
-    return this.#enqueue(() => this.#close(segments));
+    return this.#enqueue(() => this.#closeSegments(segments));
   }
 
   /** Closes the files, unless `keepsValues` is set. Unused files are left for the next start to delete. */
   close(keepsValues = false): Promise<void> {
     return this.#enqueue(async () => {
       this.#segmentNumbersOnDisk.clear();
-      if (!keepsValues) await this.#close([...this.#segmentFiles.keys()]);
+      if (!keepsValues) await this.#closeSegments([...this.#segmentFiles.keys()]);
     });
   }
 
@@ -277,7 +277,7 @@ export class ValueFiles {
     await file.close();
   }
 
-  async #close(segments: readonly ValueSegment[]): Promise<void> {
+  async #closeSegments(segments: readonly ValueSegment[]): Promise<void> {
     for (const segment of segments) {
       const segmentFiles = this.#segmentFiles.get(segment);
       if (

@@ -14,7 +14,7 @@ import {
   DATA_LOSS_TRAILER,
   decodeStatusMessage,
   GrpcError,
-  NEEDS_HTTP2,
+  HTTP2_REQUIRED_ERROR,
   REASON_TRAILER,
   STATUS,
 } from "../status.ts";
@@ -310,7 +310,7 @@ function fromHttpStatus(httpStatus: string): GrpcError {
         `${message}: check the address, and that any proxy forwards TCP or HTTP/2`,
       );
     case "505":
-      return NEEDS_HTTP2;
+      return HTTP2_REQUIRED_ERROR;
     case "429":
     case "502":
     case "503":

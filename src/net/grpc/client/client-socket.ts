@@ -47,7 +47,7 @@ const plaintextFallbackUntilMs = new Map<string, number>();
  * the resolved `ip` for a host name, because Bun's own DNS lookup would block a thread that also syncs files.
  */
 export function openPlain(address: string, ip?: string): ByteStream {
-  const { host, port } = destination(address, ip);
+  const { host, port } = dialHostAndPort(address, ip);
   return connectTcp(host, port);
 }
 
@@ -55,7 +55,7 @@ export function openPlain(address: string, ip?: string): ByteStream {
 export function openTls(address: string, tls: ClientTls, ip?: string): ByteStream {
   if (tls.allowsPlain && performance.now() < (plaintextFallbackUntilMs.get(address) ?? 0))
     return openPlain(address, ip);
-  const { host, port } = destination(address, ip);
+  const { host, port } = dialHostAndPort(address, ip);
   const certified = expectedCertificateHost(address);
   const options = {
     // `secureContext` is missing from Bun's types, but Bun's `node:tls` passes it the same way.
@@ -69,7 +69,7 @@ export function openTls(address: string, tls: ClientTls, ip?: string): ByteStrea
   return connectTcp(host, port, { options: options as TLSOptions, handler: tlsHandler(address, tls) });
 }
 
-function destination(address: string, ip: string | undefined): ReturnType<typeof splitAddress> {
+function dialHostAndPort(address: string, ip: string | undefined): ReturnType<typeof splitAddress> {
   const { host, port } = splitAddress(localhostToIpv4(address));
   return { host: isIP(host) === 0 ? (ip ?? host) : host, port };
 }

@@ -23,7 +23,7 @@ export interface GrpcClientOptions extends GrpcConnectionSettings {
 const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
 
 /** The delay after a failed dial. It is short, so that a restarted server receives the next heartbeat. */
-const BACKOFF: Backoff = { firstMs: 50, maxMs: 80 };
+const REDIAL_BACKOFF: Backoff = { firstMs: 50, maxMs: 80 };
 
 export class GrpcClient {
   /** The server's address as "host:port". */
@@ -33,7 +33,7 @@ export class GrpcClient {
   /** The connection for new calls, or null while disconnected. */
   #connection: ClientConnection | null = null;
   /** Cancels the connection attempt in progress. Null if there is none. */
-  #cancelAttempt: (() => void) | null = null;
+  #cancelDial: (() => void) | null = null;
   #lastDialError = "";
   #failedAttempts = 0;
   #backoffEndsAtMs = 0;
@@ -88,7 +88,7 @@ export class GrpcClient {
    * Dials a replacement for `connection`, unless it has already been replaced. The replacement takes over once the
    * server has answered on it.
    */
-  replace(connection: ClientConnection): void {
+  replaceConnection(connection: ClientConnection): void {
     if (this.#connection === connection) this.#connect();
   }
 
@@ -97,18 +97,18 @@ export class GrpcClient {
     this.#isClosed = true;
     this.#failWaitingCalls(CLIENT_CLOSED_MESSAGE);
     this.#connection?.drain();
-    this.#cancelAttempt?.();
-    this.#cancelAttempt = null;
+    this.#cancelDial?.();
+    this.#cancelDial = null;
   }
 
   #connect(): void {
-    if (this.#cancelAttempt !== null) return;
+    if (this.#cancelDial !== null) return;
     if (this.#isClosed) return this.#failSoon(CLIENT_CLOSED_MESSAGE);
     if (this.#connector.nowMs() < this.#backoffEndsAtMs) return this.#failSoon(this.#lastDialError);
     const timeoutMs = backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1);
-    this.#cancelAttempt = this.#connector.connect(timeoutMs, (outcome) => {
-      this.#cancelAttempt = null;
-      if (typeof outcome === "string") this.#attemptFailed(outcome);
+    this.#cancelDial = this.#connector.connect(timeoutMs, (outcome) => {
+      this.#cancelDial = null;
+      if (typeof outcome === "string") this.#handleDialFailure(outcome);
       else this.#adoptConnection(outcome);
     });
   }
@@ -127,9 +127,9 @@ export class GrpcClient {
     this.#startWaitingCalls();
   }
 
-  #attemptFailed(reason: string): void {
+  #handleDialFailure(reason: string): void {
     this.#failedAttempts += 1;
-    this.#backoffEndsAtMs = this.#connector.nowMs() + backoffMs(BACKOFF, this.#failedAttempts);
+    this.#backoffEndsAtMs = this.#connector.nowMs() + backoffMs(REDIAL_BACKOFF, this.#failedAttempts);
     this.#lastDialError = `cannot reach ${this.address}: ${reason}`;
     if (this.#connection === null) this.#failWaitingCalls(this.#lastDialError);
   }
@@ -152,7 +152,7 @@ export class GrpcClient {
   /** Fails the waiting calls asynchronously, so that a caller that retries at once does not recurse forever. */
   #failSoon(message: string): void {
     this.#connector.defer(() => {
-      if (this.#connection === null && this.#cancelAttempt === null) this.#failWaitingCalls(message);
+      if (this.#connection === null && this.#cancelDial === null) this.#failWaitingCalls(message);
     });
   }
 

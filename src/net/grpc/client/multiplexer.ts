@@ -143,10 +143,10 @@ export class Multiplexer implements ResponseHandler {
     clearTimeout(this.#timer);
     this.#timerAtMs = atMs;
     const delayMs = Math.min(MAX_TIMER_MS, Math.ceil(Math.max(0, atMs - performance.now())));
-    this.#timer = setTimeout(() => this.#expire(), delayMs);
+    this.#timer = setTimeout(() => this.#failExpiredCalls(), delayMs);
   }
 
-  #expire(): void {
+  #failExpiredCalls(): void {
     this.#timerAtMs = Infinity;
     if (this.#pending.size === 0) return;
     const nowMs = performance.now();

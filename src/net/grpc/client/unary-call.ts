@@ -34,7 +34,7 @@ export class UnaryResponse implements ResponseHandler {
 
   ended(end: CallEnd): void {
     if (end.error !== null) this.#done(null, end);
-    else if (this.#answer === null) this.#done(null, { ...end, error: NO_ANSWER });
+    else if (this.#answer === null) this.#done(null, { ...end, error: MISSING_RESPONSE_ERROR });
     else this.#done(this.#answer, end);
   }
 
@@ -43,4 +43,4 @@ export class UnaryResponse implements ResponseHandler {
 
 function ignoreHeaders(): void {}
 
-const NO_ANSWER = new GrpcError(STATUS.internal, "the call succeeded without an answer");
+const MISSING_RESPONSE_ERROR = new GrpcError(STATUS.internal, "the call succeeded without an answer");

@@ -16,7 +16,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
   readonly #connection: ByteStream;
   readonly #stream: Stream;
   readonly #head: RequestHead;
-  readonly #handle: HttpHandler;
+  readonly #httpHandler: HttpHandler;
   readonly #maxBodyBytes: number;
   readonly #body: Buffer[] = [];
   #bodyBytes = 0;
@@ -32,7 +32,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
     this.#connection = connection;
     this.#stream = stream;
     this.#head = head;
-    this.#handle = handle;
+    this.#httpHandler = handle;
     this.#maxBodyBytes = maxBodyBytes;
   }
 
@@ -72,10 +72,10 @@ export class HttpCall extends EventEmitter implements StreamListener {
         `content-length is ${length}, but the body has ${this.#bodyBytes}`,
       );
     }
-    void this.#answer();
+    void this.#serveRequest();
   }
 
-  async #answer(): Promise<void> {
+  async #serveRequest(): Promise<void> {
     const { method, path: target, fields } = this.#head;
     this.#stream.beginWork();
     const header = (name: string): string | null => {
@@ -91,7 +91,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       hold: (bytes: number) => this.#stream.chargeMemory(bytes),
     };
     const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;
-    const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#handle(request);
+    const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#httpHandler(request);
     if (response.headers.has("transfer-encoding")) {
       response.headers.delete("transfer-encoding");
       this.#sendHeaders(response, false);

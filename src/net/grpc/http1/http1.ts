@@ -8,7 +8,7 @@ import type { ByteStream } from "../tcp-socket.ts";
  * A response chunk up to this size is copied into one buffer with its chunked-encoding framing. For a larger chunk,
  * three separate writes are cheaper than the copy.
  */
-const MAX_COPIED_BYTES = 64 * 1024;
+const MAX_COPIED_CHUNK_BYTES = 64 * 1024;
 
 /** A request that is not gRPC. */
 export interface HttpRequest {
@@ -166,7 +166,7 @@ export class Http1Connection {
     const onHangUp = (listener: () => void): void =>
       this.#isHalfClosedByClient ? listener() : void exchange.once("hangUp", listener);
     const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, onHangUp, hold };
-    const keepsAlive = await this.#answer(head, await handle(request), exchange);
+    const keepsAlive = await this.#sendResponse(head, await handle(request), exchange);
     if (!keepsAlive) {
       this.#closeExchange();
       return this.#end();
@@ -191,7 +191,7 @@ export class Http1Connection {
   }
 
   /** Sends the response. Resolves to whether the connection stays open for another request. */
-  async #answer(head: Http1RequestHead, response: Response, exchange: Exchange): Promise<boolean> {
+  async #sendResponse(head: Http1RequestHead, response: Response, exchange: Exchange): Promise<boolean> {
     const isOpenEnded = response.headers.has("transfer-encoding");
     const wantsMore = head.isHttp10
       ? hasToken(head, "connection", "keep-alive") && !isOpenEnded
@@ -249,7 +249,7 @@ export class Http1Connection {
 
   #writeChunk(chunk: Uint8Array): boolean {
     const parts = [Buffer.from(`${chunk.length.toString(16)}\r\n`), chunk, Buffer.from("\r\n")];
-    if (chunk.length <= MAX_COPIED_BYTES) return this.#write(Buffer.concat(parts));
+    if (chunk.length <= MAX_COPIED_CHUNK_BYTES) return this.#write(Buffer.concat(parts));
     return !parts.map((part) => this.#write(part)).includes(false);
   }
 

@@ -7,27 +7,27 @@ import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 const MIN_CAPACITY_BYTES = 256;
 
 /** The shared buffer of idle connections, so that they hold no memory. */
-const EMPTY = Buffer.alloc(0);
+const EMPTY_BUFFER = Buffer.alloc(0);
 
 /** A pool of reusable write buffers. Fresh ones would miss the CPU cache and add garbage collection work. */
-interface Pool {
+interface BufferPool {
   readonly byteLength: number;
   readonly maxCount: number;
   readonly buffers: Buffer[];
 }
 
-const SMALL_BUFFER_POOL: Pool = { byteLength: 16 * 1024, maxCount: 32, buffers: [] };
-const LARGE_BUFFER_POOL: Pool = { byteLength: 384 * 1024, maxCount: 4, buffers: [] };
+const SMALL_BUFFER_POOL: BufferPool = { byteLength: 16 * 1024, maxCount: 32, buffers: [] };
+const LARGE_BUFFER_POOL: BufferPool = { byteLength: 384 * 1024, maxCount: 4, buffers: [] };
 
-function poolFor(byteLength: number): Pool {
+function poolFor(byteLength: number): BufferPool {
   return byteLength <= SMALL_BUFFER_POOL.byteLength ? SMALL_BUFFER_POOL : LARGE_BUFFER_POOL;
 }
 
 /** Gathers the frames that a connection sends in one write. */
 export class FrameWriter {
-  #bytes: Buffer = EMPTY;
+  #bytes: Buffer = EMPTY_BUFFER;
   /** The pool that `#bytes` came from, or null if it was allocated directly. */
-  #pool: Pool | null = null;
+  #pool: BufferPool | null = null;
   #length = 0;
 
   /** The number of buffered bytes. */
@@ -41,7 +41,7 @@ export class FrameWriter {
     const taken =
       this.#pool === null ? sliceOrCopy(bytes, 0, length) : Buffer.copyBytesFrom(bytes, 0, length);
     this.#length = 0;
-    this.#replaceBuffer(EMPTY, null);
+    this.#replaceBuffer(EMPTY_BUFFER, null);
     return taken;
   }
 
@@ -52,7 +52,7 @@ export class FrameWriter {
   writeTo(socket: ByteStream): boolean {
     if (socket.writeCopy === undefined) return socket.write(this.take());
     const [bytes, length, pool] = [this.#bytes, this.#length, this.#pool];
-    this.#bytes = EMPTY;
+    this.#bytes = EMPTY_BUFFER;
     this.#pool = null;
     this.#length = 0;
     const isSent = socket.writeCopy(bytes, length);
@@ -176,7 +176,7 @@ export class FrameWriter {
     this.#replaceBuffer(larger, spare === undefined ? null : pool);
   }
 
-  #replaceBuffer(bytes: Buffer, pool: Pool | null): void {
+  #replaceBuffer(bytes: Buffer, pool: BufferPool | null): void {
     const former = this.#pool;
     if (former !== null && former.buffers.length < former.maxCount) former.buffers.push(this.#bytes);
     this.#bytes = bytes;

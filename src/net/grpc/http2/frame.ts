@@ -95,7 +95,7 @@ export class Frame {
   }
 
   /** Returns the same frame with another payload. */
-  with(bytes: Buffer, start = 0, end = bytes.length): Frame {
+  withPayload(bytes: Buffer, start = 0, end = bytes.length): Frame {
     return new Frame(this.type, this.flags, this.streamId, bytes, start, end);
   }
 }
@@ -117,7 +117,7 @@ const CONNECTION_FRAMES: ReadonlySet<number> = new Set([FRAME.settings, FRAME.pi
 const PRIORITY_BYTES = 5;
 
 /** The payload size of each fixed-size frame type. */
-const PAYLOAD_BYTES: ReadonlyMap<number, number> = new Map([
+const FIXED_PAYLOAD_SIZES: ReadonlyMap<number, number> = new Map([
   [FRAME.priority, PRIORITY_BYTES],
   [FRAME.resetStream, 4],
   [FRAME.ping, 8],
@@ -129,7 +129,7 @@ export function checkFrame({ type, streamId, byteLength }: Frame): void {
   if (streamId === 0 ? STREAM_FRAMES.has(type) : CONNECTION_FRAMES.has(type)) {
     throw new ConnectionError(ERROR.protocol, `frame type ${type} on stream ${streamId}`);
   }
-  if (byteLength !== (PAYLOAD_BYTES.get(type) ?? byteLength)) {
+  if (byteLength !== (FIXED_PAYLOAD_SIZES.get(type) ?? byteLength)) {
     throw new ConnectionError(ERROR.frameSize, `frame type ${type} with ${byteLength} bytes`);
   }
 }
@@ -143,7 +143,7 @@ export function withoutFramePadding(frame: Frame): Frame {
   const { bytes, start, end, byteLength } = frame;
   const padding = byteLength === 0 ? 0 : (bytes[start] ?? 0);
   if (padding >= byteLength) throw new ConnectionError(ERROR.protocol, "more padding than payload");
-  return frame.with(bytes, start + 1, end - padding);
+  return frame.withPayload(bytes, start + 1, end - padding);
 }
 
 /** Strips the padding and the priority fields from a HEADERS frame, so that its payload is only the header block. */
@@ -151,7 +151,7 @@ export function withoutPriority(frame: Frame): Frame {
   const content = withoutFramePadding(frame);
   if (!hasFlag(frame, FLAG.priority)) return content;
   checkPriority(content);
-  return content.with(content.bytes, content.start + PRIORITY_BYTES, content.end);
+  return content.withPayload(content.bytes, content.start + PRIORITY_BYTES, content.end);
 }
 
 /**

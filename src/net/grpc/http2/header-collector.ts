@@ -33,7 +33,7 @@ export class HeaderCollector {
       return block;
     }
     // Copy the fragment, because it is a view of the socket's read buffer.
-    this.#partialBlock = block.with(Buffer.from(block.payload));
+    this.#partialBlock = block.withPayload(Buffer.from(block.payload));
     return null;
   }
 }
@@ -42,5 +42,5 @@ function appendContinuation(partial: Frame, next: Frame): Frame {
   if (partial.byteLength + next.byteLength > MAX_HEADER_LIST_BYTES) {
     throw new ConnectionError(ERROR.enhanceYourCalm, `headers of more than ${MAX_HEADER_LIST_BYTES} bytes`);
   }
-  return partial.with(Buffer.concat([partial.payload, next.payload]));
+  return partial.withPayload(Buffer.concat([partial.payload, next.payload]));
 }

@@ -98,7 +98,7 @@ export class ClientMemoryQuota {
     if (this.#waiting.length === 0 && this.#isBelowLimit && (isFree || isLight)) {
       claim.grant();
     } else {
-      claim.wait(onGranted);
+      claim.markWaiting(onGranted);
       this.#waiting.push(claim);
       this.#enqueueIfEligible();
       this.semaphore.scheduleTimeoutCheck();
@@ -207,7 +207,7 @@ export class MemoryReservation {
   }
 
   /** Marks the reservation as waiting. Only its `ClientMemoryQuota` calls this. */
-  wait(onGranted: () => void): void {
+  markWaiting(onGranted: () => void): void {
     this.#onGranted = onGranted;
     this.#clientQuota.semaphore.waitingReservationCount += 1;
   }

@@ -29,7 +29,7 @@
  */
 const TARGET_BURST_MS = 40;
 const MIN_BURST_BYTES = 2 * 1024;
-const FIRST_WINDOW_BYTES = 8 * 1024;
+const INITIAL_WINDOW_BYTES = 8 * 1024;
 
 /**
  * After the connection has been idle this long, the send window returns to its initial size, because the bandwidth may
@@ -128,7 +128,7 @@ export class Pacer {
   #lastAckAtMs = -Infinity;
   #throughputSampledAtMs = -Infinity;
   #lastSendAtMs = -Infinity;
-  #windowBytes = FIRST_WINDOW_BYTES;
+  #windowBytes = INITIAL_WINDOW_BYTES;
   /** The window size estimated from the previous PING ack. */
   #lastWindowEstimate = Infinity;
   /**
@@ -232,7 +232,7 @@ export class Pacer {
     if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
     const nowMs = this.#nowMs();
     if (nowMs - Math.max(this.#lastSendAtMs, this.#lastAckAtMs) > IDLE_RESET_MS) {
-      this.#windowBytes = Math.min(this.#windowBytes, FIRST_WINDOW_BYTES);
+      this.#windowBytes = Math.min(this.#windowBytes, INITIAL_WINDOW_BYTES);
     }
     this.#lastSendAtMs = nowMs;
     return unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES);
@@ -256,12 +256,12 @@ export class Pacer {
     }
   }
 
-  #sendProbe(): void {
+  #sendRttProbe(): void {
     const sentAtMs = this.#nowMs();
     this.#rttProbeState = "sent";
     this.#sendProgressPingPair((atMs) => {
       this.#recordRoundTrip(sentAtMs, atMs);
-      this.#classifyDelay(atMs - sentAtMs);
+      this.#diagnoseAckDelaySpike(atMs - sentAtMs);
       this.#rttProbeState = this.#ackDelaySpike === null ? "none" : "due";
     });
   }
@@ -272,7 +272,7 @@ export class Pacer {
     this.#lastRttProbe = { ms, atMs };
   }
 
-  #classifyDelay(probeMs: number): void {
+  #diagnoseAckDelaySpike(probeMs: number): void {
     const delay = this.#ackDelaySpike;
     if (delay === null) return;
     if (Math.abs(probeMs - delay.ackLatencyMs) <= TARGET_BURST_MS) {
@@ -293,7 +293,7 @@ export class Pacer {
       this.#ackedBytes = sentBytes;
       this.#unpacedAckedBytes = Math.max(this.#unpacedAckedBytes, unpacedBytes);
       onAnswer(this.#lastAckAtMs);
-      if (this.#rttProbeState === "due" && this.#ackedBytes === this.sentBytes) this.#sendProbe();
+      if (this.#rttProbeState === "due" && this.#ackedBytes === this.sentBytes) this.#sendRttProbe();
       this.#link.resume();
     });
   }

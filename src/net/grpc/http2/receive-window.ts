@@ -2,7 +2,7 @@
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
 import { DEFAULT_WINDOW_BYTES, SETTING } from "./settings.ts";
-import { StallWatch } from "./stall-watch.ts";
+import { UploadDeadlockBreaker } from "./stall-watch.ts";
 import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
 
@@ -34,7 +34,7 @@ const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 
 /** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
 const SHRINK_THRESHOLD_BYTES = 4 * 1024 * 1024;
-const LOW_MEMORY_THRESHOLD_BYTES = 128 * 1024;
+const PRESSURE_SHRINK_THRESHOLD_BYTES = 128 * 1024;
 
 /** The baseline memory of an open stream, which smaller windows cannot reduce. */
 const IDLE_STREAM_BYTES = 2048;
@@ -47,7 +47,7 @@ export class ReceiveWindow {
   streamWindowBytes: number;
   /** How far the peer may exceed a window, because it may not have seen the SETTINGS frame that shrank it. */
   slackBytes = 0;
-  readonly stalls: StallWatch;
+  readonly stalls: UploadDeadlockBreaker;
   readonly #outbox: Outbox;
   readonly #streams: StreamTable;
   readonly #memory: MemoryAccount;
@@ -63,7 +63,7 @@ export class ReceiveWindow {
     streamWindowBytes: number,
     isClient: boolean,
   ) {
-    this.stalls = new StallWatch(memory, streams, outbox);
+    this.stalls = new UploadDeadlockBreaker(memory, streams, outbox);
     this.#outbox = outbox;
     this.#streams = streams;
     this.#memory = memory;
@@ -81,11 +81,13 @@ export class ReceiveWindow {
     const heldBytes = isTrusted ? 0 : this.#memory.heldBytes - this.#streams.size * IDLE_STREAM_BYTES;
     if (
       heldBytes >
-      (this.#memory.budget.needsSmallWindows ? LOW_MEMORY_THRESHOLD_BYTES : SHRINK_THRESHOLD_BYTES)
+      (this.#memory.budget.needsSmallWindows ? PRESSURE_SHRINK_THRESHOLD_BYTES : SHRINK_THRESHOLD_BYTES)
     )
-      this.#resize(THROTTLED_STREAM_WINDOW_BYTES);
+      this.#resizeStreamWindows(THROTTLED_STREAM_WINDOW_BYTES);
     else if (heldBytes <= 0)
-      this.#resize(this.#memory.hasPriority ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes);
+      this.#resizeStreamWindows(
+        this.#memory.hasPriority ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes,
+      );
     this.#windowBytes -= byteLength;
     const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW : CLIENT_CONNECTION_WINDOW;
     if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : WINDOW_UPDATE_THRESHOLD_BYTES)) return;
@@ -118,7 +120,7 @@ export class ReceiveWindow {
   }
 
   /** Changes the windows of all streams (RFC 9113 §6.9.2). */
-  #resize(windowBytes: number): void {
+  #resizeStreamWindows(windowBytes: number): void {
     const growth = windowBytes - this.streamWindowBytes;
     if (growth === 0) return;
     this.streamWindowBytes = windowBytes;

@@ -10,7 +10,7 @@ export interface RequestHead {
 }
 
 /** Parses a request's pseudo-headers. Throws StreamError if the request is malformed (RFC 9113 §8.3.1). */
-export function requestHead(fields: readonly HeaderField[]): RequestHead {
+export function parseRequestHead(fields: readonly HeaderField[]): RequestHead {
   let method: string | null = null;
   let scheme: string | null = null;
   let path: string | null = null;

@@ -49,7 +49,7 @@ interface NoDataPeriod {
   sinceMs: number;
 }
 
-export class StallWatch {
+export class UploadDeadlockBreaker {
   /** Called when waiting requests are refused to break a deadlock. */
   onRefused: ((reason: string) => void) | null = null;
   readonly #memory: MemoryAccount;
@@ -61,7 +61,7 @@ export class StallWatch {
    * deadlock while waiting for memory.
    */
   #allowedBytes = 0;
-  #isWatching = false;
+  #isCheckScheduled = false;
   #hasProgress = false;
   #noDataPeriod: NoDataPeriod | null = null;
 
@@ -100,10 +100,10 @@ export class StallWatch {
   }
 
   #scheduleCheck(): void {
-    if (this.#isWatching || !this.#clientQuota.isWaiting) return;
-    this.#isWatching = true;
+    if (this.#isCheckScheduled || !this.#clientQuota.isWaiting) return;
+    this.#isCheckScheduled = true;
     setTimeout(() => {
-      this.#isWatching = false;
+      this.#isCheckScheduled = false;
       this.#grantBeyondLimits(false);
       if (this.#check()) this.#scheduleCheck();
       else this.#noDataPeriod = null;

@@ -153,7 +153,7 @@ export class Stream {
   sendData(content: OutgoingContent, isLast = false): void {
     if (this.isClosed) return;
     if (typeof content !== "function") this.chargeUnsentBytes(content.length);
-    this.#queue({
+    this.#enqueue({
       kind: "data",
       content,
       sentBytes: 0,
@@ -175,7 +175,7 @@ export class Stream {
   /** Sends `byteLength` bytes in chunks, calling `nextChunk` whenever the next one can be sent. */
   sendChunks(byteLength: number, nextChunk: () => Uint8Array): void {
     if (this.isClosed) return;
-    this.#queue({
+    this.#enqueue({
       kind: "data",
       content: nextChunk,
       sentBytes: 0,
@@ -190,7 +190,7 @@ export class Stream {
   sendTrailers(fixed: FixedFields, others: readonly HeaderField[] = []): void {
     if (this.isClosed) return;
     if (this.queue.length === 0 && this.#owner.outbox.canSendNow) this.sendHeaders(fixed, others, true);
-    else this.#queue({ kind: "trailers", fixed, others });
+    else this.#enqueue({ kind: "trailers", fixed, others });
   }
 
   /** Replenishes the receive window. A busy listener applies backpressure by delaying this call. */
@@ -289,7 +289,7 @@ export class Stream {
     this.#owner.finished(this);
   }
 
-  #queue(outgoing: OutgoingData | OutgoingTrailers): void {
+  #enqueue(outgoing: OutgoingData | OutgoingTrailers): void {
     this.queue.push(outgoing);
     this.#owner.outbox.scheduleStream(this);
   }

@@ -42,8 +42,8 @@ class RequestResponseHandler implements CallHandler, Task {
   #startedCount = 0;
   /** One response slot for each request in flight, in request order. */
   readonly #responseSlots: { response: Buffer | null }[] = [];
-  #isQueued = false;
-  #hasEnded = false;
+  #awaitsScheduler = false;
+  #hasClientFinished = false;
 
   constructor(call: ServerCall, begin: Parameters<typeof requestResponseStream>[0], turns: TurnQueue) {
     this.#call = call;
@@ -64,7 +64,7 @@ class RequestResponseHandler implements CallHandler, Task {
   }
 
   ended(): void {
-    this.#hasEnded = true;
+    this.#hasClientFinished = true;
     this.#startQueuedRequests(false);
   }
 
@@ -77,7 +77,7 @@ class RequestResponseHandler implements CallHandler, Task {
   }
 
   run(): void {
-    this.#isQueued = false;
+    this.#awaitsScheduler = false;
     this.#startQueuedRequests(true);
   }
 
@@ -87,36 +87,36 @@ class RequestResponseHandler implements CallHandler, Task {
    */
   #startQueuedRequests(isOwnTurn: boolean): void {
     const call = this.#call;
-    for (let hasTime = isOwnTurn; !call.isOver && !this.#isQueued; hasTime = false) {
+    for (let hasTime = isOwnTurn; !call.isOver && !this.#awaitsScheduler; hasTime = false) {
       const request = this.#requests[this.#startedCount];
       if (request === undefined) return this.#readMoreOrFinish();
       if (this.#responseSlots.length >= MAX_IN_FLIGHT || !call.isDrained) return;
-      this.#isQueued = !hasTime && !this.#scheduler.canRunNow;
-      if (this.#isQueued) this.#scheduler.add(this, call.connection);
-      else this.#begin(request);
+      this.#awaitsScheduler = !hasTime && !this.#scheduler.canRunNow;
+      if (this.#awaitsScheduler) this.#scheduler.add(this, call.connection);
+      else this.#startRequest(request);
     }
   }
 
   #readMoreOrFinish(): void {
     if (this.#startedCount > 0) this.#requests = [];
     this.#startedCount = 0;
-    if (!this.#hasEnded) return this.#call.replenishWindow();
+    if (!this.#hasClientFinished) return this.#call.replenishWindow();
     if (this.#responseSlots.length > 0) return;
     this.#deadline?.cancel();
     this.#call.end();
   }
 
-  #begin(request: Buffer): void {
+  #startRequest(request: Buffer): void {
     const answer: { response: Buffer | null } = { response: null };
     this.#startedCount += 1;
     this.#responseSlots.push(answer);
     this.#serve(request).then((response) => {
       answer.response = response;
-      return this.#send(request.length);
+      return this.#sendReadyResponses(request.length);
     }, this.#fail);
   }
 
-  #send(requestBytes: number): void {
+  #sendReadyResponses(requestBytes: number): void {
     if (this.#call.isOver) return;
     this.#call.chargeMemory(-requestBytes - MESSAGE_OVERHEAD_BYTES);
     for (let next = this.#responseSlots[0]?.response; next; next = this.#responseSlots[0]?.response) {

@@ -30,9 +30,9 @@ export class GzipRequests implements Handler {
   readonly #handler: Handler;
   readonly #fail: (error: GrpcError) => void;
   /** The undelivered messages. The first is being decompressed. */
-  #waiting: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
+  #pendingMessages: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
   #reservation: MemoryReservation | null = null;
-  #hasEnded = false;
+  #hasClientFinished = false;
   #isClosed = false;
 
   /** `fail` is called with errors that occur asynchronously, such as a failed decompression. */
@@ -44,7 +44,7 @@ export class GzipRequests implements Handler {
   }
 
   get isBusy(): boolean {
-    return this.#waiting.length > 0;
+    return this.#pendingMessages.length > 0;
   }
 
   message(bytes: Buffer): void {
@@ -57,7 +57,7 @@ export class GzipRequests implements Handler {
   }
 
   ended(): void {
-    this.#hasEnded = true;
+    this.#hasClientFinished = true;
     if (!this.isBusy) this.#handler.ended();
   }
 
@@ -69,7 +69,7 @@ export class GzipRequests implements Handler {
   /** Drops undelivered messages and releases their memory, when the call ends. */
   close(): void {
     this.#isClosed = true;
-    for (const { bytes } of this.#waiting.splice(0))
+    for (const { bytes } of this.#pendingMessages.splice(0))
       this.#stream.chargeMemory(-bytes.length - MESSAGE_OVERHEAD_BYTES);
     this.#reservation?.release();
   }
@@ -77,7 +77,7 @@ export class GzipRequests implements Handler {
   #add(bytes: Buffer, isCompressed: boolean): void {
     if (this.#isClosed) return;
     this.#stream.chargeMemory(bytes.length + MESSAGE_OVERHEAD_BYTES);
-    if (this.#waiting.push({ bytes, isCompressed }) === 1) this.#reserveAndInflate(bytes);
+    if (this.#pendingMessages.push({ bytes, isCompressed }) === 1) this.#reserveAndInflate(bytes);
   }
 
   #reserveAndInflate(bytes: Buffer): void {
@@ -101,9 +101,10 @@ export class GzipRequests implements Handler {
       if (this.#stream.keepsInboundMemory) this.#reservation?.resize(outcome.length);
       else this.#reservation?.release();
       this.#deliverFirst(outcome);
-      while (this.#waiting[0]?.isCompressed === false) this.#deliverFirst(this.#waiting[0].bytes);
-      if (this.#waiting[0] !== undefined) this.#reserveAndInflate(this.#waiting[0].bytes);
-      else if (this.#hasEnded && !this.#isClosed) this.#handler.ended();
+      while (this.#pendingMessages[0]?.isCompressed === false)
+        this.#deliverFirst(this.#pendingMessages[0].bytes);
+      if (this.#pendingMessages[0] !== undefined) this.#reserveAndInflate(this.#pendingMessages[0].bytes);
+      else if (this.#hasClientFinished && !this.#isClosed) this.#handler.ended();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       this.#fail(error);
@@ -111,7 +112,7 @@ export class GzipRequests implements Handler {
   }
 
   #deliverFirst(message: Buffer): void {
-    this.#stream.chargeMemory(-(this.#waiting.shift()?.bytes.length ?? 0) - MESSAGE_OVERHEAD_BYTES);
+    this.#stream.chargeMemory(-(this.#pendingMessages.shift()?.bytes.length ?? 0) - MESSAGE_OVERHEAD_BYTES);
     this.#handler.message(message);
   }
 }

@@ -6,7 +6,7 @@ export class DeferredCall implements CallHandler {
   readonly #call: ServerCall;
   readonly #onCancelled: () => void;
   readonly #messages: Buffer[] = [];
-  #hasEnded = false;
+  #hasClientFinished = false;
   /** The real method's handler, or null until `dispatchTo` is called. */
   #handler: CallHandler | null = null;
 
@@ -29,7 +29,7 @@ export class DeferredCall implements CallHandler {
     try {
       this.#handler = method(call);
       for (const message of messages) if (!call.isOver) this.#handler.message(message);
-      if (this.#hasEnded && !call.isOver) this.#handler.ended();
+      if (this.#hasClientFinished && !call.isOver) this.#handler.ended();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
@@ -44,7 +44,7 @@ export class DeferredCall implements CallHandler {
   }
 
   ended(): void {
-    this.#hasEnded = true;
+    this.#hasClientFinished = true;
     this.#handler?.ended();
   }
 

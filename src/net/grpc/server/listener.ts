@@ -9,14 +9,14 @@ import { listenTls, type ServerTls } from "../tls/tls-port.ts";
 
 /** A server's listening sockets, and the connections that they have accepted. */
 export class Listener {
-  readonly #admission: PortConnections;
+  readonly #portConnections: PortConnections;
   readonly #tls: ServerTls | null;
   readonly #onConnection: (socket: ByteStream) => void;
-  readonly #ports: TCPSocketListener[] = [];
+  readonly #listeningSockets: TCPSocketListener[] = [];
   readonly #sockets = new Set<ByteStream>();
 
   constructor(admission: PortConnections, tls: ServerTls | null, onConnection: (socket: ByteStream) => void) {
-    this.#admission = admission;
+    this.#portConnections = admission;
     this.#tls = tls;
     this.#onConnection = onConnection;
   }
@@ -29,11 +29,11 @@ export class Listener {
    */
   async listen(hosts: readonly string[], port: number): Promise<number> {
     let chosen = port;
-    this.#admission.limit.addPort(this.#admission);
+    this.#portConnections.limit.addPort(this.#portConnections);
     for (const [position, host] of hosts.entries()) {
       try {
         const listener = this.#open(host, chosen);
-        this.#ports.push(listener);
+        this.#listeningSockets.push(listener);
         if (isSocketPath(host)) applyUmask(host);
         else chosen = listener.port;
       } catch (error) {
@@ -51,8 +51,8 @@ export class Listener {
 
   /** Stops listening. Existing connections stay open. */
   close(): void {
-    this.#admission.limit.removePort(this.#admission);
-    for (const listener of this.#ports.splice(0)) listener.stop();
+    this.#portConnections.limit.removePort(this.#portConnections);
+    for (const listener of this.#listeningSockets.splice(0)) listener.stop();
   }
 
   /** Resolves when all connections are closed. After `graceMs` the remaining ones are cut off. */
@@ -60,7 +60,7 @@ export class Listener {
     const timer = setTimeout(() => {
       for (const socket of this.#sockets) socket.destroy();
     }, graceMs);
-    await Promise.all(Array.from(this.#sockets, closed));
+    await Promise.all(Array.from(this.#sockets, waitForClose));
     clearTimeout(timer);
   }
 
@@ -78,7 +78,7 @@ export class Listener {
   }
 
   #accept(socket: ByteStream): void {
-    if (!this.#admission.admit(socket)) return;
+    if (!this.#portConnections.admit(socket)) return;
     this.#sockets.add(socket);
     socket.once("close", () => this.#sockets.delete(socket));
     this.#onConnection(socket);
@@ -104,6 +104,6 @@ function removeOldSocket(path: string): void {
   rmSync(path, { force: true });
 }
 
-function closed(socket: ByteStream): Promise<void> {
+function waitForClose(socket: ByteStream): Promise<void> {
   return new Promise((resolve) => socket.once("close", () => resolve()));
 }

@@ -33,7 +33,7 @@ class MultiplexedCalls implements CallHandler {
   readonly #stream: ServerCall;
   readonly #serve: ServeMultiplexed;
   #inFlight = 0;
-  #hasEnded = false;
+  #hasClientFinished = false;
 
   constructor(stream: ServerCall, serve: ServeMultiplexed) {
     this.#stream = stream;
@@ -56,12 +56,12 @@ class MultiplexedCalls implements CallHandler {
       stream.chargeMemory(-heldBytes);
       if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeError(outcome));
       else this.#send(id, STATUS.ok, outcome);
-      if (this.#hasEnded) this.ended();
+      if (this.#hasClientFinished) this.ended();
     });
   }
 
   ended(): void {
-    this.#hasEnded = true;
+    this.#hasClientFinished = true;
     if (this.#inFlight === 0) this.#stream.end();
   }
 

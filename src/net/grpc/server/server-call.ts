@@ -124,12 +124,12 @@ export class ServerCall implements StreamListener {
     const encoding = this.header("grpc-encoding") ?? "identity";
     this.#isCompressed = encoding === "gzip";
     if (timeout !== null && timeoutMs === null) {
-      this.#finish(new GrpcError(STATUS.internal, `malformed grpc-timeout: ${timeout}`));
+      this.#endWithError(new GrpcError(STATUS.internal, `malformed grpc-timeout: ${timeout}`));
     } else if (timeoutMs === 0) {
-      this.#finish(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
+      this.#endWithError(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
     } else if (encoding !== "identity" && !this.#isCompressed) {
       const message = `grpc-encoding "${encoding}" is not supported`;
-      this.#finish(new GrpcError(STATUS.unimplemented, message, [ACCEPT_ENCODING]));
+      this.#endWithError(new GrpcError(STATUS.unimplemented, message, [ACCEPT_ENCODING]));
     }
   }
 
@@ -294,8 +294,8 @@ export class ServerCall implements StreamListener {
   reply(message: Uint8Array): void {
     if (!this.#isOver) {
       this.sendHeaders();
-      PREFIX.writeUInt32BE(message.length, 1);
-      if (!this.sendAtOnce(PREFIX, message)) sendMessage(this, message);
+      PREFIX_SCRATCH.writeUInt32BE(message.length, 1);
+      if (!this.sendAtOnce(PREFIX_SCRATCH, message)) sendMessage(this, message);
     }
     this.end();
   }
@@ -325,13 +325,13 @@ export class ServerCall implements StreamListener {
 
   /** Ends the call with an error. */
   fail(error: GrpcError): void {
-    this.#finish(error);
+    this.#endWithError(error);
     this.#finishWork();
   }
 
   /** Fails the call with DEADLINE_EXCEEDED. The handler may still be running. */
   expire(): void {
-    this.#finish(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
+    this.#endWithError(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
   /** Reopens the flow-control window after the received messages have been handled. */
@@ -385,7 +385,7 @@ export class ServerCall implements StreamListener {
   }
 
   #refuse(error: GrpcError): void {
-    this.#finish(error);
+    this.#endWithError(error);
     // Notify the handler, which may still be waiting for messages.
     this.#handler?.cancelled();
   }
@@ -402,7 +402,7 @@ export class ServerCall implements StreamListener {
     this.record.decodedRequest = null;
   }
 
-  #finish(error: GrpcError): void {
+  #endWithError(error: GrpcError): void {
     if (this.#isOver) return;
     this.#markEnded(error.status);
     if (errorQueue.canRunNow) return this.#sendError(error);
@@ -442,6 +442,6 @@ function errorTrailers({ status, message, trailers, reason }: GrpcError): readon
 }
 
 /** A scratch buffer for the length prefix, shared by all calls of `reply`. */
-const PREFIX = Buffer.alloc(PREFIX_BYTES);
+const PREFIX_SCRATCH = Buffer.alloc(PREFIX_BYTES);
 const NO_FIELDS: FixedFields = [];
 const NO_DATA = Buffer.alloc(0);

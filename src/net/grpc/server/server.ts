@@ -9,7 +9,7 @@ import { Http2Connection, PREFACE } from "../http2/connection.ts";
 import { FRAME, FRAME_HEADER_BYTES } from "../http2/frame.ts";
 import type { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
-import { requestHead, headerValue } from "../http2/request-head.ts";
+import { parseRequestHead, headerValue } from "../http2/request-head.ts";
 import type { Stream } from "../http2/stream.ts";
 import {
   PortConnections,
@@ -20,7 +20,7 @@ import {
 import { Listener } from "./listener.ts";
 import { ServerCall, type Method } from "./server-call.ts";
 import { describeSocketError } from "../socket-problem.ts";
-import { GrpcError, NEEDS_HTTP2, STATUS } from "../status.ts";
+import { GrpcError, HTTP2_REQUIRED_ERROR, STATUS } from "../status.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
@@ -97,7 +97,7 @@ const DRAIN_POLL_INTERVAL_MS = 5;
 export class GrpcServer {
   readonly #options: GrpcServerOptions;
   readonly #listener: Listener;
-  readonly #admission: PortConnections;
+  readonly #portConnections: PortConnections;
   readonly #connections = new Map<{ drain(): void }, ByteStream>();
   readonly #memory: MemoryBudget;
   readonly #scheduler: TurnQueue;
@@ -115,8 +115,10 @@ export class GrpcServer {
     this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
     this.#scheduler = options.turns ?? new TurnQueue();
     const limit = options.connectionLimit ?? processConnectionLimit();
-    this.#admission = new PortConnections(limit, (socket, reason) => this.#reportRefused(socket, reason));
-    this.#listener = new Listener(this.#admission, options.tls ?? null, (socket) =>
+    this.#portConnections = new PortConnections(limit, (socket, reason) =>
+      this.#reportRefused(socket, reason),
+    );
+    this.#listener = new Listener(this.#portConnections, options.tls ?? null, (socket) =>
       this.#serve(socket, this.#defersHandshake),
     );
   }
@@ -226,7 +228,7 @@ export class GrpcServer {
     }
     const startMs = performance.now();
     for (let waitedMs = 0; waitedMs < unaryMs; waitedMs = performance.now() - startMs) {
-      const clients = this.#connections.keys().filter((each) => !isUrgent(each));
+      const clients = this.#connections.keys().filter((each) => !isPriorityConnection(each));
       if (!clients.some((each) => waitedMs < streamsMs || hasUnaryCall(each))) return;
       await Bun.sleep(DRAIN_POLL_INTERVAL_MS);
     }
@@ -262,8 +264,8 @@ export class GrpcServer {
     return (request) => {
       const isCall = request.method === "POST" && isGrpc(request.header("content-type"));
       if (!isCall) return this.#options.http(request);
-      this.#reportRefused(socket, NEEDS_HTTP2.message);
-      return new Response(`${NEEDS_HTTP2.message}\n`, { status: 505 });
+      this.#reportRefused(socket, HTTP2_REQUIRED_ERROR.message);
+      return new Response(`${HTTP2_REQUIRED_ERROR.message}\n`, { status: 505 });
     };
   }
 
@@ -282,7 +284,7 @@ export class GrpcServer {
       handshakeMs: HANDSHAKE_TIMEOUT_MS,
       silenceMs: this.#options.silenceMs ?? 60_000,
       accept: (stream, fields, isLast) => {
-        if (!this.#accept(socket, stream, fields, isLast) || refusal !== null) connection.drain();
+        if (!this.#dispatchRequest(socket, stream, fields, isLast) || refusal !== null) connection.drain();
       },
       onClose: () => this.#connections.delete(connection),
     });
@@ -294,9 +296,14 @@ export class GrpcServer {
   }
 
   /** Dispatches a new request. Returns false if the connection is over the connection limit, and must close. */
-  #accept(socket: ByteStream, stream: Stream, fields: readonly HeaderField[], isLast: boolean): boolean {
+  #dispatchRequest(
+    socket: ByteStream,
+    stream: Stream,
+    fields: readonly HeaderField[],
+    isLast: boolean,
+  ): boolean {
     const refusal = socket.refusal ?? null;
-    const head = requestHead(fields);
+    const head = parseRequestHead(fields);
     if (head.method !== "POST" || !isGrpc(headerValue(fields, "content-type"))) {
       const call = new HttpCall(socket, stream, head, this.#httpHandler(refusal), this.#maxBodyBytes);
       stream.listener = call;
@@ -310,9 +317,12 @@ export class GrpcServer {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       const { maxMessageBytes: limit } = this.#options;
       const method = findAuthorizedMethod(this.#options, call, head.path);
-      if (this.#admission.isOverLimit(socket)) {
-        isAdmitted = this.#admission.admitCall(socket, this.#options.classifyCaller?.(head.path) ?? "client");
-        if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admission.refusalMessage);
+      if (this.#portConnections.isOverLimit(socket)) {
+        isAdmitted = this.#portConnections.admitCall(
+          socket,
+          this.#options.classifyCaller?.(head.path) ?? "client",
+        );
+        if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#portConnections.refusalMessage);
       }
       call.begin(method, typeof limit === "number" ? limit : limit(head.path));
       if (this.#options.isUrgent?.(head.path) === true) stream.memory.hasPriority = true;
@@ -334,7 +344,7 @@ export function findAuthorizedMethod(options: GrpcServerOptions, call: ServerCal
   return method;
 }
 
-function isUrgent(connection: object): boolean {
+function isPriorityConnection(connection: object): boolean {
   return connection instanceof Http2Connection && connection.memory.hasPriority;
 }
 

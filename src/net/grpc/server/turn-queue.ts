@@ -96,7 +96,7 @@ export class TurnQueue {
     return (
       this.#runnableQueues.length === 0 &&
       this.#runningQueue === null &&
-      this.clock.nowMs() < this.#turnEndsAtMs()
+      this.clock.nowMs() < this.#ensureSliceDeadlineMs()
     );
   }
 
@@ -105,7 +105,7 @@ export class TurnQueue {
     if (lane === undefined) this.#queuesByOwner.set(owner, (lane = { tasks: [], usedMs: 0 }));
     lane.tasks.push(task);
     if (lane.tasks.length === 1 && lane !== this.#runningQueue) this.#makeRunnable(lane);
-    this.#turnEndsAtMs();
+    this.#ensureSliceDeadlineMs();
   }
 
   /**
@@ -114,7 +114,7 @@ export class TurnQueue {
    * turns.
    */
   pauseAfterBulkWork(): void {
-    const startMs = this.#turnEndsAtMs() - TIME_SLICE_MS;
+    const startMs = this.#ensureSliceDeadlineMs() - TIME_SLICE_MS;
     const nowMs = this.clock.nowMs();
     if (nowMs - startMs < MIN_TASK_TIME_RATIO * Math.min(...this.#recentGapsMs)) return;
     this.#sliceEndsAtMs = -Infinity;
@@ -140,7 +140,7 @@ export class TurnQueue {
    * Returns when the current time slice ends. If none has begun, starts one and schedules the next, which runs any
    * remaining tasks.
    */
-  #turnEndsAtMs(): number {
+  #ensureSliceDeadlineMs(): number {
     if (this.#sliceEndsAtMs === null) {
       this.#sliceEndsAtMs = this.clock.nowMs() + TIME_SLICE_MS;
       this.clock.defer(this.#nextTurn);
@@ -149,7 +149,7 @@ export class TurnQueue {
   }
 
   #runTasks(): void {
-    for (let nowMs = this.clock.nowMs(); nowMs < this.#turnEndsAtMs();) {
+    for (let nowMs = this.clock.nowMs(); nowMs < this.#ensureSliceDeadlineMs();) {
       const lane = this.#runnableQueues.shift();
       if (lane === undefined) return;
       this.#virtualTimeMs = lane.usedMs;

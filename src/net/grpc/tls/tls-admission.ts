@@ -6,7 +6,7 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import type { Chain } from "./tls-chain.ts";
 import {
   parseCertificateFields,
-  revokedSerials,
+  parseRevocationLists,
   normalizeSerialNumber,
   type RevokedSerials,
 } from "./tls-der.ts";
@@ -86,7 +86,7 @@ export class RevocationList {
     const { ino, size, ctimeMs } = statSync(this.#path);
     const version = `${ino} ${size} ${ctimeMs}`;
     if (version === this.#fileVersion) return;
-    this.#lists = revokedSerials(readFileSync(this.#path));
+    this.#lists = parseRevocationLists(readFileSync(this.#path));
     this.#fileVersion = version;
   }
 }

@@ -17,14 +17,14 @@ import { algorithmProblem } from "./tls-algorithms.ts";
 import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
 import {
   parseDerChildren,
-  EXTENSION,
+  EXTENSION_OID,
   parseCertificateFields,
   forbidsSignatures,
   type CertificateFields,
 } from "./tls-der.ts";
 
 /** The role for which the other side's certificate must be valid. */
-export type Purpose = "server" | "client";
+export type CertificatePurpose = "server" | "client";
 
 /** A certificate, followed by its issuers. */
 export type Chain = readonly X509Certificate[];
@@ -45,12 +45,12 @@ export interface ChainPolicy {
 }
 
 /** Object identifiers in hexadecimal DER. */
-const EXTENDED_KEY_USAGE_OIDS: Readonly<Record<Purpose, string>> = {
+const EXTENDED_KEY_USAGE_OIDS: Readonly<Record<CertificatePurpose, string>> = {
   server: "2b06010505070301",
   client: "2b06010505070302",
 };
 const ANY_KEY_USAGE_OID = "551d2500";
-const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION));
+const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION_OID));
 /**
  * The extensions policyMappings, policyConstraints and inhibitAnyPolicy. They restrict a chain even if they are not
  * marked critical.
@@ -98,7 +98,7 @@ export function verifiedChain(
   presented: Chain,
   libraryError: string | null,
   { trusted, intermediates = [], allowsWeak }: ChainPolicy,
-  purpose: Purpose,
+  purpose: CertificatePurpose,
 ): Chain | string {
   if (presented.length === 0) return "there was no certificate";
   const isAccepted = libraryError === null || libraryError === HOST_MISMATCH_CODE;
@@ -142,10 +142,11 @@ function buildCandidateChains(
   let deadEnd = UNTRUSTED_CA_MESSAGE;
   const issuers = unionOf(trusted, intermediates);
   const extend = (chain: Chain, last: X509Certificate): readonly Chain[] => {
-    if (includes(trusted, last)) return [chain];
+    if (includesCertificate(trusted, last)) return [chain];
     return issuers.flatMap((issuer) => {
       // `checkIssued` ignores letter case and spacing in names, as the library does.
-      if (!(issuer.subject === last.issuer || last.checkIssued(issuer)) || includes(chain, issuer)) return [];
+      if (!(issuer.subject === last.issuer || last.checkIssued(issuer)) || includesCertificate(chain, issuer))
+        return [];
       signatures += 1;
       if (signatures > MAX_SIGNATURE_CHECKS) return [];
       if (isSignedBy(last, issuer)) return extend([...chain, issuer], issuer);
@@ -158,10 +159,10 @@ function buildCandidateChains(
 }
 
 function unionOf(certificates: Chain, further: Chain): Chain {
-  return [...certificates, ...further.filter((each) => !includes(certificates, each))];
+  return [...certificates, ...further.filter((each) => !includesCertificate(certificates, each))];
 }
 
-function includes(certificates: Chain, { raw }: X509Certificate): boolean {
+function includesCertificate(certificates: Chain, { raw }: X509Certificate): boolean {
   return certificates.some((each) => each.raw.equals(raw));
 }
 
@@ -191,7 +192,7 @@ function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boo
 }
 
 /** Checks the validity periods, usages and constraints of a chain whose signatures are verified. Returns the problem, or null. */
-function chainProblem(chain: Chain, purpose: Purpose): string | null {
+function chainProblem(chain: Chain, purpose: CertificatePurpose): string | null {
   const all = chain.map(parseCertificateFields);
   for (const [at, certificate] of chain.entries()) {
     const fields = parseCertificateFields(certificate);
@@ -212,7 +213,7 @@ function validityPeriodProblem({ validFrom, validTo }: X509Certificate): string 
   return Date.now() <= Date.parse(validTo) ? null : "certificate has expired";
 }
 
-function extensionProblem({ extensions }: CertificateFields, purpose: Purpose): string | null {
+function extensionProblem({ extensions }: CertificateFields, purpose: CertificatePurpose): string | null {
   for (const [id, { isCritical }] of extensions) {
     if (POLICY_EXTENSION_OIDS.has(id) || (isCritical && !KNOWN_EXTENSIONS.has(id)))
       return "a certificate has policy constraints or an unknown critical extension: issue it again without them";
@@ -226,7 +227,7 @@ function extensionProblem({ extensions }: CertificateFields, purpose: Purpose): 
 function extendedKeyUsages({
   extensions,
 }: Pick<CertificateFields, "extensions">): ReadonlySet<string> | null {
-  const usages = extensions.get(EXTENSION.extendedKeyUsage);
+  const usages = extensions.get(EXTENSION_OID.extendedKeyUsage);
   return usages === undefined
     ? null
     : new Set(parseDerChildren(usages.value).map(({ content }) => content.toString("hex")));
@@ -238,7 +239,7 @@ function issuerProblem(
   { extensions }: CertificateFields,
   casBelow: number,
 ): string | null {
-  const [, length] = parseDerChildren(extensions.get(EXTENSION.basicConstraints)?.value);
+  const [, length] = parseDerChildren(extensions.get(EXTENSION_OID.basicConstraints)?.value);
   // `ca` is also false for a CA certificate whose key usage lacks keyCertSign.
   if (!ca) return "a certificate is signed by one that is no CA";
   const isTooLong = length !== undefined && length.content.readIntBE(0, length.content.length) < casBelow;

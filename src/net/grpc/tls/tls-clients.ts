@@ -2,14 +2,14 @@
 import type { X509Certificate } from "node:crypto";
 import type { TcpSocket } from "../tcp-socket.ts";
 
-export interface CertifiedClient {
+export interface ClientWithCertificate {
   readonly certificate: X509Certificate;
   readonly address: string;
   /** When the certificate expires, in milliseconds since the epoch. */
   readonly endMs: number;
 }
 
-const clients = new Set<CertifiedClient>();
+const clients = new Set<ClientWithCertificate>();
 
 /** Records a client's certificate for `clientsExpiringWithin`, until the connection closes. */
 export function trackClient(connection: TcpSocket, certificate: X509Certificate): void {
@@ -21,7 +21,7 @@ export function trackClient(connection: TcpSocket, certificate: X509Certificate)
 }
 
 /** Returns the connected clients whose certificates expire within `durationMs`, sorted by expiry. */
-export function clientsExpiringWithin(durationMs: number): readonly CertifiedClient[] {
+export function clientsExpiringWithin(durationMs: number): readonly ClientWithCertificate[] {
   const timeMs = Date.now() + durationMs;
   return [...clients].filter(({ endMs }) => endMs < timeMs).toSorted((a, b) => a.endMs - b.endMs);
 }

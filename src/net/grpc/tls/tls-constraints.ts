@@ -2,7 +2,7 @@
  * Checks a CA's name constraints (RFC 5280 §4.2.1.10) for host names and IP addresses. A constraint of another type
  * rejects all names of that type.
  */
-import { parseDerChildren, EXTENSION, type CertificateFields, type DerElement } from "./tls-der.ts";
+import { parseDerChildren, EXTENSION_OID, type CertificateFields, type DerElement } from "./tls-der.ts";
 
 const PERMITTED_SUBTREES_TAG = 0xa0;
 const EXCLUDED_SUBTREES_TAG = 0xa1;
@@ -22,9 +22,9 @@ const UNSUPPORTED_MESSAGE =
 /** Checks the certificates `below` a CA against its name constraints. Returns the violation, or null if there is none. */
 export function constraintProblem(ca: CertificateFields, below: readonly CertificateFields[]): string | null {
   const names = below.flatMap(({ extensions }) =>
-    parseDerChildren(extensions.get(EXTENSION.alternativeNames)?.value),
+    parseDerChildren(extensions.get(EXTENSION_OID.alternativeNames)?.value),
   );
-  for (const list of parseDerChildren(ca.extensions.get(EXTENSION.nameConstraints)?.value)) {
+  for (const list of parseDerChildren(ca.extensions.get(EXTENSION_OID.nameConstraints)?.value)) {
     const subtrees = parseDerChildren(list).map(parseDerChildren);
     const bases = subtrees.flat();
     const isKnown = list.tag === PERMITTED_SUBTREES_TAG || list.tag === EXCLUDED_SUBTREES_TAG;
@@ -49,7 +49,7 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
 }
 
 export function constrainsAddresses({ extensions }: CertificateFields): boolean {
-  const lists = parseDerChildren(extensions.get(EXTENSION.nameConstraints)?.value);
+  const lists = parseDerChildren(extensions.get(EXTENSION_OID.nameConstraints)?.value);
   return lists
     .flatMap(parseDerChildren)
     .flatMap(parseDerChildren)

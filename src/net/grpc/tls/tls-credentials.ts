@@ -36,7 +36,7 @@ export interface CertificateExpiry {
 }
 
 /** The minimum interval between reloads of the certificate files. */
-const READ_INTERVAL_MS = 1000;
+const RELOAD_INTERVAL_MS = 1000;
 
 const PEM_CERTIFICATES = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/gm;
 
@@ -55,7 +55,7 @@ export class TlsCredentials implements ChainPolicy {
   #trusted: Chain | null = null;
   #intermediates: Chain | null = null;
   #expiries: readonly CertificateExpiry[] | null = null;
-  #nextReadAtMs: number;
+  #nextReloadAtMs: number;
   /** The number of consecutive failed attempts to reload the certificate files. */
   #reloadFailures = 0;
 
@@ -75,7 +75,7 @@ export class TlsCredentials implements ChainPolicy {
     this.#onProblem = onProblem;
     this.#pemTexts = readPemFiles(files);
     this.#context = buildSecureContext(files, this.#pemTexts, this.#protocol);
-    this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
+    this.#nextReloadAtMs = performance.now() + RELOAD_INTERVAL_MS;
   }
 
   get files(): TlsFiles {
@@ -88,7 +88,7 @@ export class TlsCredentials implements ChainPolicy {
 
   /** The TLS context for a new connection. Reloads the files if that is due. */
   get context(): SecureContext {
-    if (performance.now() >= this.#nextReadAtMs) this.#reload();
+    if (performance.now() >= this.#nextReloadAtMs) this.#reload();
     return this.#context;
   }
 
@@ -108,7 +108,7 @@ export class TlsCredentials implements ChainPolicy {
    * process's certificate chain. If it holds no such issuer, all of its CAs are considered.
    */
   get expiries(): readonly CertificateExpiry[] {
-    if (performance.now() >= this.#nextReadAtMs) this.#reload();
+    if (performance.now() >= this.#nextReloadAtMs) this.#reload();
     if (this.#expiries !== null) return this.#expiries;
     const chain = certificatesIn(this.#pemTexts[1]);
     const issuers = this.trusted.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
@@ -123,7 +123,7 @@ export class TlsCredentials implements ChainPolicy {
   }
 
   #reload(): void {
-    this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
+    this.#nextReloadAtMs = performance.now() + RELOAD_INTERVAL_MS;
     try {
       const texts = readPemFiles(this.#files);
       if (texts.some((text, at) => text !== this.#pemTexts[at])) {

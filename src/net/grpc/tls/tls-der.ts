@@ -6,11 +6,11 @@ const INTEGER = 0x02;
 const SEQUENCE = 0x30;
 const TIME_TAGS: ReadonlySet<number> = new Set([0x17, 0x18]);
 const EXTENSIONS_TAG = 0xa3;
-const DIGITAL_SIGNATURE = 0x80;
-const COMMON_NAME = "550403";
+const DIGITAL_SIGNATURE_BIT = 0x80;
+const COMMON_NAME_OID = "550403";
 
 /** Object identifiers in hexadecimal DER. */
-export const EXTENSION = {
+export const EXTENSION_OID = {
   keyUsage: "551d0f",
   alternativeNames: "551d11",
   basicConstraints: "551d13",
@@ -77,12 +77,12 @@ export function parseCertificateFields({ raw }: X509Certificate): CertificateFie
 
 /** Returns whether a certificate has a key usage, and `digitalSignature` is not part of it. */
 export function forbidsSignatures(certificate: X509Certificate): boolean {
-  const bits = parseCertificateFields(certificate).extensions.get(EXTENSION.keyUsage)?.value;
-  return bits !== undefined && ((bits.content[1] ?? 0) & DIGITAL_SIGNATURE) === 0;
+  const bits = parseCertificateFields(certificate).extensions.get(EXTENSION_OID.keyUsage)?.value;
+  return bits !== undefined && ((bits.content[1] ?? 0) & DIGITAL_SIGNATURE_BIT) === 0;
 }
 
 /** Parses all certificate revocation lists in a DER or PEM file. Throws if the file is not a valid CRL file. */
-export function revokedSerials(file: Buffer): readonly RevokedSerials[] {
+export function parseRevocationLists(file: Buffer): readonly RevokedSerials[] {
   const blocks = [...pemText(file).matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
   const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
   if (encoded.some((bytes) => bytes[0] !== SEQUENCE)) throw new Error(NOT_A_CRL);
@@ -115,7 +115,7 @@ function serialsOf(list: DerElement): readonly string[] {
 
 function normalizeIssuerName(name: DerElement | undefined): string {
   const attributes = parseDerChildren(name).flatMap(parseDerChildren).map(parseDerChildren);
-  const common = attributes.filter(([id]) => id?.content.toString("hex") === COMMON_NAME);
+  const common = attributes.filter(([id]) => id?.content.toString("hex") === COMMON_NAME_OID);
   const values = (common.length > 0 ? common : attributes).map(([, value]) =>
     String(value?.content).toLowerCase(),
   );

@@ -8,7 +8,7 @@
 import type { ClaimArgs } from "../../../../proto/raft.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { connectionLog } from "../../../base/observability/connection-log.ts";
+import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { invalid } from "../../../base/received.ts";
 import type { Addresses } from "../../../net/member-addresses.ts";
@@ -129,7 +129,7 @@ export function membershipNoticeHandler(
   identity: ServerIdentity,
   node: Pick<Node, "status">,
 ): (claim: ClaimArgs, sender: string) => Promise<void> {
-  const report = connectionLog(
+  const report = throttledConnectionLogger(
     log,
     "another cluster lists a member at this address: check the data directory and its mount, and DNS",
   );

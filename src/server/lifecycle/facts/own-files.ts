@@ -27,7 +27,7 @@ import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { KnownCluster, MembershipRecord } from "../model/facts.ts";
 
 const MEMBERSHIP_STATUS_FILE = "raftkv-standing.json";
-const MEMBER_FILE = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
+const MEMBER_FILE_PATTERN = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
 const SET_ASIDE_NAME = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
 const UNFINISHED_MOVE_NAME = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
 
@@ -123,7 +123,7 @@ async function moveMemberFiles({ fs, stateDirectory }: StateLocation, target: st
   const unfinished = temporaryPath(target);
   await makeDirectoryDurably(fs, unfinished);
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
-    if (!MEMBER_FILE.test(name) && name !== MEMBERSHIP_STATUS_FILE) continue;
+    if (!MEMBER_FILE_PATTERN.test(name) && name !== MEMBERSHIP_STATUS_FILE) continue;
     // Overwrite the target, because a power loss during an earlier move may have left the file under both names.
     await renameOver(fs, `${stateDirectory}/${name}`, `${unfinished}/${name}`, "verifiedCopy");
     await fs.syncDirectory(unfinished);

@@ -147,17 +147,17 @@ async function surveyPeer(
   const answer: SurveyAnswer = { ...(isUnrelated ? { kind: "stranger" } : found), address, status };
   if (state === null) return answer;
   const copyEnd =
-    status === null ? await readRecord<SnapshotPosition>(remote.source, COPIED_LOG_END_FILE) : null;
+    status === null ? await readPeerJsonFile<SnapshotPosition>(remote.source, COPIED_LOG_END_FILE) : null;
   return { ...answer, saved: { state, copyEnd } };
 }
 
-type Failure = "starting" | "refused" | "timedOut";
+type StatusRequestFailure = "starting" | "refused" | "timedOut";
 
 async function statusOrFailure(
   dialer: Dialer,
   { timeoutMs, detailLevel }: SurveyQuery,
   address: string,
-): Promise<ServerStatus | Failure> {
+): Promise<ServerStatus | StatusRequestFailure> {
   const { clock } = dialer.network;
   for (const endMs = clock.nowMs() + timeoutMs; ;) {
     const askedMs = clock.nowMs();
@@ -199,7 +199,7 @@ async function peerStateFromStatus(
 async function peerStateFromFiles(
   files: FileSource,
   { clusterId, detailLevel }: SurveyQuery,
-  failure: Failure,
+  failure: StatusRequestFailure,
 ): Promise<PeerState> {
   const unknown: PeerState =
     failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
@@ -208,8 +208,8 @@ async function peerStateFromFiles(
   const mayWait = failure === "starting" || (failure === "refused" && detailLevel === "patiently");
   if (!mayWait || detailLevel === "status" || detailLevel === "votes") return unknown;
   const [replica, notice, stateFile] = await Promise.all([
-    readRecord<ReplicaState>(files, REPLICA_STATE_FILE),
-    readRecord<ForceAnnouncement>(files, FORCE_ANNOUNCEMENT_FILE),
+    readPeerJsonFile<ReplicaState>(files, REPLICA_STATE_FILE),
+    readPeerJsonFile<ForceAnnouncement>(files, FORCE_ANNOUNCEMENT_FILE),
     files(STATE_FILE, 0).catch(expectedError),
   ]);
   if (replica !== null) return replica;
@@ -221,7 +221,7 @@ async function peerStateFromFiles(
 }
 
 /** Reads the file `name` from a peer, and parses its first record as JSON. Resolves to null if the file cannot be read. */
-export async function readRecord<T>(files: FileSource, name: string): Promise<T | null> {
+export async function readPeerJsonFile<T>(files: FileSource, name: string): Promise<T | null> {
   return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfExpected)) ?? "null") as T | null;
 }
 

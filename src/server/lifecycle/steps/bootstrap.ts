@@ -40,7 +40,7 @@ import {
 import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
 import { callMemberOnce } from "../../../net/probe.ts";
 import { logRestored, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
-import { whileHoldingPort, type NewServer, checkDisk } from "./new-server.ts";
+import { whileHoldingPort, type NewServer, checkDiskIsWritable } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
@@ -86,13 +86,13 @@ export async function bootstrap(
   stop: AbortSignal,
   calls: ExistingClusterCalls | null = null,
 ): Promise<void> {
-  await checkDisk(server);
+  await checkDiskIsWritable(server);
   const {
     origin: { backupPath: path, archive = null, bump } = EMPTY_ORIGIN,
     clusterId = server.system.randomId(),
   } = cluster;
   await using backup = path === null ? null : await openBackup(server, archive ?? path, bump, stop);
-  const waiting = new WaitingServer(server, cluster, backup, calls);
+  const waiting = new BootstrappingServer(server, cluster, backup, calls);
   await whileHoldingPort(
     server,
     () => waiting.untilCreated(stop, clusterId),
@@ -165,7 +165,7 @@ function askStatuses(
 
 type NewClusterIds = Omit<BootstrapArgs, "peers">;
 
-class WaitingServer {
+class BootstrappingServer {
   readonly #server: NewServer;
   readonly #members: Configuration;
   readonly #cluster: NewCluster;
@@ -321,7 +321,7 @@ class WaitingServer {
     this.#server.system.secretFile.create(this.#server.secretPath);
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, ids)));
-    return this.#create(ids);
+    return this.#createOwnFiles(ids);
   }
 
   /**
@@ -357,7 +357,7 @@ class WaitingServer {
     }
   }
 
-  #create({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: NewClusterIds): Promise<void> {
+  #createOwnFiles({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: NewClusterIds): Promise<void> {
     const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
     const identity: ServerIdentity = {
@@ -393,7 +393,7 @@ class WaitingServer {
         if (this.#fileCreation !== null || peers !== this.#bootstrapSettings) {
           throw this.#bootstrapError("it has received an id already, or was started with other --peers");
         }
-        await this.#create(ids);
+        await this.#createOwnFiles(ids);
         return { success: true };
       },
     };

@@ -34,7 +34,7 @@ export interface CheckedDirectory {
   readonly provesMembers?: boolean;
 }
 
-export interface Findings {
+export interface ConversionFindings {
   readonly refusals: string[];
   /** Warnings about skipped checks, and about effects of the conversion that may surprise the operator. */
   readonly warnings: string[];
@@ -50,18 +50,21 @@ export interface ConversionPlan {
 }
 
 /** Does a dry run of the conversion, and adds its refusals and warnings to `findings`. */
-export function checkConversion(directory: CheckedDirectory, findings: Findings): Promise<ConversionPlan> {
+export function checkConversion(
+  directory: CheckedDirectory,
+  findings: ConversionFindings,
+): Promise<ConversionPlan> {
   return new ConversionCheck(directory, findings).run();
 }
 
 class ConversionCheck {
   readonly #directory: CheckedDirectory;
-  readonly #findings: Findings;
+  readonly #findings: ConversionFindings;
   readonly #databasePath: string;
   readonly #logDirectory: string;
   #isIncomplete = false;
 
-  constructor(directory: CheckedDirectory, findings: Findings) {
+  constructor(directory: CheckedDirectory, findings: ConversionFindings) {
     this.#directory = directory;
     this.#findings = findings;
     this.#databasePath = `${directory.path}/${ETCD_MEMBER_DIRECTORY}/snap/db`;
@@ -73,7 +76,7 @@ class ConversionCheck {
     await this.#checkDirectory().catch((error: unknown) =>
       this.#findings.refusals.push(describeError(error)),
     );
-    const found = await this.#read("the members", async (etcd) => {
+    const found = await this.#checkWithRetries("the members", async (etcd) => {
       if (etcd.hasV2Keys) this.#findings.warnings.push("keys of etcd's API v2 would not be converted");
       if (etcd.isFenced)
         this.#findings.warnings.push("etcd is fenced; RaftKV would drop the fence, and accept writes");
@@ -89,10 +92,10 @@ class ConversionCheck {
     // A running etcd's database may lag its WAL until etcd stops, so skip this check while etcd runs. The exception is
     // etcd 3.4: its database does not record entries that changed nothing, so a stop would not remove the lag.
     const isRunning = await isLocked(this.#databasePath);
-    await this.#read("whether the database has every write of the log", async (etcd) => {
+    await this.#checkWithRetries("whether the database has every write of the log", async (etcd) => {
       if (!(isRunning && etcd.hasExactConsistentIndex)) etcd.requireWalFullyApplied();
     });
-    const data = await this.#read("the keys", async (etcd) => {
+    const data = await this.#checkWithRetries("the keys", async (etcd) => {
       const { store } = await etcd.readState(() => {});
       return { revision: store.revision, keys: store.size, bytes: store.segments.size };
     });
@@ -127,7 +130,7 @@ class ConversionCheck {
    * Runs `use` on freshly opened files, and retries if etcd has written meanwhile. On failure, adds a finding and
    * resolves to null.
    */
-  async #read<T>(what: string, use: (etcd: EtcdDirectory) => Promise<T>): Promise<T | null> {
+  async #checkWithRetries<T>(what: string, use: (etcd: EtcdDirectory) => Promise<T>): Promise<T | null> {
     const { fs, path } = this.#directory;
     for (let attempts = 1; ; attempts++) {
       const before = await this.#modificationTimes();

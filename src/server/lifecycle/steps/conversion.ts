@@ -42,7 +42,7 @@ import { askStatus } from "../../../net/probe.ts";
 import { acceptsOnlyCertificates } from "../../../net/tls.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
-import { decodeUsers, fetchUsers } from "./first-users.ts";
+import { decodeUsers, fetchAndSaveUsers } from "./first-users.ts";
 import { createImportProgressLogger } from "./import-progress.ts";
 import { whileHoldingPort, usesEtcdStyleMemberIds, type NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
@@ -51,7 +51,7 @@ import { systemClock } from "../../system.ts";
 import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { longIdsField } from "../../../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
-import type { Conversion } from "../../options.ts";
+import type { PendingEtcdConversion } from "../../options.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const POLL_MS = 50;
@@ -67,7 +67,11 @@ const LOG_INTERVAL_MS = 5000;
  * RaftKvError: "failedPrecondition" if the files cannot be converted or the members differ; "unavailable" if `stop` is
  * aborted; "io"; or "diskFull".
  */
-export async function convert(server: NewServer, conversion: Conversion, stop: AbortSignal): Promise<void> {
+export async function convert(
+  server: NewServer,
+  conversion: PendingEtcdConversion,
+  stop: AbortSignal,
+): Promise<void> {
   await using etcd = conversion.etcd;
   if (await isLocked(etcd.databasePath))
     throw new RaftKvError("failedPrecondition", `etcd is running on ${etcd.path}: stop it first`);
@@ -83,7 +87,7 @@ export async function convert(server: NewServer, conversion: Conversion, stop: A
 
 class ConvertingServer {
   readonly #server: NewServer;
-  readonly #conversion: Conversion;
+  readonly #conversion: PendingEtcdConversion;
   readonly #log: Logger;
   readonly #stop: AbortSignal;
   readonly #voters: readonly Member[];
@@ -91,7 +95,7 @@ class ConvertingServer {
   #cluster: ConvertedCluster | null = null;
   #keepsEtcdIds = true;
 
-  constructor(server: NewServer, conversion: Conversion, log: Logger, stop: AbortSignal) {
+  constructor(server: NewServer, conversion: PendingEtcdConversion, log: Logger, stop: AbortSignal) {
     this.#server = server;
     this.#conversion = conversion;
     this.#log = log;
@@ -108,7 +112,7 @@ class ConvertingServer {
     const { clusterId } = identity;
     return replaceEtcdFiles(server.fs, etcd, async () => {
       if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
-      await fetchUsers(server, clusterId, server.addresses.dialAddress(this.#firstVoter()));
+      await fetchAndSaveUsers(server, clusterId, server.addresses.dialAddress(this.#firstVoter()));
       await createServerStorage(server.fs, server.stateDirectory, identity);
     });
   }

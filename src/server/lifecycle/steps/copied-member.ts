@@ -68,7 +68,7 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
     if (copy.kind === "copy" || candidate !== null) process.log.warn(COPY_WARNING, fields, "startedFromCopy");
     if (candidate === null) return false;
     if (isLessUpToDate(candidate.last, copy.endMark)) process.log.warn(SHORT_LOG_WARNING, fields);
-    await awaitVoters(server, candidate, copy);
+    await pollVotersAndAdopt(server, candidate, copy);
     return true;
   } finally {
     await lock.release();
@@ -122,7 +122,7 @@ export async function adoptCopy(
   return true;
 }
 
-async function awaitVoters(
+async function pollVotersAndAdopt(
   server: CopiedServer,
   candidate: RecoveryCandidate,
   copy: CopiedFiles,

@@ -29,7 +29,7 @@ export function decodeUsers(text: string, address: string): AuthState {
  * Saves the users and roles of the member at `address`. Rejects with RaftKvError if the member does not respond or refuses this server,
  * or if the file cannot be written.
  */
-export async function fetchUsers(
+export async function fetchAndSaveUsers(
   { fs, stateDirectory, id, authenticator }: NewServer,
   clusterId: string,
   address: string,

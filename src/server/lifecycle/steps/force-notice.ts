@@ -8,7 +8,7 @@ import { pause } from "../../../base/clock.ts";
 import type { FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
 import { encodeTextRecord } from "../../../engine/storage/text-record.ts";
 import type { MemberProcess } from "../../options.ts";
-import { FORCE_ANNOUNCEMENT_FILE, type ForceAnnouncement, readRecord } from "../facts/survey.ts";
+import { FORCE_ANNOUNCEMENT_FILE, type ForceAnnouncement, readPeerJsonFile } from "../facts/survey.ts";
 import { type NewServer, serveStartupHandlers } from "./new-server.ts";
 
 /** How long to wait for this pod's DNS name to be updated. Kubernetes caches a name for 30 s. */
@@ -46,6 +46,7 @@ export async function announceForce(
       addresses.advertised(former.localMember),
       former.clusterId,
     );
-    if ((await readRecord<ForceAnnouncement>(own.source, FORCE_ANNOUNCEMENT_FILE))?.id === notice.id) return;
+    if ((await readPeerJsonFile<ForceAnnouncement>(own.source, FORCE_ANNOUNCEMENT_FILE))?.id === notice.id)
+      return;
   }
 }

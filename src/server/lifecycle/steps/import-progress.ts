@@ -3,15 +3,15 @@ import type { Logger } from "../../../base/observability/logger.ts";
 import type { ImportProgress } from "../../../etcd-files/import.ts";
 import { systemClock } from "../../system.ts";
 
-const INTERVAL_MS = 2000;
+const LOG_INTERVAL_MS = 2000;
 
 /** Returns a callback that logs the progress of reading etcd's data, at most every two seconds. */
 export function createImportProgressLogger(log: Logger): ImportProgress {
-  let logAtMs = systemClock.nowMs() + INTERVAL_MS;
+  let logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
   return (step, bytes, totalBytes) => {
     reportLongWork();
     if (systemClock.nowMs() < logAtMs) return;
     log.info(`${step} the data of etcd`, { bytes, totalBytes });
-    logAtMs = systemClock.nowMs() + INTERVAL_MS;
+    logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
   };
 }

@@ -17,7 +17,11 @@
  * It gets no vote: when this server's own log reaches J, it denies its vote to shorter logs (Raft §5.4.1).
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { reportedVersion, SUPPORTED_VERSION, tooOldError } from "../../../engine/kv/cluster-version.ts";
+import {
+  reportedVersion,
+  SUPPORTED_VERSION,
+  programTooOldError,
+} from "../../../engine/kv/cluster-version.ts";
 import { pause } from "../../../base/clock.ts";
 import { memberOf, incarnationField } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
@@ -30,7 +34,7 @@ import { PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
 import { targetClusterStatuses } from "../../../net/target-cluster.ts";
-import { fetchUsers } from "./first-users.ts";
+import { fetchAndSaveUsers } from "./first-users.ts";
 import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
@@ -72,7 +76,7 @@ export async function join(
         `server ${id} cannot join: cluster ${clusterId} has a member of this id, but its files are not here. A new member needs another --id`,
       );
     }
-    await fetchUsers(server, clusterId, address);
+    await fetchAndSaveUsers(server, clusterId, address);
     const identity = {
       clusterId,
       serverId: id,
@@ -119,7 +123,7 @@ async function tryFindLeader(
   );
   if (latest === undefined) return `no server of a cluster responds at ${contacts.join(", ")}: start one`;
   const { clusterId } = latest;
-  const unsupported = tooOldError(reportedVersion(latest.clusterVersion));
+  const unsupported = programTooOldError(reportedVersion(latest.clusterVersion));
   if (unsupported !== null) throw cannotJoinError(id, unsupported.message);
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;

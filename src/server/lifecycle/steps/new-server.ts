@@ -1,6 +1,6 @@
 import type { Authenticator } from "../../../auth/identity.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { connectionLog } from "../../../base/observability/connection-log.ts";
+import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../../net/wire/definition.ts";
 import { AuthGuard, NO_USERS, type UserAuthView } from "../../../auth/guard.ts";
@@ -109,16 +109,16 @@ export async function serveStartupHandlers(
   const guard = new AuthGuard({
     ...portAccessRules(newServer, options ?? { isOpen: false, trustsClients: false }),
     authenticator,
-    authority: () => newServer.authority ?? NO_USERS,
-    onRefused: connectionLog(log, "call refused", null),
+    getAuthState: () => newServer.authority ?? NO_USERS,
+    onRefused: throttledConnectionLogger(log, "call refused", null),
   });
   const newRpcServer = (open: ListeningPort, at: ClientPort): RpcServer => {
     const server: RpcServer = open.newServer({
       tls: at.tls,
       ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),
       http: startupHttpHandler(newServer, at, () => server),
-      onRefused: connectionLog(log, "connection refused"),
-      onDropped: connectionLog(log, "connection closed"),
+      onRefused: throttledConnectionLogger(log, "connection refused"),
+      onDropped: throttledConnectionLogger(log, "connection closed"),
       guard: clientPortGuard(guard, at),
     });
     if (at.serves !== "metrics") {
@@ -175,7 +175,7 @@ function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () =
  * Writes and syncs a test file, and rejects if that fails. An unwritable disk must be detected before the cluster
  * starts to rely on this member.
  */
-export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
+export async function checkDiskIsWritable({ fs, stateDirectory, id }: NewServer): Promise<void> {
   const { stateFileTemporary } = serverFiles(stateDirectory, id);
   await makeDirectoryDurably(fs, stateDirectory);
   // Remove the temporary name first: after a power loss during a rename, it may still link to the state file.

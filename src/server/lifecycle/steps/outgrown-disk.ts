@@ -21,7 +21,7 @@ const STUCK_TIMEOUT_MS = 10_000;
  */
 const MIN_DISCARD_INTERVAL_MS = 600_000;
 
-export type OtherVoter = Pick<
+export type OtherVoterStatus = Pick<
   ServerStatus,
   | "id"
   | "role"
@@ -46,7 +46,7 @@ export interface FullDiskFollower {
   /** Resolves to the free space plus the size of the member's files. */
   readonly freeBytesAfterDiscard: () => Promise<number>;
   /** Resolves to the status of each other voter, with null for those that do not respond. */
-  readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
+  readonly askOtherVoters: () => Promise<readonly (OtherVoterStatus | null)[]>;
   /** Reads all values of the leader's checkpoint, and resolves to whether they are intact. */
   readonly verifyLeaderCheckpoint: () => Promise<boolean>;
   /**
@@ -60,7 +60,7 @@ export interface FullDiskFollower {
  * Resolves to true when the member should discard its files to make space for the leader's snapshot, and to false after
  * `stop`.
  */
-export async function waitUntilSnapshotCannotFit(
+export async function waitUntilDiscardNeeded(
   follower: FullDiskFollower,
   stop: AbortSignal,
 ): Promise<boolean> {
@@ -99,12 +99,12 @@ export async function waitUntilSnapshotCannotFit(
  * of the leader's snapshot.
  */
 function reasonToKeepFiles(
-  others: readonly (OtherVoter | null)[],
+  others: readonly (OtherVoterStatus | null)[],
   voters: number,
   index: number,
 ): string | null {
   if (voters < MIN_VOTERS_FOR_REJOIN) return "the cluster has fewer than three voters";
-  const voting = others.filter((other): other is OtherVoter => other !== null && !other.abstains);
+  const voting = others.filter((other): other is OtherVoterStatus => other !== null && !other.abstains);
   if (voting.length < others.length) return "not all other voters are running and voting";
   if (voting.some(({ firstLogIndex }) => firstLogIndex <= 1))
     return "another member would send its whole log instead of a snapshot";

@@ -15,7 +15,7 @@ import type { AutomaticIntent, ClusterOrigin } from "../model/intent.ts";
 import { NO_CLUSTER_ID, type RecoveryOrder, formatRecoveryOrder } from "../model/order.ts";
 import type { PeerName } from "../model/platform.ts";
 import { createFilesOrRollBack } from "./bootstrap.ts";
-import { type NewServer, checkDisk } from "./new-server.ts";
+import { type NewServer, checkDiskIsWritable } from "./new-server.ts";
 import { logRestored, openBackup } from "./restoring.ts";
 
 /**
@@ -39,7 +39,7 @@ export async function bootstrapAlone(
     ...NEW_CLUSTER_IDENTITY_FIELDS,
     ...(replaces === null ? {} : { formerClusters: [replaces] }),
   };
-  await checkDisk(server);
+  await checkDiskIsWritable(server);
   await using backup =
     backupPath === null ? null : await openBackup(server, archive ?? backupPath, bump, options.stop);
   await inEmptyDirectory(async () => {

@@ -53,7 +53,7 @@ import { pollTerms } from "./term-poll.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** Repair attempts back off exponentially, because each one may read the logs of all members. */
-const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
+const REPAIR_RETRY_BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
 /**
  * How long one repair attempt looks for a leader in order to rejoin. The timeout is short so that the other repairs are
  * soon tried again: the cluster may need this member's repaired files to elect a leader.
@@ -164,7 +164,11 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
       if (obstacle !== reason) process.log.error(message, { reason: obstacle }, event);
       reason = obstacle;
       server.onWaiting?.();
-      await pauseUnlessAborted(server.system.clock, backoffMs(BACKOFF, attempts), process.options.stop);
+      await pauseUnlessAborted(
+        server.system.clock,
+        backoffMs(REPAIR_RETRY_BACKOFF, attempts),
+        process.options.stop,
+      );
       if (process.options.stop.aborted) throw damage.error;
       authority.isEnabled ||= await mayHaveAuthEnabled(server, recoverable, contacts);
       if (isRetired) continue;

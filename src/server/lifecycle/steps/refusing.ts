@@ -6,7 +6,7 @@ import { assert, unreachable } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { OtherHistoryError } from "../../../engine/storage/recovery/corrupt-mark.ts";
-import { requireServer } from "../../../engine/storage/recovery/server-recovery.ts";
+import { requireServerFilesExist } from "../../../engine/storage/recovery/server-recovery.ts";
 import { LeftBehindError, unusableFileError } from "../../../engine/storage/refusal.ts";
 import { DIVERGED_MARKER_FILE, serverFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
@@ -35,7 +35,7 @@ export async function refuseStart(
     new RaftKvError("failedPrecondition", `the member at ${addresses.join(", ")} cannot join: ${reason}`);
   switch (why) {
     case "noFiles":
-      await requireServer(fs, files, id);
+      await requireServerFilesExist(fs, files, id);
       break;
     case "forceRefused":
       await new ForcedStartMarker(fs, stateDirectory, id).throwIfRefusedBefore();

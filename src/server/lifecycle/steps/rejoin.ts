@@ -20,16 +20,20 @@
  */
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
-import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import {
+  reportedVersion,
+  programTooOldError,
+  INCARNATIONS_VERSION,
+} from "../../../engine/kv/cluster-version.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
-import { hardStateOfIncarnation } from "../../../engine/raft/hard-state.ts";
+import { hardStateAfterRejoin } from "../../../engine/raft/hard-state.ts";
 import type { ServerState } from "../../../engine/storage/state-file.ts";
 import { sharedIdentity } from "../../../engine/storage/storage.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { probe, callMemberOnce } from "../../../net/probe.ts";
-import { fetchUsers } from "./first-users.ts";
-import { whileHoldingPort, type NewServer, checkDisk } from "./new-server.ts";
+import { fetchAndSaveUsers } from "./first-users.ts";
+import { whileHoldingPort, type NewServer, checkDiskIsWritable } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { pause } from "../../../base/clock.ts";
@@ -46,10 +50,10 @@ const ANSWER_TIMEOUT_MS = 5000;
 const FIND_LEADER_TIMEOUT_MS = 10_000;
 const RETRY_MS = 100;
 
-type NewState = Pick<ServerState, "identity" | "hardState">;
+type RejoinedServerState = Pick<ServerState, "identity" | "hardState">;
 
 /** A voter that has responded. */
-interface Voter extends ServerStatus {
+interface RespondingVoter extends ServerStatus {
   readonly address: string;
 }
 
@@ -95,7 +99,7 @@ export async function planRejoin(
   server: NewServer,
   cluster: ClusterToRejoin,
   findLeaderMs: number = FIND_LEADER_TIMEOUT_MS,
-): Promise<NewState> {
+): Promise<RejoinedServerState> {
   const {
     id,
     system: { clock },
@@ -104,7 +108,7 @@ export async function planRejoin(
   for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, RETRY_MS)) {
     const { voters, absent } = await askVoters(server, cluster);
     const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
-    const unsupported = tooOldError(version);
+    const unsupported = programTooOldError(version);
     if (unsupported !== null) throw cannotRejoinError(id, unsupported.message);
     if (voters.length > 0 && version < INCARNATIONS_VERSION) {
       if (absent.length > 0)
@@ -134,8 +138,8 @@ export async function planRejoin(
 async function askVoters(
   { id, addresses, authenticator }: NewServer,
   { clusterId, members }: ClusterToRejoin,
-): Promise<{ readonly voters: readonly Voter[]; readonly absent: readonly string[] }> {
-  const ask = async (member: Member): Promise<Voter | string> => {
+): Promise<{ readonly voters: readonly RespondingVoter[]; readonly absent: readonly string[] }> {
+  const ask = async (member: Member): Promise<RespondingVoter | string> => {
     const address = addresses.dialAddress(member);
     const found = await probe(authenticator.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
     if (found.kind === "answered") return { ...found.status, address };
@@ -154,13 +158,16 @@ async function askVoters(
 }
 
 /** Asks the leader to commit a new incarnation. Resolves to the new state, or to the reason for a refusal. */
-async function requestNewIncarnation(server: NewServer, leader: Voter): Promise<NewState | string> {
+async function requestNewIncarnation(
+  server: NewServer,
+  leader: RespondingVoter,
+): Promise<RejoinedServerState | string> {
   const { id, authenticator } = server;
   const { clusterId, address } = leader;
   if (!joinsAsLearner(server, leader.members)) checkVoters(id, leader.members, leader.members);
-  await checkDisk(server);
+  await checkDiskIsWritable(server);
   await fetchSecret(server, address);
-  await fetchUsers(server, clusterId, address);
+  await fetchAndSaveUsers(server, clusterId, address);
   try {
     const { index, term, members } = await callMemberOnce(
       authenticator.privilegedDialer,
@@ -177,7 +184,7 @@ async function requestNewIncarnation(server: NewServer, leader: Voter): Promise<
       membersFrom: index,
       ...sharedIdentity(leader),
     };
-    return { identity, hardState: hardStateOfIncarnation({ index, term }, id) };
+    return { identity, hardState: hardStateAfterRejoin({ index, term }, id) };
   } catch (error) {
     if (error instanceof RaftKvError) return error.message;
     throw error;
@@ -188,8 +195,8 @@ async function requestNewIncarnation(server: NewServer, leader: Voter): Promise<
 async function planLegacyRejoin(
   server: NewServer,
   { clusterId, members: named }: ClusterToRejoin,
-  voters: readonly Voter[],
-): Promise<NewState> {
+  voters: readonly RespondingVoter[],
+): Promise<RejoinedServerState> {
   const { id, addresses, authenticator } = server;
   const plan = rejoinByTerm(id, voters);
   if (typeof plan === "string") throw cannotRejoinError(id, plan);
@@ -197,7 +204,7 @@ async function planLegacyRejoin(
   const members = latest.members.map((member) => ({ ...member, address: addresses.storedAddress(member) }));
   checkVoters(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
-  await fetchUsers(server, clusterId, latest.address);
+  await fetchAndSaveUsers(server, clusterId, latest.address);
   // This member rejoins with a term above the leader's, which would depose the leader and stop writes for an election
   // timeout. A leadership transfer moves the cluster to that term without the pause.
   const [leader, successor] = [true, false].map((leads) =>

@@ -29,7 +29,7 @@ export interface RestoreSender {
   readonly log: Logger;
   readonly newTransferId: () => string;
   /** Yields the bytes of the backup's snapshot file. Throws RaftKvError. */
-  readonly read: () => AsyncIterable<Uint8Array>;
+  readonly readBackup: () => AsyncIterable<Uint8Array>;
 }
 
 /** Polls the restoring member, and sends the backup whenever that member expects it. Resolves when `stop` is aborted. */
@@ -46,7 +46,7 @@ export async function sendBackupWhenRequested(sender: RestoreSender, stop: Abort
       await send({});
       isWanted = true;
       let offset = 0;
-      for await (const data of inChunks(sender.read())) {
+      for await (const data of inChunks(sender.readBackup())) {
         if (stop.aborted) return;
         await send({ offset, data });
         offset += data.length;

@@ -19,7 +19,7 @@ import type { RecoverableState } from "../../../engine/storage/rebuild/recoverab
 import type { NewServer } from "./new-server.ts";
 
 /** Resolves to the users at startup, and rewrites a damaged users file. Rejects with RaftKvError if that is not safe. */
-export async function usersAtStart(
+export async function loadStartupAuthState(
   server: MemberProcess,
   fs: FileSystem,
   recovered: RecoveredStorage,

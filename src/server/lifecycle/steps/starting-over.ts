@@ -10,14 +10,14 @@ import type { Configuration } from "../../../engine/raft/configuration.ts";
 import { retryingFileSystem } from "../../../engine/storage/fs/retrying-file-system.ts";
 import { NeedsRebuildError } from "../../../engine/storage/rebuild/damage.ts";
 import { resetFilesForRejoin } from "../../../engine/storage/rebuild/rebuild.ts";
-import { isValueFile, serverFiles } from "../../../engine/storage/server-files.ts";
+import { isSegmentFile, serverFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { probeAll } from "../../../net/probe.ts";
 import { freeBytesWithoutDirectory, freeDiskBytes } from "../../disk-sizes.ts";
 import type { MemberFiles } from "../../files.ts";
 import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort } from "./new-server.ts";
-import { waitUntilSnapshotCannotFit, type FullDiskFollower } from "./outgrown-disk.ts";
+import { waitUntilDiscardNeeded, type FullDiskFollower } from "./outgrown-disk.ts";
 import { planRejoin } from "./rejoin.ts";
 import { verifyLeaderCheckpoint } from "../../set-aside-keeper.ts";
 import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
@@ -58,7 +58,7 @@ export async function rejoinIfSnapshotCannotFit(
     },
     onDiscardBlocked: (reason) => log.error(`${NO_SPACE_MESSAGE}, and it keeps them`, { reason }),
   };
-  if (!(await waitUntilSnapshotCannotFit(follower, stop))) return;
+  if (!(await waitUntilDiscardNeeded(follower, stop))) return;
   const members = voters();
   const outcome = await halt()
     .then(() => discardFilesAndRejoin(process, member, members))
@@ -79,7 +79,7 @@ async function discardFilesAndRejoin(
   // If a write finds the disk full, delete segment files to make space. No data is lost, because the leader's copy has
   // already been verified. After a crash, the next start detects the missing segments as damage.
   const fs = retryingFileSystem(plainFs, async (error) => {
-    const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
+    const name = (await plainFs.listDirectory(files.directory))?.find(isSegmentFile);
     if (name === undefined) throw error;
     await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
   });

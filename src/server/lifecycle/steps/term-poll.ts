@@ -50,7 +50,7 @@ export interface TermPoll {
   readonly highestPositionInMajority: SnapshotPosition | null;
 }
 
-interface Answer extends Pick<TermPoll, "highestLogPosition"> {
+interface VoterPollAnswer extends Pick<TermPoll, "highestLogPosition"> {
   readonly term: Term;
   /** The voter's status; null if the voter is not serving yet. */
   readonly status: ServerStatus | null;
@@ -72,7 +72,7 @@ export async function pollTerms(
   const bounds = answers.flatMap(({ highestLogPosition }) => highestLogPosition ?? []);
   const latest = bounds.reduce(laterPosition, LOG_ORIGIN);
   const voting = answers.filter(
-    ({ status, highestLogPosition }) => isVoting(status) && highestLogPosition !== null,
+    ({ status, highestLogPosition }) => isEstablishedVoter(status) && highestLogPosition !== null,
   );
   return {
     unreachableVoters: absent.toSorted((a, b) => a.id - b.id),
@@ -84,7 +84,11 @@ export async function pollTerms(
 }
 
 /** Returns the term and log position that voter `id` has reported; null if it has not supplied its state file. */
-function findVoterAnswer(peers: readonly SurveyAnswer[], clusterId: string, id: MemberId): Answer | null {
+function findVoterAnswer(
+  peers: readonly SurveyAnswer[],
+  clusterId: string,
+  id: MemberId,
+): VoterPollAnswer | null {
   const peer = peers.find(
     ({ saved }) => saved?.state.identity.serverId === id && saved.state.identity.clusterId === clusterId,
   );
@@ -99,6 +103,6 @@ function findVoterAnswer(peers: readonly SurveyAnswer[], clusterId: string, id: 
   return { term: currentTerm, status, highestLogPosition: last && laterPosition(last, lost ?? LOG_ORIGIN) };
 }
 
-function isVoting(status: ServerStatus | null): boolean {
+function isEstablishedVoter(status: ServerStatus | null): boolean {
   return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= MIN_VOTER_UPTIME_MS;
 }

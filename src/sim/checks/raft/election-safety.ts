@@ -156,13 +156,13 @@ export class ElectionSafety {
     });
     this.#leaders.set(term, id);
     const voters = this.#configurations.votersOf(id);
-    const granted = voters.filter((voter) => this.#votedFor(voter, id, term));
+    const granted = voters.filter((voter) => this.#hasVotedFor(voter, id, term));
     check("Election Safety", hasMajority(voters, new Set(granted)), () => {
       return `server ${id} leads term ${term} with the votes of [${granted.join()}] of [${voters.join()}]`;
     });
   }
 
-  #votedFor(voter: MemberId, candidate: MemberId, term: Term): boolean {
+  #hasVotedFor(voter: MemberId, candidate: MemberId, term: Term): boolean {
     if (this.#votes.get(`${voter}/${term}`) === candidate) return true;
     // A sole voter sends no RequestVote, so `#votes` lacks its vote. Look at its hard state instead.
     const { currentTerm, votedFor } = this.#expectedDiskOf(voter).hardState;

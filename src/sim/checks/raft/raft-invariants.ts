@@ -46,7 +46,7 @@ export function stateViolations(
 }
 
 /** Returns the invariants that a status change violates. The server must not have restarted between `before` and `after`. */
-export function stepViolations(before: RaftStatus, after: RaftStatus): readonly string[] {
+export function stateTransitionViolations(before: RaftStatus, after: RaftStatus): readonly string[] {
   const sameTerm = before.currentTerm === after.currentTerm;
   const violations: string[] = [];
   const mustNotFall = (name: string, from: number, to: number): void => {

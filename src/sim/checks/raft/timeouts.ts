@@ -49,7 +49,7 @@ interface ServerTimestamps {
 export class TimeoutChecker {
   readonly #timeline: Timeline;
   readonly #configurations: ConfigurationTracker;
-  readonly #servers = new Map<MemberId, ServerTimestamps>();
+  readonly #timestampsByServer = new Map<MemberId, ServerTimestamps>();
 
   constructor(timeline: Timeline, configurations: ConfigurationTracker) {
     this.#timeline = timeline;
@@ -199,7 +199,7 @@ export class TimeoutChecker {
   }
 
   #timestampsOf(id: MemberId): ServerTimestamps {
-    const known = this.#servers.get(id);
+    const known = this.#timestampsByServer.get(id);
     if (known !== undefined) return known;
     const times: ServerTimestamps = {
       resumedAtUs: 0,
@@ -212,7 +212,7 @@ export class TimeoutChecker {
       removedSinceUs: 0,
       lastResponseUsByPeer: new Map(),
     };
-    this.#servers.set(id, times);
+    this.#timestampsByServer.set(id, times);
     return times;
   }
 }

@@ -50,7 +50,7 @@ export async function runAuthAdministrator(client: DirectClient): Promise<void> 
     ]);
     await Promise.all([checkedWrite(client, { kind: "auth", change }), checkAuthQuery(client, user)]);
     if (random.chance(ALARM_CHANCE)) await callAlarm(client, ACTIVATE);
-    if (checks.stateMachine.model.alarms.size === 0) continue;
+    if (checks.stateMachine.model.noSpaceAlarmMembers.size === 0) continue;
     await callAlarm(client, LIST);
     await callAlarm(client, DEACTIVATE);
   }
@@ -118,7 +118,7 @@ export async function checkAuthQuery(client: DirectClient, user: string): Promis
 }
 
 async function callAlarm(client: DirectClient, action: number): Promise<void> {
-  const { alarms, entries } = client.cluster.checks.stateMachine.model;
+  const { noSpaceAlarmMembers, entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
   const answer = await client.call(
     request("Maintenance/Alarm", [1, action], [2, FAKE_ALARM_MEMBER_ID], [3, NOSPACE]),
@@ -131,7 +131,7 @@ async function callAlarm(client: DirectClient, action: number): Promise<void> {
   // stale.
   if (action === LIST && client.cluster.settings.faults.includes("diskFull")) return;
   const isActive = action === LIST ? isListed : action === ACTIVATE;
-  check("Alarms", isActive === alarms.size > 0 || hasChanged, () => {
+  check("Alarms", isActive === noSpaceAlarmMembers.size > 0 || hasChanged, () => {
     return `the alarm is said to be ${isActive ? "active" : "inactive"}, which it never was during the call`;
   });
 }

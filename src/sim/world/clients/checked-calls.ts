@@ -26,9 +26,9 @@ import {
   type SimEtcdRequest,
   type ProtoFields,
 } from "./etcd-messages.ts";
-import { operationRequest, readResponse } from "./operation-messages.ts";
+import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 
-type Answer = ProtoFields | GrpcError | null;
+type EtcdCallResult = ProtoFields | GrpcError | null;
 
 /** Sends a read or write to etcd's KV service, and checks the response against the reference model. */
 export async function checkedOperation(client: DirectClient, operation: KvOperation): Promise<void> {
@@ -120,14 +120,14 @@ function requestForCommand(command: CommandContent): SimEtcdRequest | null {
 function checkAnswer(
   asked: object,
   kind: KvOperation["kind"] | null,
-  answer: Answer,
+  answer: EtcdCallResult,
   possible: () => Iterable<ModelOutcome>,
 ): void {
   if (answer === null) return;
   const found =
     answer instanceof GrpcError
       ? predictableErrorMessage(answer)
-      : describeResponse(readResponse(kind, answer));
+      : describeResponse(decodeModelResponse(kind, answer));
   if (found === null) return;
   let expected: string | null = null;
   for (const outcome of possible()) {

@@ -72,7 +72,7 @@ async function answerPut(
     case "done":
       if (outcome.result.kind === "expired") return { kind: "expired" };
       if (isRefused(outcome.result)) return REFUSED_ANSWER;
-      checks.answers.checkWriteAck(server.id, command, outcome.result, node.appliedIndex);
+      checks.clientResponses.checkWriteAck(server.id, command, outcome.result, node.appliedIndex);
       return { kind: "done", value: null };
     case "unknown":
       return { kind: "unknown" };
@@ -91,7 +91,7 @@ function isRefused(result: ApplyResult): boolean {
 }
 
 async function answerGet(server: SimServer, node: Node, key: string, checks: Checks): Promise<ClientAnswer> {
-  const acknowledgedBefore = checks.answers.acknowledgedIndex;
+  const acknowledgedBefore = checks.clientResponses.acknowledgedIndex;
   const read = node.read();
   // Register the read as pending only on a leader. A leader must answer all pending reads when it steps down, whereas a
   // follower's read may keep waiting.
@@ -99,7 +99,7 @@ async function answerGet(server: SimServer, node: Node, key: string, checks: Che
   const outcome = await (leads ? read.finally(server.addPendingClient("get")) : read);
   if (outcome.kind === "notLeader") return { kind: "refused", leaderId: outcome.leaderId };
   if (outcome.kind !== "ready") return REFUSED_ANSWER;
-  checks.answers.checkRead(server.id, acknowledgedBefore, node.appliedIndex);
+  checks.clientResponses.checkRead(server.id, acknowledgedBefore, node.appliedIndex);
   try {
     return { kind: "done", value: node.get(key) ?? null };
   } catch (error) {

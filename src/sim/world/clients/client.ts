@@ -20,7 +20,7 @@ import {
 import type { SimCluster } from "../cluster.ts";
 import { callEtcdOnce } from "./etcd-call.ts";
 import type { FrontendCallHandle, SimFrontend } from "./frontend.ts";
-import { operationRequest, readResponse } from "./operation-messages.ts";
+import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 import { plainRangeOperation } from "../../../net/requests/request-format.ts";
 
 /** How a client identifies its writes, which decides whether a retry is recognised. */
@@ -81,7 +81,7 @@ export class SimClient {
   readonly #id: number;
   readonly #kind: ClientKind;
   readonly #cluster: SimCluster;
-  readonly #history: OperationHistory;
+  readonly #operationHistory: OperationHistory;
   readonly #frontend: SimFrontend;
   #operationCount = 0;
   /** The value that the client last saw for each key. */
@@ -107,7 +107,7 @@ export class SimClient {
     this.#id = id;
     this.#kind = kind;
     this.#cluster = cluster;
-    this.#history = history;
+    this.#operationHistory = history;
     this.#frontend = frontend;
     this.#thinkTimeUs = cluster.settings.thinkTimeUs;
     this.#targetServerId = cluster.random.int(0, cluster.servers.length - 1);
@@ -178,7 +178,7 @@ export class SimClient {
     const [expected, value] = [this.#lastSeenValues.get(key) ?? null, `c${this.#id}-${this.#operationCount}`];
     this.#trace("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
-    const observe = this.#history.compareAndSwap(invocation, expected, value);
+    const observe = this.#operationHistory.compareAndSwap(invocation, expected, value);
     const range = singleKey(key);
     const comparison: TxnComparison =
       expected === null
@@ -219,11 +219,11 @@ export class SimClient {
     { onDone, onGivenUp }: OperationCallbacks<ModelResponse>,
   ): void {
     const request = operationRequest(operation);
-    const responded = this.#cluster.checks.answers.beginCall();
+    const responded = this.#cluster.checks.clientResponses.beginCall();
     this.#callWithRetries(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
       onDone: (answer) => {
         if (answer.kind !== "response" || answer.response === null) return onGivenUp({ kind: "failed" });
-        const response = readResponse(operation.kind, answer.response);
+        const response = decodeModelResponse(operation.kind, answer.response);
         responded(response.revision);
         onDone(response);
       },
@@ -279,7 +279,7 @@ export class SimClient {
   ): OperationCallbacks<unknown> {
     const { timeline } = this.#cluster;
     const observers = writes.map(({ key, value }) =>
-      this.#history.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
+      this.#operationHistory.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
     );
     const observe = (observation: ObservedPutOutcome): void => observers.forEach((each) => each(observation));
     return { onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }), onGivenUp: observe };
@@ -293,7 +293,7 @@ export class SimClient {
 
   #get(key: string): void {
     const { timeline } = this.#cluster;
-    const observe = this.#history.get({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs });
+    const observe = this.#operationHistory.get({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs });
     this.#trace("gets", { key });
     const found = (value: Value): void => {
       this.#lastSeenValues.set(key, value);

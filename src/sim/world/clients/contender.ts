@@ -181,7 +181,7 @@ function observeElection(client: DirectClient): void {
   };
   const options = {
     isUnary: false,
-    onSent: (response: ProtoFields) => () => receive(response),
+    onResponseSent: (response: ProtoFields) => () => receive(response),
     onError: () => {},
   };
   const call = new EtcdCall(

@@ -58,7 +58,7 @@ export class DirectClient {
     });
     this.#inFlightCalls -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
-    this.record(`${request.method}: ${outcome}`, { server: server.id, ...detail });
+    this.recordTraceEvent(`${request.method}: ${outcome}`, { server: server.id, ...detail });
     return answer;
   }
 
@@ -67,7 +67,7 @@ export class DirectClient {
     return running ?? this.cluster.servers[0];
   }
 
-  record(what: string, detail: unknown): void {
+  recordTraceEvent(what: string, detail: unknown): void {
     this.cluster.record({ subject: this.#name, what, detail });
   }
 }

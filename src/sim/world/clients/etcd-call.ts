@@ -61,7 +61,7 @@ export interface EtcdCallOptions {
    */
   readonly sinceRevision?: number | null;
   /** Called when the server sends a response. Returns the callback to run when the response reaches the client. */
-  readonly onSent: (response: ProtoFields, call: SimEtcdServerCall) => () => void;
+  readonly onResponseSent: (response: ProtoFields, call: SimEtcdServerCall) => () => void;
   readonly onError: (error: GrpcError) => void;
 }
 
@@ -126,7 +126,12 @@ export function callEtcdOnce(
     isSettled = true;
   };
   const onSent = (response: ProtoFields) => (): void => once(response);
-  void new EtcdCall(cluster, server, request, { ...options, isUnary: true, onSent, onError: once });
+  void new EtcdCall(cluster, server, request, {
+    ...options,
+    isUnary: true,
+    onResponseSent: onSent,
+    onError: once,
+  });
   cluster.timeline.schedule(options.timeoutUs, () => once(null));
 }
 
@@ -225,7 +230,7 @@ export class SimEtcdServerCall {
   cancel(): void {
     this.runOnServer((handler) => {
       this.end(STATUS.cancelled);
-      this.#dropQueue();
+      this.#discardSendQueue();
       handler.cancelled();
     });
   }
@@ -283,7 +288,7 @@ export class SimEtcdServerCall {
     const isBug = error.status === STATUS.internal;
     if (isBug) this.#cluster.fail(error);
     else if (!this.isOver) this.#sendToClient(() => this.#options.onError(error));
-    if (!this.isOver) this.#dropQueue();
+    if (!this.isOver) this.#discardSendQueue();
     this.end(error.status);
   }
 
@@ -309,7 +314,7 @@ export class SimEtcdServerCall {
         const known = callErrorOf(error);
         if (known === null) throw error;
         this.#sendToClient(() => this.#options.onError(known));
-        this.#dropQueue();
+        this.#discardSendQueue();
         return this.cancel();
       }
       if (this.#sendQueue.length > 0) this.#scheduleNextChunk();
@@ -318,7 +323,7 @@ export class SimEtcdServerCall {
     });
   }
 
-  #dropQueue(): void {
+  #discardSendQueue(): void {
     for (const { release } of this.#sendQueue.splice(0)) release?.();
   }
 
@@ -346,7 +351,7 @@ export class SimEtcdServerCall {
     // an internal error.
     try {
       if (!METHODS_WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
-      this.#sendToClient(this.#options.onSent(response, this));
+      this.#sendToClient(this.#options.onResponseSent(response, this));
     } catch (error) {
       this.#cluster.fail(error);
     }

@@ -1,6 +1,6 @@
 import type { Random } from "../../../base/random.ts";
 import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
-import { CallIds } from "../../../routing/call-ids.ts";
+import { CallIdAllocator } from "../../../routing/call-ids.ts";
 import type { SimClientRequest } from "./client-call.ts";
 
 export interface FrontendCallHandle {
@@ -13,7 +13,7 @@ export interface FrontendCallHandle {
 
 interface FrontendProcess {
   readonly routerId: number;
-  readonly ids: CallIds;
+  readonly ids: CallIdAllocator;
 }
 
 /** A simulated frontend that several clients share. It assigns deduplication ids to their calls, and restarts occasionally. */
@@ -30,7 +30,7 @@ export class SimFrontend {
     this.#random = random;
     this.#restartChance = restart;
     this.#nextRouterId = nextRouterId;
-    this.#process = this.#start();
+    this.#process = this.#newFrontendProcess();
   }
 
   /**
@@ -38,7 +38,7 @@ export class SimFrontend {
    * keep their old ids.
    */
   assignCallIds(): FrontendCallHandle {
-    if (this.#random.chance(this.#restartChance)) this.#process = this.#start();
+    if (this.#random.chance(this.#restartChance)) this.#process = this.#newFrontendProcess();
     const { routerId, ids } = this.#process;
     const { routerCall, pending } = ids.next();
     const finished = (): void => ids.markFinished({ routerId, routerCall, pending });
@@ -62,8 +62,8 @@ export class SimFrontend {
     return this.#answeredCalls.get(`${routed?.routerId}/${routed?.pending}`) ?? null;
   }
 
-  #start(): FrontendProcess {
+  #newFrontendProcess(): FrontendProcess {
     const routerId = this.#nextRouterId();
-    return { routerId, ids: new CallIds(routerId) };
+    return { routerId, ids: new CallIdAllocator(routerId) };
   }
 }

@@ -102,13 +102,13 @@ async function renewAndQueryLease(client: DirectClient, lease: LeaseId): Promise
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
     // Sometimes sleep past the TTL, to test renewals of expired leases.
     if (!(await client.sleep(random.int(1, SHORT_TTL_SECONDS * random.pick([200_000, 1_200_000]))))) return;
-    await (random.chance(0.7) ? timeToLive(client, lease) : listLeases(client));
-    if (random.chance(0.7) && (await renew(client, lease)) === 0) return;
+    await (random.chance(0.7) ? checkedLeaseTimeToLive(client, lease) : listLeases(client));
+    if (random.chance(0.7) && (await checkedLeaseRenewal(client, lease)) === 0) return;
   }
 }
 
 /** Sends a LeaseKeepAlive and checks the response. Resolves to the new TTL in seconds, or null on failure. */
-export async function renew(client: DirectClient, lease: LeaseId): Promise<number | null> {
+export async function checkedLeaseRenewal(client: DirectClient, lease: LeaseId): Promise<number | null> {
   const { leases } = client.cluster.checks;
   const sent = leases.now;
   const answer = await client.call(leaseKeepAliveRequest(lease), { lease });
@@ -118,7 +118,7 @@ export async function renew(client: DirectClient, lease: LeaseId): Promise<numbe
 }
 
 /** Calls LeaseTimeToLive and checks the response. Resolves to the remaining seconds, or to null if the call fails. */
-export async function timeToLive(client: DirectClient, lease: LeaseId): Promise<number | null> {
+export async function checkedLeaseTimeToLive(client: DirectClient, lease: LeaseId): Promise<number | null> {
   const { random, checks } = client.cluster;
   const [sent, wantsKeys] = [checks.leases.now, random.chance(0.7)];
   const answer = await client.call(request("Lease/LeaseTimeToLive", [1, lease], [2, Number(wantsKeys)]), {

@@ -91,7 +91,7 @@ function comparisonField({ range, field, relation, operand }: TxnComparison): Fi
 }
 
 /** Decodes a response into the model's form. If `kind` is null, only the header is read. */
-export function readResponse(kind: KvOperation["kind"] | null, fields: ProtoFields): ModelResponse {
+export function decodeModelResponse(kind: KvOperation["kind"] | null, fields: ProtoFields): ModelResponse {
   const response = { ...EMPTY_RESPONSE, revision: parseResponseHeader(fields).revision };
   switch (kind) {
     case null:
@@ -112,7 +112,7 @@ export function readResponse(kind: KvOperation["kind"] | null, fields: ProtoFiel
         .messages(3)
         .flatMap((each) =>
           OPERATION_KINDS.flatMap((inner, at) =>
-            each.messages(1 + at).map((found) => readResponse(inner, found)),
+            each.messages(1 + at).map((found) => decodeModelResponse(inner, found)),
           ),
         );
       return { ...response, succeeded: fields.integer(2) !== 0, responses };

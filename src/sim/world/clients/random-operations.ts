@@ -35,7 +35,7 @@ export const RANGE_WORKLOAD_KEYS: readonly [ByteString, ...ByteString[]] = [
     ["", "\0", "a", "ab", "\xff"].map((rest) => `r/${first}${rest}`),
   ),
 ];
-const ALL_RANGE_KEYS: KeyRange = keysWithPrefix("r/");
+const WORKLOAD_KEY_RANGE: KeyRange = keysWithPrefix("r/");
 
 export const NO_REVISION_FILTERS = {
   minModRevision: 0,
@@ -64,7 +64,7 @@ export class RandomOperations {
     const [start, other] = [random.pick(RANGE_WORKLOAD_KEYS), random.pick(RANGE_WORKLOAD_KEYS)];
     const between =
       start < other || random.chance(0.1) ? { start, end: other } : { start: other, end: start };
-    return random.pick([singleKey(start), keysWithPrefix(start), between, between, ALL_RANGE_KEYS]);
+    return random.pick([singleKey(start), keysWithPrefix(start), between, between, WORKLOAD_KEY_RANGE]);
   }
 
   /** Returns a random range that may also cover the keys of other workloads. */
@@ -121,7 +121,7 @@ export class RandomOperations {
   /** Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries. */
   readAndDelete(): TxnOperation {
     const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
-      Object.assign(plainRangeOperation(ALL_RANGE_KEYS), { order, sortBy, serializable }),
+      Object.assign(plainRangeOperation(WORKLOAD_KEY_RANGE), { order, sortBy, serializable }),
     );
     return {
       kind: "transaction",
@@ -169,7 +169,12 @@ export class RandomOperations {
 
   /** Returns a slow transaction: it compares the values of all RANGE_WORKLOAD_KEYS `times` times, then puts one key. */
   slowCompareTxn(times: number): TxnOperation {
-    const comparison = { range: ALL_RANGE_KEYS, field: "value", relation: "notEqual", operand: "x" } as const;
+    const comparison = {
+      range: WORKLOAD_KEY_RANGE,
+      field: "value",
+      relation: "notEqual",
+      operand: "x",
+    } as const;
     const compare = Array.from({ length: times }, () => comparison);
     return { kind: "transaction", compare, success: [this.put()], failure: [] };
   }

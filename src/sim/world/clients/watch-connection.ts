@@ -1,6 +1,6 @@
 /** A client's Watch stream, which carries several watches. Every response is checked against the reference model. */
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
-import { ExpectedEvents, type ReceivedWatchEvent } from "../../checks/expected-events.ts";
+import { WatchEventChecker, type ReceivedWatchEvent } from "../../checks/expected-events.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
 import { EtcdCall } from "./etcd-call.ts";
@@ -18,7 +18,7 @@ import {
 export interface ClientWatch {
   readonly options: SimWatchOptions;
   /** The events that the watch must receive; null until the client knows its start revision. */
-  expectedEvents: ExpectedEvents | null;
+  expectedEvents: WatchEventChecker | null;
 }
 
 /** The state of a watch on one Watch stream. */
@@ -62,7 +62,7 @@ export class WatchConnection {
       { method: "Watch/Watch", body: this.#registerWatch(first) },
       {
         isUnary: false,
-        onSent: (response, { mayHaveLostHistory }) => {
+        onResponseSent: (response, { mayHaveLostHistory }) => {
           const message = parseWatchMessage(response);
           this.#checkNoNeedlessCancel(message, mayHaveLostHistory);
           return () => this.#receive(message);
@@ -82,14 +82,14 @@ export class WatchConnection {
   }
 
   /** Requests a watch that the server must refuse, because its range is empty or its id is already in use. */
-  addInvalid(options: SimWatchOptions): void {
+  requestInvalidWatch(options: SimWatchOptions): void {
     if (!isEmptyRange(options.range) && this.#watches.get(1)?.state !== "created") return;
     this.#expectedRefusalCount += 1;
     this.call.send(watchCreateMessage(1, options, 0));
   }
 
   /** Cancels a random watch. The client resumes that watch on its next connection. */
-  cancelOne(): void {
+  cancelRandomWatch(): void {
     const [[id, opened] = []] = this.#cluster.random.shuffle([...this.#watches]);
     if (id === undefined || opened === undefined) return;
     opened.isCancelRequested = true;
@@ -146,7 +146,7 @@ export class WatchConnection {
       return;
     }
     const opened = this.#watches.get(id);
-    // `addInvalid` requests a duplicate watch id and expects a refusal. The server may accept that request if the
+    // `requestInvalidWatch` requests a duplicate watch id and expects a refusal. The server may accept that request if the
     // original watch has ended meanwhile. The client does not track the new watch, so it closes the stream.
     if (kind === "created" && opened?.state === "ended" && this.#expectedRefusalCount > 0)
       return this.call.close();
@@ -159,7 +159,7 @@ export class WatchConnection {
   #applyResponse(opened: StreamWatch, { kind, revision, events, isFragment }: WatchMessage): void {
     const { watch, fragments } = opened;
     opened.state = kind === "compacted" || kind === "cancelled" ? "ended" : "created";
-    watch.expectedEvents ??= new ExpectedEvents(
+    watch.expectedEvents ??= new WatchEventChecker(
       this.#cluster.checks.stateMachine.model,
       watch.options,
       revision + 1,

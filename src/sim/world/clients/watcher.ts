@@ -3,7 +3,7 @@
  * after the last revision received. It also stops reading or cancels a watch at random.
  */
 import { isEmptyRange, singleKey } from "../../../engine/kv/key-range.ts";
-import { ExpectedEvents } from "../../checks/expected-events.ts";
+import { WatchEventChecker } from "../../checks/expected-events.ts";
 import { range, type SimCluster } from "../cluster.ts";
 import { RandomOperations } from "./random-operations.ts";
 import type { SimServer } from "../server.ts";
@@ -91,8 +91,9 @@ export class SimWatcher {
       timeline.schedule(share * lastsUs, () => call.send(WATCH_PROGRESS_REQUEST));
     if (isFree && random.chance(MISBEHAVIOUR_CHANCE))
       sometime(() => call.pauseReading(random.int(1, lastsUs / 2)));
-    if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.cancelOne());
-    if (random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.addInvalid(this.#randomWatchOptions()));
+    if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.cancelRandomWatch());
+    if (random.chance(MISBEHAVIOUR_CHANCE))
+      sometime(() => connection.requestInvalidWatch(this.#randomWatchOptions()));
     timeline.schedule(lastsUs, () => this.#closeAndReconnect(connection, 0));
   }
 
@@ -125,7 +126,7 @@ export class SimWatcher {
       this.#randomOperations.revision(),
       model.revision + random.int(1, 4),
     ]);
-    return { options, expectedEvents: start === 0 ? null : new ExpectedEvents(model, options, start) };
+    return { options, expectedEvents: start === 0 ? null : new WatchEventChecker(model, options, start) };
   }
 
   #randomWatchOptions(): SimWatchOptions {

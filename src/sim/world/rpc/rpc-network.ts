@@ -35,7 +35,7 @@ export interface ArrivedCall {
 
 export class RpcNetwork {
   readonly environment: SimEnvironment;
-  readonly addresses: SimDns = new SimDns();
+  readonly simDns: SimDns = new SimDns();
   /** The listening ports, by "machine:port". */
   readonly ports: Map<string, SimPort> = new Map();
   /** Returns whether packets between two hosts are dropped. */

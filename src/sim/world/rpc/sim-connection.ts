@@ -93,19 +93,19 @@ export class SimConnection implements ClientConnection {
   readonly #clientEndpoint: RpcEndpoint;
   readonly #ip: string;
   /** The machine that owns the target IP address, or null if no machine does. */
-  #host: string | null = null;
+  #serverHost: string | null = null;
   #port: SimPort | null = null;
   readonly #latencyUs: number;
   #connectedAtUs = 0;
   readonly #calls = new Set<SimCall>();
-  readonly #reset = (): void => this.#sendToClient(() => this.close());
-  #user: ConnectionOwner | null = null;
+  readonly #sendResetToClient = (): void => this.#sendToClient(() => this.close());
+  #connectionOwner: ConnectionOwner | null = null;
   /** Whether a message was dropped. All later ones are dropped too, because TCP delivers in order. */
   #hasDroppedMessage = false;
 
   constructor(network: RpcNetwork, owner: RpcEndpoint, address: string, ip: string) {
     this.address = address;
-    this.remoteAddress = network.addresses.ipOf(owner.host);
+    this.remoteAddress = network.simDns.ipOf(owner.host);
     this.#network = network;
     this.#clientEndpoint = owner;
     this.#ip = ip;
@@ -130,19 +130,19 @@ export class SimConnection implements ClientConnection {
 
   #sendSyn(onReady: () => void): void {
     if (this.isClosed) return;
-    const { addresses, ports, environment, isCut } = this.#network;
-    this.#host = addresses.hostAt(this.#ip);
-    if (this.#host === null || isCut(this.#clientEndpoint.host, this.#host))
+    const { simDns, ports, environment, isCut } = this.#network;
+    this.#serverHost = simDns.hostAt(this.#ip);
+    if (this.#serverHost === null || isCut(this.#clientEndpoint.host, this.#serverHost))
       return void this.#clientEndpoint.clock.setTimer(SYN_RETRY_INTERVAL_MS, () => this.#sendSyn(onReady));
     this.#connectedAtUs = environment.timeline.nowUs;
-    this.#port = ports.get(`${this.#host}:${splitAddress(this.address).port}`) ?? null;
-    if (this.#port === null) this.#reset();
-    this.#port?.onClose.add(this.#reset);
+    this.#port = ports.get(`${this.#serverHost}:${splitAddress(this.address).port}`) ?? null;
+    if (this.#port === null) this.#sendResetToClient();
+    this.#port?.onClose.add(this.#sendResetToClient);
     this.#sendToServer(() => this.#sendToClient(onReady));
   }
 
   setOwner(user: ConnectionOwner): void {
-    this.#user = user;
+    this.#connectionOwner = user;
   }
 
   start(given: ClientCall, path: string): void {
@@ -173,14 +173,14 @@ export class SimConnection implements ClientConnection {
   drain(): void {
     if (!this.canOpen) return;
     this.canOpen = false;
-    this.#user?.onDraining();
+    this.#connectionOwner?.onDraining();
     if (this.#calls.size === 0) this.close();
   }
 
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
-    this.#port?.onClose.delete(this.#reset);
+    this.#port?.onClose.delete(this.#sendResetToClient);
     this.drain();
     for (const call of this.#calls) call.fail(RESET);
     this.onClose();
@@ -200,7 +200,7 @@ export class SimConnection implements ClientConnection {
         call.end(null);
       });
     const { timeoutMs, hidesTimeout = false } = call.options;
-    const metadata = [...(this.#user?.metadata ?? []), ...(call.options.metadata ?? [])];
+    const metadata = [...(this.#connectionOwner?.metadata ?? []), ...(call.options.metadata ?? [])];
     const request = { path, message, metadata, timeoutMs: hidesTimeout ? null : timeoutMs };
     if (this.#network.ports.get(port.address) !== port) {
       answer(REFUSED);
@@ -248,8 +248,8 @@ export class SimConnection implements ClientConnection {
   #tryTransmit(): boolean {
     if (this.#hasDroppedMessage) return false;
     this.#hasDroppedMessage =
-      this.#host === null ||
-      this.#network.dropsPackets(this.#clientEndpoint.host, this.#host, this.#connectedAtUs);
+      this.#serverHost === null ||
+      this.#network.dropsPackets(this.#clientEndpoint.host, this.#serverHost, this.#connectedAtUs);
     if (this.#hasDroppedMessage)
       this.#clientEndpoint.clock.setTimer(KEEPALIVE_TIMEOUT_MS, () => this.close());
     return !this.#hasDroppedMessage;

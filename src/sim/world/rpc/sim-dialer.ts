@@ -22,7 +22,7 @@ function createDialerNetwork(network: RpcNetwork, owner: RpcEndpoint): Network {
   const { host, clock } = owner;
   return {
     clock,
-    resolver: new Resolver(network.addresses.dnsResolverFor(host, clock), clock),
+    resolver: new Resolver(network.simDns.dnsResolverFor(host, clock), clock),
     peers: new Peers(clock),
     connect: ({ address }, ip, _, timeoutMs, done) =>
       new SimConnection(network, owner, address, ip).open(timeoutMs, done),

@@ -18,7 +18,7 @@ const LOG_SCALE: Plot.Scale = {
 const LOG_SCALE_TICKS = [0.01, 0.1, 1, 10, 100, 1000, 10_000];
 
 /** The CSS variables that colour the lines. Dash patterns also tell the lines apart without colour. */
-const COLOURS = ["accent", "good", "warning", "text", "bad"];
+const LINE_COLOUR_VARIABLES = ["accent", "good", "warning", "text", "bad"];
 const LINE_DASH_PATTERNS = [[], [6, 3], [2, 2]];
 
 /** The tooltip lists the events near the pointer. This is the maximum distance, as a fraction of the chart's time range. */
@@ -138,12 +138,12 @@ function drawEventsAndSelection(plot: Plot, { events, atMs, times: [startMs = 0]
   ctx.save();
   if (atMs !== null && atMs >= startMs) {
     ctx.globalAlpha = 0.2;
-    ctx.fillStyle = colour("accent");
+    ctx.fillStyle = resolveCssColour("accent");
     ctx.fillRect(xOf(atMs), bbox.top, Math.max(3 * pixel, xOf(atMs + MINUTE_MS) - xOf(atMs)), bbox.height);
   }
   ctx.globalAlpha = 1;
   for (const tone of ["muted", "accent", "warning", "bad"]) {
-    ctx.fillStyle = colour(tone);
+    ctx.fillStyle = resolveCssColour(tone);
     const marked = events.filter((event) => event.tone === tone && event.timeMs >= startMs);
     for (const x of new Set(marked.map(({ timeMs }) => xOf(timeMs)))) {
       ctx.fillRect(x - 2 * pixel, bbox.top - 10 * pixel, 5 * pixel, 6 * pixel);
@@ -159,19 +159,19 @@ function isolatedPoints({ data }: Plot, series: number): number[] {
 }
 
 /** Returns the value of a CSS colour variable, which a canvas cannot resolve by itself. */
-function colour(name: string): string {
+function resolveCssColour(name: string): string {
   return getComputedStyle(document.body).getPropertyValue(`--${name}`);
 }
 
 function lineColour(at: number): string {
-  return colour(COLOURS[at % COLOURS.length] ?? "text");
+  return resolveCssColour(LINE_COLOUR_VARIABLES[at % LINE_COLOUR_VARIABLES.length] ?? "text");
 }
 
 function plotStyleOptions(
   lines: readonly ChartLine[],
   { isLogarithmic, format }: ChartKind,
 ): Omit<Plot.Options, "width" | "height"> {
-  const axis = { stroke: colour("muted"), font: "11px system-ui", ticks: { show: false } };
+  const axis = { stroke: resolveCssColour("muted"), font: "11px system-ui", ticks: { show: false } };
   const series = lines.map((_, at) => ({
     stroke: lineColour(at),
     width: 1.5,
@@ -203,7 +203,7 @@ function plotStyleOptions(
                 LOG_SCALE_TICKS.filter((tick) => tick >= min && tick <= max),
             }
           : {}),
-        grid: { stroke: colour("border"), width: 1 },
+        grid: { stroke: resolveCssColour("border"), width: 1 },
         values: (_, ticks) => ticks.map(format),
       },
     ],

@@ -31,9 +31,13 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
   Throughput: {
     about: "Successful calls of the cluster",
     format: formatRate,
-    linesOf: clusterWideLines({ Writes: rate("writes"), Reads: rate("reads") }),
+    linesOf: clusterWideLines({ Writes: perSecondRateOf("writes"), Reads: perSecondRateOf("reads") }),
   },
-  Errors: { about: "Calls that have failed", format: formatRate, linesOf: perMemberLines(rate("errors")) },
+  Errors: {
+    about: "Calls that have failed",
+    format: formatRate,
+    linesOf: perMemberLines(perSecondRateOf("errors")),
+  },
   Latency: {
     about: "Reads and writes, also failed ones",
     format: formatDuration,
@@ -49,7 +53,11 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
     isLogarithmic: true,
     linesOf: perMemberLines(maxLatencyMs("fsyncP99Us", "fsyncs")),
   },
-  Calls: { about: "All calls of clients", format: formatRate, linesOf: perMemberLines(rate("calls")) },
+  Calls: {
+    about: "All calls of clients",
+    format: formatRate,
+    linesOf: perMemberLines(perSecondRateOf("calls")),
+  },
   CPU: {
     about: "100 % is one core",
     format: (percent) => `${formatRounded(percent)} %`,
@@ -112,7 +120,7 @@ function sum(points: readonly SeriesPoint[], field: keyof SeriesPoint): number {
  * Computes a rate per second as the members' total count divided by their longest sample duration. Summing the members'
  * own rates would count a client twice if it moves between members.
  */
-function rate(field: keyof SeriesPoint): PointAggregator {
+function perSecondRateOf(field: keyof SeriesPoint): PointAggregator {
   return (points) => (1000 * sum(points, field)) / Math.max(...points.map(({ durationMs }) => durationMs));
 }
 

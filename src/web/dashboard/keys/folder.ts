@@ -41,17 +41,22 @@ interface FolderState {
   readonly folder: Folder | null;
   readonly error: string | null;
   /** The query that produced this result, as JSON, to detect a change of the query. */
-  readonly asked: string;
+  readonly queryJson: string;
   readonly nextAtMs: number;
 }
 
 /** Loads a folder, and reloads it whenever the query changes or the loaded data is older than `revision`. */
 export function useFolder(query: FolderQuery, revision: number): Pick<FolderState, "folder" | "error"> {
-  const [loaded, setLoaded] = useState<FolderState>({ folder: null, error: null, asked: "", nextAtMs: 0 });
+  const [loaded, setLoaded] = useState<FolderState>({
+    folder: null,
+    error: null,
+    queryJson: "",
+    nextAtMs: 0,
+  });
   const asked = JSON.stringify(query);
   const isOutdated = loaded.error !== null || (loaded.folder?.revision ?? 0) < revision;
   useEffect(() => {
-    if (asked === loaded.asked && !isOutdated) return undefined;
+    if (asked === loaded.queryJson && !isOutdated) return undefined;
     const attempt = new AbortController();
     const load = async (): Promise<void> => {
       const startMs = performance.now();
@@ -64,11 +69,11 @@ export function useFolder(query: FolderQuery, revision: number): Pick<FolderStat
         result.error === null
           ? Math.max(MIN_REFRESH_DELAY_MS, REFRESH_DELAY_TO_FETCH_RATIO * (endMs - startMs))
           : RETRY_MS;
-      if (!attempt.signal.aborted) setLoaded({ ...result, asked, nextAtMs: endMs + pauseMs });
+      if (!attempt.signal.aborted) setLoaded({ ...result, queryJson: asked, nextAtMs: endMs + pauseMs });
     };
     const timer = setTimeout(
       () => void load(),
-      asked === loaded.asked ? loaded.nextAtMs - performance.now() : 0,
+      asked === loaded.queryJson ? loaded.nextAtMs - performance.now() : 0,
     );
     return () => {
       clearTimeout(timer);

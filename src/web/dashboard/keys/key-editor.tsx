@@ -54,7 +54,7 @@ async function restoreVersion({ key, value, lease }: Version, seen: KeyState): P
 }
 
 /** Focuses an element when it appears. On a phone, this also scrolls to it. */
-function useFocus<E extends HTMLElement>() {
+function useFocusOnMount<E extends HTMLElement>() {
   const element = useRef<E>(null);
   useLayoutEffect(() => element.current?.focus(), []);
   return element;
@@ -73,7 +73,7 @@ interface KeyEditorProps {
  * user has not seen.
  */
 export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEditorProps) {
-  const heading = useFocus<HTMLHeadingElement>();
+  const heading = useFocusOnMount<HTMLHeadingElement>();
   const [state, setState] = useState<KeyState | null>(null);
   const [loads, setLoads] = useState(0);
   const [draft, setDraft] = useState(draftFromVersion(null));
@@ -177,7 +177,7 @@ interface NewKeyProps {
 }
 
 export function NewKey({ prefix, onDone }: NewKeyProps) {
-  const input = useFocus<HTMLInputElement>();
+  const input = useFocusOnMount<HTMLInputElement>();
   const [key, setKey] = useState(prefix);
   const [value, setValue] = useState("");
   const { isRunning, error, run } = useAction();

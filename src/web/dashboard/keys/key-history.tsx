@@ -35,7 +35,7 @@ export function KeyHistoryPanel({ name, revision, onRestore }: KeyHistoryProps) 
             <button aria-current={change === selected} onClick={() => setSelected(change)}>
               <span class="grow">
                 <span class={`line clipped ${change.version === 0 ? "bad" : "mono"}`}>
-                  {change.version === 0 ? "Deleted" : <Summary value={change.value} />}
+                  {change.version === 0 ? "Deleted" : <ValueSummary value={change.value} />}
                 </span>
                 <span class="line muted small">{describeStamp(change.stamp)}</span>
               </span>
@@ -52,13 +52,18 @@ export function KeyHistoryPanel({ name, revision, onRestore }: KeyHistoryProps) 
       )}
       {history?.cursor === "" && <EndOfHistoryNotice history={history} none="This key has no changes." />}
       {selected !== null && (
-        <Comparison key={selected.revision} change={selected} changes={changes} onRestore={onRestore} />
+        <VersionComparison
+          key={selected.revision}
+          change={selected}
+          changes={changes}
+          onRestore={onRestore}
+        />
       )}
     </section>
   );
 }
 
-function Summary({ value }: { readonly value: ByteString }) {
+function ValueSummary({ value }: { readonly value: ByteString }) {
   return <>{useMemo(() => valueSummary(value), [value])}</>;
 }
 
@@ -78,13 +83,13 @@ export function EndOfHistoryNotice({
   return changes.length === 0 ? <p class="muted small">{none}</p> : null;
 }
 
-interface ComparisonProps extends Pick<KeyHistoryProps, "onRestore"> {
+interface VersionComparisonProps extends Pick<KeyHistoryProps, "onRestore"> {
   readonly change: StampedVersion;
   readonly changes: readonly StampedVersion[];
 }
 
 /** Shows the diff between a version of a key and its previous version. The user can pick a different version to compare with. */
-function Comparison({ change, changes, onRestore }: ComparisonProps) {
+function VersionComparison({ change, changes, onRestore }: VersionComparisonProps) {
   const [other, setOther] = useState<Version | null>(null);
   const { isRunning, error, run } = useAction();
   const others = changes.filter((each) => each !== change && each.version > 0);

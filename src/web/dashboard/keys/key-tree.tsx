@@ -1,7 +1,11 @@
 import { useContext, useEffect, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { DEFAULT_CHILDREN, MAX_CHILDREN, type Size } from "../../../engine/kv/sizes/size-types.ts";
+import {
+  DEFAULT_LISTED_CHILDREN,
+  MAX_LISTED_CHILDREN,
+  type Size,
+} from "../../../engine/kv/sizes/size-types.ts";
 import { OutageContext, BackgroundErrorAlert } from "../alert.tsx";
 import { formatCount, formatKeyCount, preview, displayText } from "../format.ts";
 import { useFolder, type FolderEntry, type Folder, type FolderQuery } from "./folder.ts";
@@ -17,7 +21,7 @@ interface TreeProps {
 
 /** Shows the keys as a tree, with "/" as the folder separator. A folder is loaded when it is opened. */
 export function KeyTree(tree: TreeProps) {
-  const [limit, setLimit] = useState(DEFAULT_CHILDREN);
+  const [limit, setLimit] = useState(DEFAULT_LISTED_CHILDREN);
   const { folder, error } = useFolder({ ...tree.query, limit }, tree.revision);
   if (folder === null) return <LoadingOrError error={error ?? tree.watchError} />;
   const { keys, total } = folder;
@@ -56,7 +60,7 @@ function LoadingOrError({ error }: { readonly error: string | null }) {
 }
 
 function OpenFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefix: ByteString }) {
-  const [limit, setLimit] = useState(DEFAULT_CHILDREN);
+  const [limit, setLimit] = useState(DEFAULT_LISTED_CHILDREN);
   const { folder, error } = useFolder({ ...tree.query, prefix, limit }, tree.revision);
   return (
     <div class="tree-level">
@@ -80,7 +84,7 @@ interface EntriesProps {
 function Entries({ tree, folder, parent, limit, onLimitChange }: EntriesProps) {
   const { entries, otherEntries } = folder;
   // With very long names, the server returns fewer entries than `limit`. A higher limit would then not help.
-  const canGrow = limit < MAX_CHILDREN && entries.length >= limit;
+  const canGrow = limit < MAX_LISTED_CHILDREN && entries.length >= limit;
   return (
     <>
       <ul>
@@ -91,7 +95,7 @@ function Entries({ tree, folder, parent, limit, onLimitChange }: EntriesProps) {
       {otherEntries > 0 && (
         <p class="row muted small tree-more">
           {canGrow && (
-            <button onClick={() => onLimitChange(Math.min(MAX_CHILDREN, 2 * limit))}>Show more</button>
+            <button onClick={() => onLimitChange(Math.min(MAX_LISTED_CHILDREN, 2 * limit))}>Show more</button>
           )}
           {formatCount(otherEntries)} more. Search to find them.
         </p>

@@ -169,7 +169,7 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
           />
         )}
       </div>
-      <Changes
+      <LiveChangesCard
         changes={changes.filter(({ key }) => isInRange(key, range) && key.includes(containing))}
         state={watch}
         isConnected={revision !== null}
@@ -220,14 +220,14 @@ function updateUrlHash(change: Partial<KeyLink>): void {
   location.replace(keyLinkToUrlHash({ ...keyLinkFromUrlHash(location.hash), ...change }));
 }
 
-interface ChangesProps {
+interface LiveChangesCardProps {
   readonly changes: readonly ChangePreview[];
   readonly state: WatchState;
   readonly isConnected: boolean;
   readonly onStateChange: (state: WatchState) => void;
 }
 
-function Changes({ changes, state, isConnected, onStateChange }: ChangesProps) {
+function LiveChangesCard({ changes, state, isConnected, onStateChange }: LiveChangesCardProps) {
   const isLive = state === "live";
   const isServed = useContext(OutageContext) === null;
   return (

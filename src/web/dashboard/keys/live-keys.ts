@@ -4,7 +4,7 @@ import { capitalizedMessage } from "../format.ts";
 import { valueSummary } from "../kubernetes/stored-object.ts";
 import { listKeys, watchKeys, type Version } from "./store.ts";
 
-const MAX_CHANGES = 100;
+const MAX_LISTED_CHANGES = 100;
 const RETRY_MS = 2000;
 /** Changes that arrive within this time are rendered together. */
 const RENDER_DELAY_MS = 50;
@@ -57,7 +57,7 @@ export function useLiveKeys({ range, isLive, reloadCount, onTooManyChanges }: Li
         if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
         if (++second.changes > MAX_CHANGES_PER_SECOND) break;
         const { value, ...rest } = change;
-        changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_CHANGES);
+        changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_LISTED_CHANGES);
         revision = change.revision;
         rendering ??= window.setTimeout(render, RENDER_DELAY_MS);
       }

@@ -16,7 +16,7 @@ export interface Version {
 }
 
 /** The first keys of a range, without their values. */
-interface Listing {
+interface KeyListing {
   readonly keys: readonly ByteString[];
   /** The number of keys in the whole range. */
   readonly count: number;
@@ -40,7 +40,7 @@ interface WatchJson {
   readonly error?: { readonly message: string };
 }
 
-export async function listKeys(range: KeyRange, limit: number): Promise<Listing> {
+export async function listKeys(range: KeyRange, limit: number): Promise<KeyListing> {
   const { header, kvs = [], count = 0 } = await readRange({ ...rangeJson(range), limit, keys_only: true });
   return {
     keys: kvs.map(({ key = "" }) => atob(key)),

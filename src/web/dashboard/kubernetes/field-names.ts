@@ -64,7 +64,7 @@ const POD_SPEC: FieldSchema = {
   31: "preemptionPolicy",
 };
 
-const CONDITION: FieldSchema = {
+const STATUS_CONDITION_FIELDS: FieldSchema = {
   1: "type",
   2: "status",
   4: ["lastTransitionTime", "time"],
@@ -74,7 +74,7 @@ const CONDITION: FieldSchema = {
 
 const POD_STATUS: FieldSchema = {
   1: "phase",
-  2: ["conditions", CONDITION],
+  2: ["conditions", STATUS_CONDITION_FIELDS],
   3: "message",
   4: "reason",
   5: "hostIP",
@@ -85,8 +85,8 @@ const POD_STATUS: FieldSchema = {
 };
 
 const SELECTOR = ["selector", { 1: ["matchLabels", "map"] }] as const;
-const TEMPLATE = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC] }] as const;
-const REPLICA_SET_SPEC: FieldSchema = { 1: "replicas", 2: SELECTOR, 3: TEMPLATE };
+const POD_TEMPLATE_FIELD = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC] }] as const;
+const REPLICA_SET_SPEC: FieldSchema = { 1: "replicas", 2: SELECTOR, 3: POD_TEMPLATE_FIELD };
 
 /** The fields of each known Kubernetes type, keyed by "apiVersion kind". */
 export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, FieldSchema>([
@@ -125,7 +125,7 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
         {
           1: ["capacity", "quantities"],
           2: ["allocatable", "quantities"],
-          4: ["conditions", CONDITION],
+          4: ["conditions", STATUS_CONDITION_FIELDS],
           5: ["addresses", { 1: "type", 2: "address" }],
         },
       ],
@@ -180,7 +180,7 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
   [
     "apps/v1 DaemonSet",
     {
-      2: ["spec", { 1: SELECTOR, 2: TEMPLATE }],
+      2: ["spec", { 1: SELECTOR, 2: POD_TEMPLATE_FIELD }],
       3: ["status", { 3: "desiredNumberScheduled", 4: "numberReady" }],
     },
   ],

@@ -128,7 +128,7 @@ test.each<[string, Buffer, object | string]>([
   const proposed: object[] = [];
   const access = {
     registerLeaderHandler: () => {},
-    async apply(_call: ServerCall, content: CommandContent) {
+    async writeAndRespond(_call: ServerCall, content: CommandContent) {
       const command = content instanceof ZeroCopyPut ? content : { ...content, request: null, routed: null };
       proposed.push(decodeCommand(encodeCommand(command)));
       return Buffer.alloc(0);

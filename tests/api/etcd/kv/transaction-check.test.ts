@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { checkComparisons } from "../../../../src/api/legacy/first-version-limits.ts";
+import { checkV1TransactionLimits } from "../../../../src/api/legacy/first-version-limits.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
@@ -86,18 +86,20 @@ test("I4: a transaction that compares many ranges of many keys is refused at clu
     const compare = Array.from({ length: times }, () => all);
     return transaction([{ ...transaction([]), compare }]);
   };
-  expect(() => checkComparisons(machine, comparing(25))).not.toThrow();
-  expect(() => checkComparisons(machine, comparing(26))).toThrow("too many operations in txn request");
+  expect(() => checkV1TransactionLimits(machine, comparing(25))).not.toThrow();
+  expect(() => checkV1TransactionLimits(machine, comparing(26))).toThrow(
+    "too many operations in txn request",
+  );
   machine.apply(2, {
     kind: "clusterInfo",
     change: { kind: "version", version: 2 },
     request: null,
     routed: null,
   });
-  expect(() => checkComparisons(machine, comparing(128))).not.toThrow();
+  expect(() => checkV1TransactionLimits(machine, comparing(128))).not.toThrow();
 });
 
-const atFirstVersion = (each: TxnOperation): void => checkComparisons(new KvStateMachine(), each);
+const atFirstVersion = (each: TxnOperation): void => checkV1TransactionLimits(new KvStateMachine(), each);
 
 test.each<[string, KvOperation]>([
   ["deletions", remove("b", "c")],

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
 import { WatchResponseEncoder } from "../../../../src/api/etcd/watch/event-responses.ts";
-import type { WatchCreation } from "../../../../src/api/etcd/watch/watch-messages.ts";
+import type { CreateWatchRequest } from "../../../../src/api/etcd/watch/watch-messages.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
 import { YIELD_CHUNK } from "../../../../src/net/grpc/server/server-call.ts";
@@ -19,7 +19,7 @@ test.each([
   const changes = new ChangeList(store);
   for (const id of store.latestVersionIds(FULL_KEY_RANGE, 6) ?? []) changes.addVersion(id);
   const responses = new WatchResponseEncoder(HEADERS, 200);
-  const creation = { wantsPuts: true, wantsDeletions: true, wantsFormer: false } as WatchCreation;
+  const creation = { wantsPuts: true, wantsDeletions: true, wantsFormer: false } as CreateWatchRequest;
   const selection = responses.filterEvents(creation, changes);
   expect([selection.runFilterStep(), selection.chunks.length]).toEqual([true, 6]);
 

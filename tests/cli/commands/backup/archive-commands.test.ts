@@ -5,7 +5,7 @@ import { openObjectStore } from "../../../../src/backup/objects/open-store.ts";
 import {
   archiveAccessFromFlags,
   ARCHIVE_OPTIONS,
-  type ArchiveValues,
+  type ArchiveFlagValues,
 } from "../../../../src/cli/shared/archive/archive-options.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
@@ -23,7 +23,7 @@ async function sample() {
     name,
     each.read(each.default, name),
   ]);
-  const access = archiveAccessFromFlags(Object.fromEntries(defaults) as ArchiveValues);
+  const access = archiveAccessFromFlags(Object.fromEntries(defaults) as ArchiveFlagValues);
   return { ...directory, archive, ...(await tenPuts(await openObjectStore(fs, archive, access, "write"))) };
 }
 

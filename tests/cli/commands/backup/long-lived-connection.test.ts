@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
-import { longLivedConnection } from "../../../../src/cli/commands/backup/long-lived-connection.ts";
+import { resolveAgentConnection } from "../../../../src/cli/commands/backup/long-lived-connection.ts";
 import { connectionOptions } from "../../../../src/cli/shared/client-command.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 
@@ -13,7 +13,11 @@ test("each login reads --password-file again, and keeps the last password if the
     each.read(each.default, name),
   ]);
   const given = { address, user: "root", "password-file": file };
-  const { user } = await longLivedConnection({ ...Object.fromEntries(defaults), given, httpsOption: null });
+  const { user } = await resolveAgentConnection({
+    ...Object.fromEntries(defaults),
+    given,
+    httpsOption: null,
+  });
   for (const change of [() => Bun.write(file, "new\n"), () => Bun.write(file, ""), () => rm(file)]) {
     await change();
     expect(await user?.accounts()).toEqual([{ name: "root", password: "new" }]);

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { LoadCounters } from "../../../../src/api/load/load-counters.ts";
-import { topText } from "../../../../src/cli/commands/cluster/top-view.ts";
+import { formatTopTables } from "../../../../src/cli/commands/cluster/top-view.ts";
 
 const load = Object.assign(new LoadCounters(), { cost: 10, calls: 5000, isEstimate: true });
 const key = Buffer.from(`/\u001B[2J${"鍵".repeat(40)}/`);
@@ -15,7 +15,7 @@ const reply = {
 };
 
 test.each([30, 80, 200])("the tables fit into %d columns, and keys and users stay text", (columns) => {
-  const text = topText(reply, { columns, rows: 24 });
+  const text = formatTopTables(reply, { columns, rows: 24 });
   const lines = text.split("\n");
   expect(lines.length).toBeLessThanOrEqual(24);
   expect(lines.filter((line) => Bun.stringWidth(line) > columns)).toEqual([]);
@@ -32,14 +32,14 @@ test("80 columns keep the writes, the errors and the typical call, also beside l
     bytesOut: 9,
     timeUs: 9,
   });
-  expect(topText({ ...reply, total }, { columns: 80, rows: 24 })).toMatch(
+  expect(formatTopTables({ ...reply, total }, { columns: 80, rows: 24 })).toMatch(
     /LOAD +CALLS +WRITES .*ERRORS +MOSTLY/,
   );
 });
 
 test("a past minute is named in the user's zone, with the members that have only a part of it", () => {
   const members = [{ id: 1, name: "", error: "", load, windowMs: 2000 }];
-  const text = topText(
+  const text = formatTopTables(
     { ...reply, members, atMs: Date.UTC(2026, 2, 1, 2, 10) },
     { columns: 80, rows: 24 },
     "Europe/Berlin",

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
-import { clientFilesIn } from "../../../../src/base/config/tls.ts";
+import { clientTlsFilesIn } from "../../../../src/base/config/tls.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { serverTls } from "../../../../src/net/tls.ts";
 import { RestoreReceiver } from "../../../../src/server/lifecycle/steps/restore-transfer.ts";
@@ -35,7 +35,7 @@ longTest(
     const fs = new OsFileSystem();
     const receiver = new RestoreReceiver(fs, cluster.directory);
     await receiver.expectBackupFor(order);
-    const files = clientFilesIn(`${cluster.directory}/server`);
+    const files = clientTlsFilesIn(`${cluster.directory}/server`);
     const tls = serverTls({ files, allowsPlain: false, onProblem: () => {} }, true);
     await whileHoldingPort(
       { ...newServer(cluster.basePort, 0), tls },

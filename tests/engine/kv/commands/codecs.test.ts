@@ -10,7 +10,7 @@ import {
   revokedLeaseOf,
 } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { encodeResult, encodeVersion } from "../../../../src/engine/kv/txn/result-codec.ts";
+import { encodeResult, encodeKeyValueField } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { decodeOperation } from "../../../../src/engine/kv/txn/transaction-codec.ts";
 import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { routedCall } from "../command-arbitrary.ts";
@@ -114,7 +114,7 @@ test("the versions of a range keep their order, and are the same bytes when they
     })),
   );
   expect(encodeResult({ kind: "range", revision: 2, versions, more: false, count: 0 })).toEqual(
-    Buffer.concat(Array.from(versions, (version) => encodeVersion(2, version))),
+    Buffer.concat(Array.from(versions, (version) => encodeKeyValueField(2, version))),
   );
 });
 

@@ -8,7 +8,7 @@ import {
   decodeWriteList,
   encodeWrite,
   encodeWriteList,
-  firstWrites,
+  truncateEncodedWrites,
   splitKeyAndValue,
 } from "../../../../src/engine/kv/commands/write-codec.ts";
 import protoText from "../../../../proto/raft.proto" with { type: "text" };
@@ -83,8 +83,8 @@ function batch(writes: number): Buffer {
 }
 
 test("I4: a PutMany is decoded only as far as is needed to refuse it", () => {
-  expect(firstWrites(batch(3), 2)).toHaveLength(6);
-  expect(firstWrites(batch(3), 4)).toHaveLength(8);
+  expect(truncateEncodedWrites(batch(3), 2)).toHaveLength(6);
+  expect(truncateEncodedWrites(batch(3), 4)).toHaveLength(8);
   for (const service of [services.FrontEnd, services.KeyValueStore]) {
     const decoded = service["PutMany"]?.requestDeserialize(batch(100_000));
     expect(decoded).toHaveProperty("writes.length", MAX_PUT_MANY_WRITES + 1);

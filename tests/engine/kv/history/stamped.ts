@@ -5,7 +5,7 @@ import {
   withTime,
 } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { changesPage, type Visibility } from "../../../../src/engine/kv/history/changes-page.ts";
+import { changesPage, type HistoryVisibility } from "../../../../src/engine/kv/history/changes-page.ts";
 import type { HistoryChange, ChangesQuery } from "../../../../src/engine/kv/history/history-types.ts";
 import type { KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
@@ -38,7 +38,7 @@ export class Stamped extends KvStateMachine {
   }
 
   /** Returns the changes of all pages. */
-  changes(query: ChangesQuery, sight?: Visibility): HistoryChange[] {
+  changes(query: ChangesQuery, sight?: HistoryVisibility): HistoryChange[] {
     const all: HistoryChange[] = [];
     let cursor = query.cursor ?? "";
     do {

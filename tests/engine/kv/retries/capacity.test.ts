@@ -72,7 +72,7 @@ test.each(["bytes", "text"])(
     if (kind === "bytes") window.repeatsRequest(1, put("a"));
     else window.restoreRequest("1/2", { fingerprint: textFingerprint(["k", "a"]), index: 1 });
     expect(
-      [put("b"), { ...put("a"), request: null }, put("a")].map((each) => window.hasRequest(each)),
+      [put("b"), { ...put("a"), request: null }, put("a")].map((each) => window.isDuplicateRequest(each)),
     ).toEqual([false, false, true]);
     expect([put("a"), put("b")].map((each) => window.repeatsRequest(2, each))).toEqual([true, false]);
     expect([textFingerprint([]), "short", 7].map(isFingerprint)).toEqual([true, false, false]);

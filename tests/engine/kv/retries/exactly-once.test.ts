@@ -4,7 +4,7 @@ import * as fc from "fast-check";
 import type { RoutedCall } from "../../../../src/engine/kv/commands/command.ts";
 import { Sessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
 import { admit } from "../machines.ts";
-import { CallIds } from "../../../../src/routing/call-ids.ts";
+import { CallIdAllocator } from "../../../../src/routing/call-ids.ts";
 
 const ROUTERS = [0, 1, 2, 3];
 
@@ -23,7 +23,7 @@ interface Delivery {
 }
 
 class Frontend {
-  readonly numbers = new CallIds(1);
+  readonly numbers = new CallIdAllocator(1);
   readonly unanswered: RoutedCall[] = [];
 
   act({ act, router, pick }: Step): RoutedCall | null {

@@ -8,8 +8,8 @@ import {
   encodeLeaseItem,
   encodeVersionItem,
 } from "../../../../src/engine/kv/standby/items.ts";
-import { EMPTY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
-import { encodeUsersJson } from "../../../../src/engine/kv/standby/users.ts";
+import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
+import { encodeAuthStateJson } from "../../../../src/engine/kv/standby/users.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
 import { Stamped } from "../history/stamped.ts";
@@ -45,7 +45,7 @@ function cluster() {
   };
   const step = (fields: Partial<StandbyStep>) => {
     const sequence = (machine.clusterInfo.standby?.sequence ?? 0) + 1;
-    return run({ kind: "standby", step: { ...EMPTY_STEP, agent: 7, sequence, ...fields } });
+    return run({ kind: "standby", step: { ...EMPTY_STANDBY_STEP, agent: 7, sequence, ...fields } });
   };
   return { machine, run, step };
 }
@@ -170,7 +170,9 @@ test("the users of a restored source get a later revision, and only a new passwo
   ).map(([revision, passwordHash]) => {
     const users = new Map([["root", { passwordHash, passwordRevision: revision, roles: ["root"] }]]);
     step({
-      users: encodeUsersJson(new AuthState({ revision, tokenKey: `${revision}`, users, roles: new Map() })),
+      users: encodeAuthStateJson(
+        new AuthState({ revision, tokenKey: `${revision}`, users, roles: new Map() }),
+      ),
     });
     return [machine.auth.revision, machine.auth.users.get("root")?.passwordRevision, machine.auth.tokenKey];
   });
@@ -189,7 +191,7 @@ test("the agent is not the author of any revision that it copies", () => {
     all(set("a", "2", 2, 3, 2), set("a", "3", 2, 4, 3)),
   ];
   for (const [at, fields] of steps.entries()) {
-    const step = { ...EMPTY_STEP, agent: 7, sequence: at + 1, ...fields };
+    const step = { ...EMPTY_STANDBY_STEP, agent: 7, sequence: at + 1, ...fields };
     machine.run({ kind: "standby", step }, 1000, "10.0.0.1 agent");
   }
   expect([3, 4].map((revision) => machine.store.stamps.at(revision)?.author)).toEqual(["", ""]);

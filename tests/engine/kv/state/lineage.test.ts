@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import {
   BEFORE_FULL_COPY_CHECKSUM,
-  checksumAfter,
+  lineageChecksumAfter,
   lineageFields,
   decodeLineageFields,
   LineageRecorder,
@@ -36,7 +36,7 @@ test("K5: the first command, each later election and the entry after it are wayp
 
 test("K5: the checksum covers the members of a configuration", () => {
   const payload = { kind: "configuration", configuration: [{ id: 4 }, { id: 5 }] } as const;
-  expect(checksumAfter(9, { index: 2, term: 3, payload })).toBe(crc32("2 3 4,5", 9));
+  expect(lineageChecksumAfter(9, { index: 2, term: 3, payload })).toBe(crc32("2 3 4,5", 9));
 });
 
 test("K8: a load hides the waypoints before it", () => {

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import type { StateHash } from "../../../../src/engine/kv/state/state-hash.ts";
+import type { IncrementalStateHash } from "../../../../src/engine/kv/state/state-hash.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 
 const IDS = { request: null, routed: null };
 const put = (key: string, value: string): Command => ({ kind: "put", key, value, ...IDS });
 
-function finish(hashing: StateHash): string {
+function finish(hashing: IncrementalStateHash): string {
   return hashing.step() ?? finish(hashing);
 }
 

@@ -10,7 +10,7 @@ import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 
 import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
-import { Format4Keys, format4Sections } from "../../../../src/engine/kv/legacy/format4-keys.ts";
+import { Format4KeyLoader, format4Sections } from "../../../../src/engine/kv/legacy/format4-keys.ts";
 import { scan } from "../scan.ts";
 
 const ALL: KeyRange = { start: "", end: null };
@@ -147,7 +147,10 @@ test("T3: a frozen store does not change, and is restored exactly", () => {
       for (const each of after) change(store, each);
       store.compact(store.revision + (store.revision > store.compactedRevision ? 0 : 1));
       tidy(store);
-      const [copy, keys] = [new RevisionStore(), new Format4Keys(frozen.revision, frozen.compactedRevision)];
+      const [copy, keys] = [
+        new RevisionStore(),
+        new Format4KeyLoader(frozen.revision, frozen.compactedRevision),
+      ];
       for (const section of format4Sections(frozen)) {
         const parsed = JSON.parse(section);
         expect("keys" in parsed ? keys.addKeys(parsed.keys) : keys.addChanges(parsed.changes)).toBe(true);

@@ -3,7 +3,7 @@ import * as fc from "fast-check";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
-import { UnsortedKeys } from "../../../../src/engine/kv/store/index/unsorted-keys.ts";
+import { KeyIndexBuilder } from "../../../../src/engine/kv/store/index/unsorted-keys.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
 import { paceOf } from "../stores.ts";
@@ -13,7 +13,7 @@ function reloaded(store: RevisionStore, seed: number): RevisionStore {
   copy.index.leafKeys = 4;
   copy.leases.grant(7n, 1);
   copy.restoreRevisions(store.revision, 0);
-  const unsorted = new UnsortedKeys(copy.keys, store.history.length, seed);
+  const unsorted = new KeyIndexBuilder(copy.keys, store.history.length, seed);
   for (const segment of store.segments.all()) {
     const bytes = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(bytes, 0, bytes.length, 0);

@@ -5,7 +5,7 @@ import { HistoryGuard } from "../../../../src/engine/node/checks/history-guard.t
 import {
   haveLogsDiverged,
   conflictsWithLeaderLog,
-  HistoryReader,
+  LogSummaryReader,
 } from "../../../../src/engine/node/checks/log-history.ts";
 import type { NodeContext } from "../../../../src/engine/node/node-parts.ts";
 import type { PeerReply, PeerRequest } from "../../../../src/engine/node/peer-message.ts";
@@ -59,12 +59,12 @@ class LoggedNode {
 }
 
 function historyOf(log: string, commitIndex = 0, term = 5): LogHistory {
-  return { ...new HistoryReader(new LoggedNode(log).context).read(), commitIndex, term };
+  return { ...new LogSummaryReader(new LoggedNode(log).context).read(), commitIndex, term };
 }
 
 test("D5: a reader sums each entry once, until the tail is replaced", () => {
   const node = new LoggedNode("1a 1b");
-  const reader = new HistoryReader(node.context);
+  const reader = new LogSummaryReader(node.context);
   reader.read();
   node.log = "1a 1b 2-";
   expect(reader.read()).toMatchObject({
@@ -82,10 +82,10 @@ test("D5: a reader sums each entry once, until the tail is replaced", () => {
 test("D5: no entry is summed before version 4, or while a snapshot has replaced only the log", () => {
   const node = new LoggedNode("1a 1b 1c");
   node.machine.clusterInfo.version = 3;
-  expect(new HistoryReader(node.context).read().coveredIndex).toBe(0);
+  expect(new LogSummaryReader(node.context).read().coveredIndex).toBe(0);
   node.machine.clusterInfo.version = 4;
   node.status.firstLogIndex = 3;
-  expect(new HistoryReader(node.context).read()).toMatchObject({
+  expect(new LogSummaryReader(node.context).read()).toMatchObject({
     coveredIndex: 0,
     terms: [{ first: 2, last: 3 }],
   });
@@ -230,7 +230,7 @@ function unapplied(value: string): LogHistory {
     termAt: () => entry.term,
     entryAt: () => entry,
   } as unknown as NodeContext["raft"];
-  return new HistoryReader({ raft, machine }).read();
+  return new LogSummaryReader({ raft, machine }).read();
 }
 
 test("D5: logs that differ in their first command are forked before it is applied", () => {

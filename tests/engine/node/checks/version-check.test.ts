@@ -1,5 +1,5 @@
 import { expect, mock, test } from "bun:test";
-import { tooOldError } from "../../../../src/engine/kv/cluster-version.ts";
+import { programTooOldError } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Transport } from "../../../../src/engine/node/transport.ts";
 import { VersionCheck } from "../../../../src/engine/node/checks/version-check.ts";
 import { FakeContext } from "../fake-context.ts";
@@ -91,7 +91,7 @@ test.each(["entry", "leader"])("V4: a program stops when the %s shows that it is
   install(cluster, 2, 2);
   cluster.killAndStart(2);
   await cluster.until(() => cluster.failures.length > 0);
-  expect(cluster.failures).toEqual([tooOldError(3, 2)]);
+  expect(cluster.failures).toEqual([programTooOldError(3, 2)]);
   expect(cluster.node(2).health.keyCount).toBe(0);
 });
 

@@ -5,7 +5,7 @@ import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import {
   decodeLogRecord,
   RECORD_TERMINATOR,
-  LogRecords,
+  LogRecordEncoder,
 } from "../../../../src/engine/storage/log/log-record.ts";
 import { vectorEscape } from "../../../../src/engine/storage/log/vector-escape.ts";
 import { configuration, encodeLogRecord, noop, put, putMany, SPREAD } from "../sample-log.ts";
@@ -106,7 +106,7 @@ test("P4: one flipped bit anywhere in a record makes it unreadable", () => {
 });
 
 test("records stay intact while their buffer grows, and a large buffer is not kept", () => {
-  const records = new LogRecords();
+  const records = new LogRecordEncoder();
   const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(900_000, "v")));
   for (const entry of entries) records.add({ entry, followsSync: false });
   expect(records.bytes.equals(Buffer.concat(entries.map((entry) => encode(entry))))).toBe(true);

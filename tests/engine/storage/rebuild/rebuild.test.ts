@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { RECORD_TERMINATOR, LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
+import { RECORD_TERMINATOR, LogRecordEncoder } from "../../../../src/engine/storage/log/log-record.ts";
 import {
   repairStateFileBitFlip,
   findDamage,
@@ -130,7 +130,7 @@ test("two members with different damaged entries rebuild each other, and not fro
 
 /** Puts entries that the log no longer has in place of a record, as a misdirected write does. */
 const misdirect = (record: number, stray: readonly Entry[]) => (bytes: Buffer) => {
-  const records = new LogRecords();
+  const records = new LogRecordEncoder();
   for (const entry of stray) records.add({ entry, followsSync: true });
   const start = recordStart(bytes, record);
   return Buffer.concat([

@@ -1,6 +1,6 @@
 import { expect, test, spyOn } from "bun:test";
 import { crc32 } from "node:zlib";
-import { hardStateOfIncarnation } from "../../../../src/engine/raft/hard-state.ts";
+import { hardStateAfterRejoin } from "../../../../src/engine/raft/hard-state.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
   pinnedFileSystem,
@@ -54,7 +54,7 @@ const rejoin = (fs: FileSystem) =>
     fs,
     FILES,
     { ...IDENTITY, incarnation: 20 },
-    hardStateOfIncarnation({ index: 20, term: 1 }, 1),
+    hardStateAfterRejoin({ index: 20, term: 1 }, 1),
   );
 
 /** A search in memory ends before the next turn of the event loop. */

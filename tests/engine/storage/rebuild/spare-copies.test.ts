@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
-import { LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
+import { LogRecordEncoder } from "../../../../src/engine/storage/log/log-record.ts";
 import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
 import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -17,7 +17,7 @@ test.each([
   const fs = new MemoryDisk().mount();
   await makeDirectoryDurably(fs, FILES.directory);
   for (const index of [1, 2, 3]) {
-    const records = new LogRecords();
+    const records = new LogRecordEncoder();
     records.add({ entry: put(index, 1, "k", `v${index}`), followsSync: true });
     await fs.writeFile(pathOf(index), Buffer.concat([Buffer.from("header\n"), records.bytes]));
   }

@@ -2,7 +2,7 @@ import { expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { latestState } from "../../../../src/engine/storage/recovery/latest-state.ts";
+import { chooseLatestReadableFiles } from "../../../../src/engine/storage/recovery/latest-state.ts";
 import { readStoppedServer } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
@@ -29,7 +29,11 @@ async function stoppedMember(total = 20): Promise<FileSystem> {
 }
 
 async function latest(fs: FileSystem) {
-  return latestState(fs, FILES.directory, decodeStateFile(FILES.stateFile, await read(fs, FILES.stateFile)));
+  return chooseLatestReadableFiles(
+    fs,
+    FILES.directory,
+    decodeStateFile(FILES.stateFile, await read(fs, FILES.stateFile)),
+  );
 }
 
 function force(fs: FileSystem) {

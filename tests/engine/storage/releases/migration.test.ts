@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { Format1Retries } from "../../../../src/engine/storage/legacy/format1-retries.ts";
+import { Format1DuplicateFilter } from "../../../../src/engine/storage/legacy/format1-retries.ts";
 import { checksumText, encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { recordedDisk, replay } from "./recorded.ts";
 import { readRequiredFile } from "../../../../src/engine/storage/recovery/log-recovery.ts";
@@ -190,7 +190,7 @@ test.each([
 });
 
 test("O2: a retried call whose session has expired has no effect, as in d319305", () => {
-  const retries = new Format1Retries(1, 1);
+  const retries = new Format1DuplicateFilter(1, 1);
   const admit = (routerId: number, routerCall: number, routerRetried: boolean): boolean =>
     retries.admit({ routerId, routerCall, routerPending: 1, routerRetried }, "");
   expect([admit(7, 1, true), admit(8, 1, false), admit(7, 1, true)]).toEqual([true, true, false]);
@@ -198,7 +198,7 @@ test("O2: a retried call whose session has expired has no effect, as in d319305"
 });
 
 test("O2: answered calls make room, so that a late call of another router takes effect, as in d319305", () => {
-  const retries = new Format1Retries(2);
+  const retries = new Format1DuplicateFilter(2);
   const admit = (routerId: number, routerCall: number, routerPending: number): boolean =>
     retries.admit({ routerId, routerCall, routerPending }, "");
   expect([admit(7, 2, 1), admit(8, 1, 1), admit(8, 2, 2), admit(7, 1, 1)]).toEqual([true, true, true, true]);

@@ -3,7 +3,7 @@ import { connect } from "node:net";
 import { connect as connectHttp2 } from "node:http2";
 import { afterEach, expect, test } from "bun:test";
 import type { HttpHandler } from "../../../../src/net/grpc/http1/http1.ts";
-import { memoryConnection } from "../../../../src/net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../../../src/net/grpc/memory-socket.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
 import { expectReset, rawClient } from "../raw-peer.ts";
@@ -107,7 +107,7 @@ test("a connection takes one request after another, with a length or in chunks, 
   const expected = ["</a one>", "</b two\r\n456789>", "</c >", "</lf \r\n>", "</mixed >", "</d >"];
   expect<unknown>((await exchange(port, [text])).match(/<[^>]*>/g)).toEqual(expected);
   for (const size of [1, 2, 7, 50]) {
-    const { client, server: socket } = memoryConnection({});
+    const { client, server: socket } = createMemorySocketPair({});
     server.serve(socket);
     let received = "";
     client.on("data", (bytes: Buffer) => (received += bytes.toString()));
@@ -294,7 +294,7 @@ for (const headers of [{}, { "transfer-encoding": "chunked" }]) {
 
 test("a body over HTTP/1 in single bytes counts with the memory that they take", async () => {
   const { server } = await startServer();
-  const { server: socket } = memoryConnection({});
+  const { server: socket } = createMemorySocketPair({});
   onCleanUp(() => socket.destroy());
   server.serve(socket);
   socket.emit("data", Buffer.from("POST / HTTP/1.1\r\ncontent-length: 2000\r\n\r\n"));

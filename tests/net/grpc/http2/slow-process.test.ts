@@ -1,6 +1,6 @@
 /** Connections of a process that is held up by its disk or its CPU. */
 import { afterEach, expect, jest, test } from "bun:test";
-import { memoryConnection } from "../../../../src/net/grpc/memory-socket.ts";
+import { createMemorySocketPair } from "../../../../src/net/grpc/memory-socket.ts";
 import { YIELD_CHUNK } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
@@ -9,7 +9,7 @@ import { call, closeAll, ECHO, newClient, serverOptions, startServer } from "../
 afterEach(closeAll);
 
 test("a connection within the process has no deadline for its handshake", async () => {
-  const ends = memoryConnection({});
+  const ends = createMemorySocketPair({});
   const client = newClient(0, { open: () => ends.client });
   jest.useFakeTimers();
   const answer = call(client, ECHO, "late", { timeoutMs: Infinity });

@@ -1,8 +1,8 @@
 /** Certificates, keys and revocation lists work however an editor has saved them. */
 import { expect, test } from "bun:test";
 import { loadJwtKeys } from "../../../../src/auth/jwt.ts";
-import { fetchFrom } from "../../../../src/net/dialing/http-fetch.ts";
-import { revokedSerials } from "../../../../src/net/grpc/tls/tls-der.ts";
+import { fetchBodyOrEmpty } from "../../../../src/net/dialing/http-fetch.ts";
+import { parseRevocationLists } from "../../../../src/net/grpc/tls/tls-der.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { issue, revocationList, SERVER_HOSTS } from "../../../harness/issued-certificates.ts";
@@ -31,7 +31,7 @@ for (const encoding of ["utf8", "utf16le"] as const) {
       code: 0,
       stderr: "",
     });
-    const version = () => fetchFrom(address, "/version", { ca, cert: path, key: path });
+    const version = () => fetchBodyOrEmpty(address, "/version", { ca, cert: path, key: path });
     await waitFor("the member answers over HTTPS", async () => (await version()).includes("etcdserver"));
   });
 
@@ -45,6 +45,6 @@ for (const encoding of ["utf8", "utf16le"] as const) {
 
     const list = await revocationList(issued, [issued]);
     const pem = `-----BEGIN X509 CRL-----\n${list.toString("base64")}\n-----END X509 CRL-----\n`;
-    expect(revokedSerials(saved(pem))).toEqual(revokedSerials(list));
+    expect(parseRevocationLists(saved(pem))).toEqual(parseRevocationLists(list));
   });
 }

@@ -17,7 +17,7 @@ import * as restoring from "../../../../src/server/lifecycle/steps/restoring.ts"
 import * as secrets from "../../../../src/server/shared-secret.ts";
 import { openArchiveSource } from "../../../../src/backup/restore-source.ts";
 import { callMemberOnce } from "../../../../src/net/probe.ts";
-import { checkDisk } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { checkDiskIsWritable } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { countedReading } from "../../../backup/archive/counted-reading.ts";
 import { memoryArchive, tenPuts } from "../../../backup/archive/sample-archive.ts";
 import { BOOTSTRAP, startsWithoutServing } from "../scripted-member.ts";
@@ -245,7 +245,7 @@ test("P6: the check of a disk writes and syncs a new file, and leaves none", asy
     if (path === server.files.stateFileTemporary) operations.push(name);
     return null;
   });
-  await checkDisk({ ...server, fs });
+  await checkDiskIsWritable({ ...server, fs });
   expect(operations).toEqual(["removeFile", "writeFile", "syncFile", "removeFile"]);
 });
 

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import {
-  waitUntilSnapshotCannotFit,
+  waitUntilDiscardNeeded,
   type FullDiskFollower,
-  type OtherVoter,
+  type OtherVoterStatus,
 } from "../../../../src/server/lifecycle/steps/outgrown-disk.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
 
 const MIB = 2 ** 20;
-const LEADER: OtherVoter = {
+const LEADER: OtherVoterStatus = {
   alarms: [],
   id: 1,
   role: "leader",
@@ -18,7 +18,7 @@ const LEADER: OtherVoter = {
   snapshotIndex: 100,
   snapshotBytes: 50 * MIB,
 };
-const OTHER: OtherVoter = { ...LEADER, id: 2, role: "follower" };
+const OTHER: OtherVoterStatus = { ...LEADER, id: 2, role: "follower" };
 
 function watch(changes: Partial<FullDiskFollower> = {}) {
   const clock = new VirtualClock();
@@ -36,7 +36,7 @@ function watch(changes: Partial<FullDiskFollower> = {}) {
     onDiscardBlocked: (reason) => seen.reasons.push(reason),
     ...changes,
   };
-  void waitUntilSnapshotCannotFit(follower, new AbortController().signal).then(
+  void waitUntilDiscardNeeded(follower, new AbortController().signal).then(
     (givesUp) => (seen.givesUp = givesUp),
   );
   return async (seconds: number): Promise<typeof seen> => {
@@ -45,7 +45,7 @@ function watch(changes: Partial<FullDiskFollower> = {}) {
   };
 }
 
-function among(...others: readonly (OtherVoter | null)[]): Partial<FullDiskFollower> {
+function among(...others: readonly (OtherVoterStatus | null)[]): Partial<FullDiskFollower> {
   return { askOtherVoters: async () => others, voterCount: () => others.length + 1 };
 }
 

@@ -6,8 +6,11 @@ import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { RecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { savedUsers, saveUsers, usersPath } from "../../../../src/engine/storage/users-file.ts";
-import { encodeUsers, fetchUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
-import { mayHaveAuthEnabled, usersAtStart } from "../../../../src/server/lifecycle/steps/saved-users.ts";
+import { encodeUsers, fetchAndSaveUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
+import {
+  mayHaveAuthEnabled,
+  loadStartupAuthState,
+} from "../../../../src/server/lifecycle/steps/saved-users.ts";
 import { ADD_ROOT, enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
 
 const IDENTITY = { clusterId: "c", serverId: 0, members: voters(0, 1, 2) };
@@ -38,7 +41,7 @@ test.each<[string, object[], object, string]>([
   await createServerStorage(fs, "/state", IDENTITY);
   const { recovered } = await openServerStorage(fs, "/state", 0);
   await fs.writeFile(OWN_FILE, Buffer.from("damaged"));
-  const names = usersAtStart(process, fs, { ...recovered, ...fields }).then(({ users }) =>
+  const names = loadStartupAuthState(process, fs, { ...recovered, ...fields }).then(({ users }) =>
     [...users.keys()].toSorted().join(),
   );
   expect([await peers.outcomeOf(names, 10), peers.repairs.length]).toEqual(
@@ -50,7 +53,10 @@ test("an unreadable users file is not replaced", async () => {
   const peers = new ScriptedPeers();
   const fs = peers.disk.mount(() => ({ kind: "refuse", message: "EACCES" }));
   expect(
-    await peers.outcomeOf(usersAtStart(peers.server.process, fs, { identity: IDENTITY } as never), 10),
+    await peers.outcomeOf(
+      loadStartupAuthState(peers.server.process, fs, { identity: IDENTITY } as never),
+      10,
+    ),
   ).toContain("EACCES");
 });
 
@@ -98,7 +104,7 @@ test.each<[string, object, string]>([
 ])("a new server asks a member that %s", async (_, answer, outcome) => {
   const peers = new ScriptedPeers();
   peers.answers.CheckPeer = () => (answer instanceof Error ? Promise.reject(answer) : answer);
-  const saved = fetchUsers(peers.server, "c", "m1:2380").then(() =>
+  const saved = fetchAndSaveUsers(peers.server, "c", "m1:2380").then(() =>
     savedUsers(peers.disk.durableCopy().mount(), "/state", IDENTITY),
   );
   expect(

@@ -7,7 +7,7 @@ import type { ByteString } from "../../../../base/byte-string.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
-import { hashOf, PositionHints } from "./position-hints.ts";
+import { positionHintHash, PositionHints } from "./position-hints.ts";
 import { KEY, MOD_REVISION, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 
 const LEAF_BITS = 7;
@@ -59,7 +59,7 @@ export class KeyIndex {
   }
 
   #find(key: ByteString): IndexPosition {
-    const hash = hashOf(key);
+    const hash = positionHintHash(key);
     let place = this.#positionHints.get(hash);
     this.#lastSeekFoundKey = place >= 0 && this.#isKeyAt(place, key);
     if (!this.#lastSeekFoundKey) place = this.#search(key);

@@ -33,7 +33,7 @@ export class PositionHints {
 }
 
 /** FNV-1a, with its high bits mixed into the low ones. */
-export function hashOf(key: ByteString): number {
+export function positionHintHash(key: ByteString): number {
   let hash = key.length;
   for (let at = Math.max(0, key.length - THRESHOLDS.hintHashedBytes); at < key.length; at++)
     hash = Math.imul(hash ^ key.charCodeAt(at), 0x01000193);

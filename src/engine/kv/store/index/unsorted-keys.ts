@@ -12,7 +12,7 @@ export type KeyId = number;
 
 const SLOTS_PER_RECORD = 1.5;
 
-export class UnsortedKeys {
+export class KeyIndexBuilder {
   /**
    * `keyRefs` and `latestVersionIds` are both indexed by KeyId. A key's latest version is NO_VERSION until the caller
    * sets it.

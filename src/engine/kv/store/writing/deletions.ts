@@ -10,7 +10,7 @@ import { NO_LEASE, type Revision } from "../../key-version.ts";
 import type { ChangeNumber } from "../history.ts";
 import type { IndexPosition } from "../index/key-index.ts";
 import type { WritableStore } from "./writable-store.ts";
-import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "../value-segment.ts";
+import { RECORD_HEAD_BYTES, writeTombstoneHeader, type ValueSegment } from "../value-segment.ts";
 import { KEY, LENGTH, MOD_REVISION, SEGMENT, prefetchSink, type VersionId } from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";
 import type { KeyRange } from "../../key-range.ts";
@@ -23,7 +23,7 @@ type OnDeleted = (former: VersionId) => void;
  * The deletions whose tombstones have yet to be written to the segment `segmentHandle`. Their change numbers are in
  * [next, end).
  */
-interface DeferredRecords {
+interface DeferredTombstones {
   next: ChangeNumber;
   end: ChangeNumber;
   segmentHandle: number;
@@ -31,7 +31,7 @@ interface DeferredRecords {
 
 export class KeyDeleter {
   readonly #store: WritableStore;
-  #deferredTombstones: DeferredRecords | null = null;
+  #deferredTombstones: DeferredTombstones | null = null;
   /** Whether the range deletion in progress defers writing its tombstones to a segment. */
   #isDeferringTombstones = false;
 
@@ -165,7 +165,7 @@ export class KeyDeleter {
       const keyLength = keys.lengthOf(key);
       const at = segment.keys.reserve(RECORD_HEAD_BYTES + keyLength, segments.tuning.chunkBytes);
       const { tail } = segment.keys;
-      writeDeletionHead(tail, at, revision, keyLength);
+      writeTombstoneHeader(tail, at, revision, keyLength);
       keys.copy(key, tail, at + RECORD_HEAD_BYTES);
       segments.setLocation(id, segment, handle, segment.values.size);
       // The history grows by two records: the deletion and the deleted version.

@@ -6,13 +6,13 @@ import type { WritableStore } from "./writable-store.ts";
 
 export class Reclaimer {
   readonly #store: WritableStore;
-  readonly #deletions: KeyDeleter;
+  readonly #keyDeleter: KeyDeleter;
   /** How far freeing has progressed through the history. The versions that earlier changes replaced have been freed. */
   #freedUpToChange = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter) {
     this.#store = store;
-    this.#deletions = deletions;
+    this.#keyDeleter = deletions;
   }
 
   get hasVersionsToFree(): boolean {
@@ -25,7 +25,7 @@ export class Reclaimer {
    * not set up to repair values from other members.
    */
   reclaimStep(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
-    if (this.#deletions.writeDeferredBatch()) return "recorded";
+    if (this.#keyDeleter.writeDeferredBatch()) return "recorded";
     if (this.#store.segments.damaged.unrepaired.size > 0) this.#store.stamps.freeLostBlocks();
     if (this.#freeBatch()) return "freed";
     return mayCollect && this.#store.segments.collectGarbage(this.#store.historyStart) ? "collected" : null;

@@ -25,7 +25,7 @@ export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" |
 
 export class StoreWriter {
   readonly #store: WritableStore;
-  readonly #deletions: KeyDeleter;
+  readonly #keyDeleter: KeyDeleter;
   readonly #reclaimer: Reclaimer;
   #revision: Revision = 1;
   #keyCount = 0;
@@ -36,7 +36,7 @@ export class StoreWriter {
 
   constructor(store: WritableStore, deletions: KeyDeleter, reclaimer: Reclaimer) {
     this.#store = store;
-    this.#deletions = deletions;
+    this.#keyDeleter = deletions;
     this.#reclaimer = reclaimer;
   }
 
@@ -96,10 +96,10 @@ export class StoreWriter {
       const places: IndexPosition[] = [];
       rest = this.#store.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
       this.#remove(places, deleted);
-      if (isFirst && rest !== null) yield* this.#deletions.beginRangeDeletion(rest, pace);
+      if (isFirst && rest !== null) yield* this.#keyDeleter.beginRangeDeletion(rest, pace);
       if (pace.spend(rest === null ? this.#txnChangeCount - before : pace.stepKeys)) yield;
     }
-    this.#deletions.endRangeDeletion();
+    this.#keyDeleter.endRangeDeletion();
   }
 
   /** Deletes a single key or an empty range without the cost of a generator. Returns false for any other range. */
@@ -113,7 +113,7 @@ export class StoreWriter {
   }
 
   #remove(places: readonly IndexPosition[], deleted: (former: VersionId) => void): void {
-    const count = this.#deletions.remove(places, this.#revision + 1, deleted);
+    const count = this.#keyDeleter.remove(places, this.#revision + 1, deleted);
     this.#txnChangeCount += count;
     this.#keyCountAfterTxn -= count;
   }

@@ -1,7 +1,7 @@
 /** Header fields and the tables by which HPACK refers to them (RFC 7541 §2.3). */
 
 /** Fields of HTTP/1 connections, which HTTP/2 forbids (RFC 9113 §8.2.2). */
-const CONNECTION_FIELDS: ReadonlySet<string> = new Set([
+const FORBIDDEN_HTTP1_HEADERS: ReadonlySet<string> = new Set([
   "connection",
   "keep-alive",
   "proxy-connection",
@@ -27,7 +27,7 @@ export class HeaderField {
     this.name = name;
     this.value = value;
     this.isPseudo = known?.isPseudo ?? name.startsWith(":");
-    this.hasValidName = known?.hasValidName ?? (VALID_NAME.test(name) && !CONNECTION_FIELDS.has(name));
+    this.hasValidName = known?.hasValidName ?? (VALID_NAME.test(name) && !FORBIDDEN_HTTP1_HEADERS.has(name));
     this.isValid = this.hasValidName && !INVALID_VALUE.test(value) && (name !== "te" || value === "trailers");
   }
 

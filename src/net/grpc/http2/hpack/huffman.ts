@@ -64,7 +64,7 @@ export function decodeHuffman(bytes: Buffer, start: number, end: number): string
         onlyOnes &&= bit === 1;
         continue;
       }
-      if (~next === END_OF_STRING) throw invalid("an end-of-string symbol");
+      if (~next === END_OF_STRING) throw huffmanError("an end-of-string symbol");
       text[length++] = ~next;
       node = 0;
       pendingBits = 0;
@@ -72,10 +72,10 @@ export function decodeHuffman(bytes: Buffer, start: number, end: number): string
     }
   }
   // Valid padding is at most 7 bits, all of them ones (RFC 7541 §5.2).
-  if (pendingBits > 7 || !onlyOnes) throw invalid("wrong padding");
+  if (pendingBits > 7 || !onlyOnes) throw huffmanError("wrong padding");
   return text.toString("latin1", 0, length);
 }
 
-function invalid(what: string): ConnectionError {
+function huffmanError(what: string): ConnectionError {
   return new ConnectionError(ERROR.compression, `Huffman code: ${what}`);
 }

@@ -80,7 +80,7 @@ export class LimitCheck {
       const isJustified = message.includes("quota")
         ? modelStates.some((point) => this.#isQuotaRefusalJustified(message, request, point))
         : model
-            .statesFrom(call.appliedIndex)
+            .statesFrom(call.appliedIndexOnArrival)
             .some((point) => isRateRefusalJustified(message, request, call, point));
       check(
         "Limits",

@@ -21,7 +21,7 @@ const WATCH_OPTIONS = {
  * Opens a watch on `watched` for a random time. If `watched` is null, opens an election's Observe stream instead.
  * Checks that the server ends the stream when the user loses read permission, and not before.
  */
-export function openStream(tenant: Tenant, watched: KeyRange | null): void {
+export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | null): void {
   const { cluster, model, session } = tenant;
   const range = watched ?? keysWithPrefix("queue/");
   if (isEmptyRange(range)) return;
@@ -36,8 +36,8 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
     expectedAuthVerdict(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
     "allowed";
   const judge = (error: string, revision: number): void => {
-    const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndex)];
-    tenant.record(`${asked.method}: ${found}`, { user: session?.user, range, revision });
+    const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndexOnArrival)];
+    tenant.recordTraceEvent(`${asked.method}: ${found}`, { user: session?.user, range, revision });
     // A denial is correct if the user lacked permission at some point. It is also correct if authentication was
     // disabled at some point, because a stream opened at that time has no user.
     if (found === "permission denied" && points.some((point) => !point.users.isEnabled || !mayGoOn(point)))
@@ -61,7 +61,7 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
   const call = new EtcdCall(cluster, tenant.pickServer(), asked, {
     caller,
     isUnary: false,
-    onSent: (response) => () => receive(response),
+    onResponseSent: (response) => () => receive(response),
     onError: ({ message }) => void (authVerdictFromError(message) !== "allowed" && judge(message, 0)),
   });
   cluster.timeline.schedule(cluster.random.int(1, MAX_STREAM_DURATION_US), () => call.close());

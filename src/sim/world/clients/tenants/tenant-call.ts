@@ -27,7 +27,7 @@ export class TenantCall implements TokenCaller {
   readonly token: string | null;
   readonly session: TenantSession | null;
   /** The server's applied index when the request arrived. */
-  appliedIndex = 0;
+  appliedIndexOnArrival = 0;
   readonly #cluster: SimCluster;
   readonly #sentAtUs: number;
 
@@ -46,7 +46,7 @@ export class TenantCall implements TokenCaller {
   }
 
   onRequestArrived(appliedIndex: number): void {
-    this.appliedIndex = appliedIndex;
+    this.appliedIndexOnArrival = appliedIndex;
   }
 
   /**

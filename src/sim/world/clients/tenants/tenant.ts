@@ -76,7 +76,7 @@ export class Tenant extends DirectClient {
     const error = answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && "";
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
     const found = authVerdictFromError(error ?? "");
-    const points = this.model.statesFrom(isAuthorizedLocally(asked) ? call.appliedIndex : index);
+    const points = this.model.statesFrom(isAuthorizedLocally(asked) ? call.appliedIndexOnArrival : index);
     // The two APIs report a missing token differently. Map RaftKV's "needs the user root" to etcd's "user name is
     // empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;

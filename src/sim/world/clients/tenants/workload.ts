@@ -12,11 +12,11 @@ import { DirectClient } from "../direct-client.ts";
 import { request, type SimEtcdRequest } from "../etcd-messages.ts";
 import { queryHistoryOrSizes } from "../history-calls.ts";
 import { checkedOperation, checkedWrite } from "../checked-calls.ts";
-import { grantWithAutoId, listLeases, renew, timeToLive } from "../leaseholder.ts";
+import { grantWithAutoId, listLeases, checkedLeaseRenewal, checkedLeaseTimeToLive } from "../leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
 import { sendRandomRead, sendRandomWrite } from "../range-client.ts";
 import { sendBurst, changeLimit, listLimits, checkReadBytesLimit } from "./limit-calls.ts";
-import { openStream } from "./streams.ts";
+import { checkStreamAuthorization } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
 import type { SimServer } from "../../server.ts";
 
@@ -64,7 +64,8 @@ async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void
   while (await root.sleep(random.int(1, maxPauseUs))) {
     for (const change of remainingAuthSetup(cluster))
       checkedWrite(root, { kind: "auth", change }).catch(fail);
-    if (random.chance(0.6)) checkedWrite(root, { kind: "auth", change: randomChange(cluster) }).catch(fail);
+    if (random.chance(0.6))
+      checkedWrite(root, { kind: "auth", change: randomAuthChange(cluster) }).catch(fail);
     (random.chance(0.4)
       ? changeLimit(root, random.pick(USERS))
       : random.pick([listLimits, listLimits, checkReadBytesLimit])(root)
@@ -90,7 +91,7 @@ function* remainingAuthSetup({ random, checks }: SimCluster): Generator<AuthChan
   if (!isEnabled && users.has("root")) yield { kind: "enable", tokenKey: "" };
 }
 
-function randomChange(cluster: SimCluster): AuthChange {
+function randomAuthChange(cluster: SimCluster): AuthChange {
   const { random, checks } = cluster;
   const [user, role] = [random.pick(USERS), random.pick(USERS)];
   const held = checks.stateMachine.model.currentState.users.roles.get(role)?.values() ?? [];
@@ -118,12 +119,12 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
   const rare = (): Promise<unknown> =>
     random.pick<() => Promise<unknown>>([
       () => grantWithAutoId(tenant, 3 * settings.leaseSpeed),
-      () => renew(tenant, anyLease()),
-      () => timeToLive(tenant, anyLease()),
+      () => checkedLeaseRenewal(tenant, anyLease()),
+      () => checkedLeaseTimeToLive(tenant, anyLease()),
       () => listLeases(tenant),
       () => checkedWrite(tenant, { kind: "revokeLease", lease: anyLease() }),
       () => checkedWrite(tenant, { kind: "compact", revision: operations.revision() }),
-      () => checkedWrite(tenant, { kind: "auth", change: randomChange(cluster) }),
+      () => checkedWrite(tenant, { kind: "auth", change: randomAuthChange(cluster) }),
       () => checkAuthQuery(tenant, random.pick(USERS)),
       () => changeLimit(tenant, random.pick(USERS)),
       () => listLimits(tenant),
@@ -142,7 +143,7 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
     async () =>
       random.chance(0.5)
         ? sendBurst(tenant)
-        : openStream(tenant, random.chance(0.2) ? null : operations.anyRange()),
+        : checkStreamAuthorization(tenant, random.chance(0.2) ? null : operations.anyRange()),
   ] as const;
   // Do not await the calls, so that a lost message does not stall the tenant until its timeout.
   while (await tenant.sleep(random.int(1, maxPauseUs))) {
