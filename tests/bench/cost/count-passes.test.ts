@@ -6,7 +6,7 @@ const VALUE_BYTES = 100_000;
 const PROGRAM = `
   import { decodeForApplying, encodeCommand } from "./kv/commands/command-codec.ts";
   import { KvStateMachine } from "./kv/state-machine.ts";
-  import { checksumAfter } from "./kv/state/lineage.ts";
+  import { lineageChecksumAfter } from "./kv/state/lineage.ts";
   import { LogRecords } from "./storage/log/log-record.ts";
 
   const valueBytes = { bytes: Buffer.alloc(${VALUE_BYTES}, 1), start: 0, length: ${VALUE_BYTES} };
@@ -16,7 +16,7 @@ const PROGRAM = `
   const entry = { index: 1, term: 1, payload: { kind: "command", command } };
   new LogRecords().add({ entry, followsSync: true });
   machine.begin(1, decodeForApplying(command));
-  checksumAfter(1, entry);
+  lineageChecksumAfter(1, entry);
   process.emit("SIGURG");
 `;
 
