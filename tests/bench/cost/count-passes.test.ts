@@ -7,14 +7,14 @@ const PROGRAM = `
   import { decodeForApplying, encodeCommand } from "./kv/commands/command-codec.ts";
   import { KvStateMachine } from "./kv/state-machine.ts";
   import { lineageChecksumAfter } from "./kv/state/lineage.ts";
-  import { LogRecords } from "./storage/log/log-record.ts";
+  import { LogRecordEncoder } from "./storage/log/log-record.ts";
 
   const valueBytes = { bytes: Buffer.alloc(${VALUE_BYTES}, 1), start: 0, length: ${VALUE_BYTES} };
   const machine = new KvStateMachine();
   process.emit("SIGURG");
   const command = encodeCommand({ kind: "put", key: "key", valueBytes, request: null, routed: null });
   const entry = { index: 1, term: 1, payload: { kind: "command", command } };
-  new LogRecords().add({ entry, followsSync: true });
+  new LogRecordEncoder().add({ entry, followsSync: true });
   machine.begin(1, decodeForApplying(command));
   lineageChecksumAfter(1, entry);
   process.emit("SIGURG");
