@@ -96,6 +96,8 @@ export class ChaosObserver {
     const end = await this.#record.put(NAME, key, key, async () => {
       while (performance.now() < deadline) {
         if (await Promise.any(this.#members().map(attempt)).catch(() => false)) return "ok";
+        // Update the list of members, because only the leader accepts the write, and it may have been added just now.
+        await this.#cluster.findLeader();
         await Bun.sleep(PAUSE_MS);
       }
       return "unknown";
