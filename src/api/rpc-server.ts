@@ -98,7 +98,7 @@ export interface RpcServerOptions {
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
   readonly onRefused?: (client: string, reason: string) => void;
-  /** Called with the client's address and the reason when the server closes a connection. Defaults to `onRefused`. */
+  /** Called when the server closes a connection because its client misbehaved or holds too much memory. */
   readonly onDropped?: (client: string, reason: string) => void;
   readonly guard?: Pick<AuthGuard, "check"> | null;
   /** The port's TLS settings. By default it serves plaintext. */

@@ -123,7 +123,10 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
   };
 }
 
-/** Collects the records of a segment, and then acts as its values file by reading from etcd's database. */
+/**
+ * A segment that is being imported from etcd. It stores the keys, but only the file offsets of the values. When the
+ * segment's values are read, they come directly from etcd's database file.
+ */
 class ImportedSegment implements SpoolFile {
   readonly #bolt: BoltReader;
   readonly #onCopied: (bytes: number) => void;

@@ -223,7 +223,7 @@ export class StoreAccess {
 
   /**
    * Routes a write to the leader and resolves to the raw outcome, for APIs other than etcd's. Rejects with GrpcError
-   * only if nothing was proposed. See `Writer.needsLeadership` for the last parameter.
+   * only if nothing was proposed. See `WriteCaller.needsLeadership` for the last parameter.
    */
   route(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
     const needs = this.#authorizer.permissionsForCommand(command);

@@ -11,7 +11,10 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { epochSeconds } from "../../base/observability/metrics.ts";
 
-/** The journal event kinds shown in the cluster's timeline, mapped to their ClusterEvent kind, or null if there is none. */
+/**
+ * The timeline shows only the journal events whose kind is a key of this table. Each value is the kind that the event
+ * gets when it is converted to a ClusterEvent. Events with the value null are not converted.
+ */
 const TIMELINE_KINDS: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
   started: "restarted",
   stopped: "unreachable",

@@ -110,8 +110,9 @@ export class ArchiveMaintenance {
   /** Deletes expired objects in a crash-safe order. Resolves to whether all were deleted. */
   async #deleteExpired(expired: Iterable<ArchiveObject>): Promise<boolean> {
     const { hash = [], base = [], log = [] } = Object.groupBy(expired, ({ kind }) => kind);
-    // Delete state hashes first, because a hash whose base snapshot is gone would be reported as a gap. Continue even
-    // if the bucket's retention lock protects some hashes.
+    // Delete the state hashes before their base snapshots. Otherwise a crash could leave a hash without its snapshot,
+    // which would be reported as a gap in the archive. If the bucket's retention lock prevents deleting a hash, still
+    // delete the snapshots and logs.
     const areHashesGone = await this.#delete(hash);
     this.#consecutiveDeleteFailures = 0;
     // Delete bases before logs, or a leftover base would look like the end of an earlier cluster.

@@ -2,7 +2,7 @@ import type { DamagedValue } from "./damaged-values.ts";
 
 /**
  * A long computation as a generator, so that the caller can do other work between its steps. The caller must run it to
- * the end or call `return`. A step that yields a DamagedValue is blocked until that value's `onChange` fires.
+ * the end or call `return`. A step that yields a DamagedValue is blocked until that value's `onNextRepairChange` fires.
  */
 export type Steps<R> = Generator<DamagedValue | void, R, void>;
 

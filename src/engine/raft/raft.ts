@@ -73,7 +73,10 @@ import {
   type TransferResult,
 } from "./transfer.ts";
 
-/** The result of a proposal. "accepted" means that it is in the leader's log, but not committed yet. */
+/**
+ * The result of a proposal. "accepted" means only that it is in the leader's log. The proposal is committed when a
+ * later batch returns it in `committed`.
+ */
 export type ProposeResult =
   | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }

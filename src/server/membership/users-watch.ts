@@ -102,7 +102,8 @@ export class PeerAuthPoller {
       if (answer === null || stop.aborted) return;
       this.#usersByPeer.set(member.id, answer.users);
       this.#applyPeerUsers();
-      // Trust "authentication is disabled" at once only from the leader: a follower may have missed AuthEnable too.
+      // Stop waiting for the other members if the leader has answered, or if authentication is known to be enabled. A
+      // follower's report that authentication is disabled is not enough, because that follower may be out of date.
       if (answer.isLeader || this.#services.users.auth.isEnabled) this.#firstPollDone.resolve(true);
     };
     for (; !stop.aborted; await pause(this.#server.system.clock, POLL_MS)) {

@@ -1,5 +1,5 @@
 /**
- * Simulates the idle connection that each follower keeps open to detect its leader's crash (`Transport.hold`). When the
+ * Simulates the idle connection that each follower keeps open to detect its leader's crash (`Transport.openIdleConnection`). When the
  * leader's process exits, the connection closes and new ones are refused. After a power loss or a cut link, the
  * follower normally sees nothing. Some cut links reject connections, as a firewall does, and so look like a crash.
  */

@@ -126,7 +126,10 @@ interface KeyRankRange {
 }
 
 interface WriteSet {
-  /** The ranks of the keys that are put, sorted and without duplicates. */
+  /**
+   * The keys that these operations put. Each key is stored as its rank: its index in the sorted list of all keys that
+   * the transaction puts. The ranks are ascending and unique.
+   */
   readonly putKeyRanks: readonly number[];
   readonly deletedRankRanges: readonly KeyRankRange[];
 }

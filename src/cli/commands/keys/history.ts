@@ -110,8 +110,9 @@ async function firstRevisionToShow(
 }
 
 /**
- * Returns whether a change was made at or after --since. If --since is a time, `start` is the last revision before that
- * time, and changes without a timestamp always match.
+ * Returns whether a change is recent enough for --since, which is a revision or a time. For a time, the caller passes
+ * the last revision before that time as `start`. A change without a timestamp cannot be compared with a time, so it is
+ * included.
  */
 function matchesSinceOption(
   { revision, stamp }: HistoryChange,

@@ -18,8 +18,8 @@ import { hasNewerUnlistedSnapshot } from "./surviving-files.ts";
 export interface FormerHistory {
   /**
    * Whether the lineages must be shown to match before the files are discarded. False if the files belong to the
-   * running cluster and are not marked as diverged, because its majority is then presumed to have every committed
-   * entry.
+   * running cluster and are not marked as diverged. That cluster's majority has every committed entry, unless its disks
+   * were rolled back.
    */
   readonly requiresLineageMatch: boolean;
   /**

@@ -196,8 +196,8 @@ export class Pacer {
   }
 
   /**
-   * Measures the round-trip time with a PING if the last value is stale. Called while no request is outstanding, so
-   * that the measurement delays no data.
+   * Sends a PING to measure the round-trip time, at most once per RTT_PROBE_INTERVAL_MS. Call this only while no
+   * request is in flight, so that the measurement does not delay a request.
    */
   refreshRtt(): void {
     this.#unpacedAckedBytes = this.#unpacedBytes;

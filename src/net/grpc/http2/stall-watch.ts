@@ -6,7 +6,7 @@
  * A connection is stalled when all of these hold:
  * - Some requests are waiting for memory.
  * - No data arrives for the requests that have memory.
- * - The peer has acknowledged a PING, so it has seen all window updates.
+ * - The peer has acknowledged a PING, so it has seen all window updates, or the PING has timed out.
  *
  * Each stall doubles the memory that the connection may reserve, until the connection is idle again. If the budget is
  * too small for that, the waiting requests are refused so that the remaining requests can finish.

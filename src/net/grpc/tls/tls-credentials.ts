@@ -104,8 +104,9 @@ export class TlsCredentials implements ChainPolicy {
   }
 
   /**
-   * When the certificate file and the CA file expire. The CA file expires with the last of its CAs that issued this
-   * process's certificate chain. If it holds no such issuer, all of its CAs are considered.
+   * The expiry times of the certificate file and the CA file. A CA file can hold several CAs, so the latest expiry
+   * among those that signed this process's certificate chain is used. If none of them signed it, the latest expiry in
+   * the file is used.
    */
   get expiries(): readonly CertificateExpiry[] {
     if (performance.now() >= this.#nextReloadAtMs) this.#reload();

@@ -55,8 +55,8 @@ const STATUS_TIMEOUT_MS = 2000;
 /** Repair attempts back off exponentially, because each one may read the logs of all members. */
 const REPAIR_RETRY_BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
 /**
- * How long one repair attempt looks for a leader in order to rejoin. The timeout is short so that the other repairs are
- * soon tried again: the cluster may need this member's repaired files to elect a leader.
+ * How long a damaged member searches for a leader through which it can rejoin. The timeout is short, because the
+ * cluster may be unable to elect a leader without this member. The member must then go back to repairing its files.
  */
 const FIND_LEADER_TIMEOUT_MS = 2000;
 const RETIRED_MESSAGE =
