@@ -69,9 +69,12 @@ const withRollback: Plan = async (cluster, step, load) => {
     const firstMissed = (await cluster.status(writer)).lastLogIndex + 1;
     await history.extend(writer);
     await history.compact(writer);
-    // From version 2 on, a leader sends entries from its log files if it can. So the first file must fill up, and be deleted.
+    // A leader sends entries from its log files if it can, unless its release supports only cluster version 1.
+    // So the first file must fill up, and be deleted.
+    const leaderReadsLogFiles = program === OLD || !IS_FIRST;
     const ballast = { key: bytes("ballast"), value: Buffer.alloc(1_000_000) };
-    for (let count = 0; count < (IS_FIRST ? 0 : 18); count++) await cluster.insist(writer, "KV/Put", ballast);
+    for (let count = 0; count < (leaderReadsLogFiles ? 18 : 0); count++)
+      await cluster.insist(writer, "KV/Put", ballast);
     const statuses = () => Promise.all(others.map((other) => cluster.status(other)));
     const missed = Math.max(...(await statuses()).map(({ lastLogIndex }) => lastLogIndex)) + 100;
     await waitFor("the log is compacted", async () => {
@@ -84,7 +87,7 @@ const withRollback: Plan = async (cluster, step, load) => {
     // For some seconds every member holds them for a copy, and a new leader would send their entries.
     await waitFor(
       "the first missed entry is deleted",
-      async () => IS_FIRST || !(await cluster.holdsLog(successor, firstMissed)),
+      async () => !leaderReadsLogFiles || !(await cluster.holdsLog(successor, firstMissed)),
     );
     await cluster.lead(successor);
     await cluster.start(n, program);
