@@ -22,11 +22,11 @@ const PATTERNS = [
 const loaders = PATTERNS.flatMap((pattern) => {
   const paths = [...new Bun.Glob(`tests/${pattern}.test.ts`).scanSync(ROOT)].toSorted();
   if (paths.length === 0) throw new Error(`no test matches ${pattern}`);
-  return paths.map((path) => `"${path}": () => import("../../../${path}")`);
+  return paths.map((path) => `"${path}": () => import(${JSON.stringify(join(ROOT, path))})`);
 });
 await Bun.write(
   `${EXECUTABLE}.ts`,
-  `import "../../seed.ts";
+  `import ${JSON.stringify(join(ROOT, "tests/seed.ts"))};
 import { runFiles } from ${JSON.stringify(RUNNER)};
 await runFiles({ ${loaders.join(",\n")} });`,
 );
