@@ -213,10 +213,11 @@ test("F1: a second frontend on the state directory is refused and changes nothin
 
 test("calls wait while --start creates the cluster", async () => {
   supervised.plan({ held: [0] });
-  const starting = start(1);
+  const starting = start(1, { ...config, frontEnd: { ...config.frontEnd, requestTimeoutMs: 100 } });
   await waitFor("a process", async () => (await supervised.pids()).size === 1);
   const put = client.call("Put", { key: Buffer.from("k"), value: Buffer.from("v") }, PATIENT_MS);
-  const brief = await client.call("Get", { key: Buffer.from("k") }, 2000);
+  // The Get has no deadline, so the frontend's timeout ends it. A timer in the client would race with the reply.
+  const brief = await client.call("Get", { key: Buffer.from("k") }, Infinity);
   expect([brief.wrongLeader, brief.code]).toEqual([true, "UNAVAILABLE"]);
   await supervised.letGo();
   expect(await put).toMatchObject({ wrongLeader: false, code: "OK" });
