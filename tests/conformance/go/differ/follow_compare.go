@@ -17,15 +17,19 @@ type view struct {
 	read         func(*member) []string
 }
 
+// Changed users need a snapshot, and the agent limits its downloads to 1 MB a second. A download that a kill has
+// interrupted makes the next one count four times, so 25 MB can delay the users by minutes.
+const usersTimeout = 5 * time.Minute
+
 // compare reads one member of each side. No call is made meanwhile, but leases expire.
 func (f *following) compare() {
 	source, m := pick(f.generator, f.source...), pick(f.generator, f.standby...)
 	f.revision = revisionOf(source)
 	f.awaitRevision(m, f.revision)
 	// Users come first, because a change of them can end a watch.
-	users.converge(source, m)
-	loginsLike(source).converge(source, m)
-	leases.converge(source, m)
+	users.converge(source, m, usersTimeout)
+	loginsLike(source).converge(source, m, patience)
+	leases.converge(source, m, patience)
 
 	first := max(1, f.compared, f.compactionBound)
 	if f.hasLoaded() {
@@ -94,8 +98,8 @@ func (v view) judge(m *member, want, got []string) {
 }
 
 // converge is for what has no revision, and reaches the standby a little later.
-func (v view) converge(source, m *member) {
-	for until := time.Now().Add(patience); ; time.Sleep(300 * time.Millisecond) {
+func (v view) converge(source, m *member, timeout time.Duration) {
+	for until := time.Now().Add(timeout); ; time.Sleep(300 * time.Millisecond) {
 		if want, got := v.read(source), v.read(m); slices.Equal(want, got) || time.Now().After(until) {
 			v.judge(m, want, got)
 			return
