@@ -17,9 +17,9 @@ type view struct {
 	read         func(*member) []string
 }
 
-// Changed users need a snapshot, and the agent limits its downloads to 1 MB a second. A download that a kill has
-// interrupted makes the next one count four times, so 25 MB can delay the users by minutes.
-const usersTimeout = 5 * time.Minute
+// The agent needs a snapshot for changed users, and for revisions that the source has compacted. It waits a second
+// for each MB between downloads, and four times as long after one that a kill has interrupted. That can take minutes.
+const snapshotTimeout = 5 * time.Minute
 
 // compare reads one member of each side. No call is made meanwhile, but leases expire.
 func (f *following) compare() {
@@ -27,7 +27,7 @@ func (f *following) compare() {
 	f.revision = revisionOf(source)
 	f.awaitRevision(m, f.revision)
 	// Users come first, because a change of them can end a watch.
-	users.converge(source, m, usersTimeout)
+	users.converge(source, m, snapshotTimeout)
 	loginsLike(source).converge(source, m, patience)
 	leases.converge(source, m, patience)
 
@@ -70,7 +70,7 @@ func (f *following) hasLoaded() bool {
 
 func (f *following) awaitRevision(m *member, revision int64) {
 	request := &pb.RangeRequest{Key: []byte("-"), Serializable: true}
-	for until := time.Now().Add(patience); time.Now().Before(until); time.Sleep(100 * time.Millisecond) {
+	for until := time.Now().Add(snapshotTimeout); time.Now().Before(until); time.Sleep(100 * time.Millisecond) {
 		if response, err := m.answer(request); outcomeOf(request, response, err).revision >= revision {
 			return
 		}
