@@ -1,4 +1,4 @@
-import { RaftKvError } from "../../base/errors.ts";
+import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot/snapshot-stream.ts";
@@ -50,7 +50,7 @@ export class OpenSnapshots {
       // Close the unreadable snapshot. Its replacement can have the same map key, and `add` would then keep the
       // unreadable one.
       if (this.#snapshotsByKey.get(name)?.source === open.source) this.#closeAndRemove(name);
-      if (!(error instanceof RaftKvError) || error.code !== "corruption") throw error;
+      if (!isCorruptionError(error)) throw error;
       const advice = 'The member tries to repair the file: try again, or see "raftkv check"';
       throw new RaftKvError("corruption", `${withoutAdvice(error.message)}. ${advice}`);
     });
