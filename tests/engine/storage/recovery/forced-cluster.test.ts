@@ -326,7 +326,7 @@ test("P1: a forced checkpoint without new segments is durable before the state f
 describe.each([0, 1, 2, 3])(
   "B5: a standby that was killed with a checkpoint after step %d",
   (checkpointed) => {
-    /** Its third step replaces the store. After the takeover, a client writes. */
+    /** Its third step replaces the store, with values too large to stay in memory. After the takeover, a client writes. */
     async function killedStandby() {
       const versions = [..."abcdefghij"].map((key, at) =>
         encodeVersionItem(
@@ -335,7 +335,7 @@ describe.each([0, 1, 2, 3])(
             [2, at + 2],
             [3, at + 2],
             [4, 1],
-            [5, key.repeat(60)],
+            [5, key.repeat(300_000)],
           ]),
         ),
       );
