@@ -48,9 +48,8 @@ longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value
   const { kvs } = await api.call("KV/Range", { key: bytes("victim") });
   expect(kvs[0]?.value.equals(VICTIM)).toBe(true);
   const backup = join(members.directory, "backup");
-  expect((await raftkv(["snapshot", "save", backup, "--address", members.clientAddress(0)])).exitCode).toBe(
-    0,
-  );
+  const download = await raftkv(["snapshot", "save", backup, "--address", members.clientAddress(0)]);
+  expect(download.exitCode, download.stderr).toBe(0);
   await original.stop("SIGTERM");
 
   // The log of a restored member has no copy.

@@ -301,8 +301,12 @@ export class SnapshotTaker {
     return this.#compactionIndexForRepair(machine.appliedIndex) !== null;
   }
 
+  /** Whether the current checkpoint has damage that a new one would not have. */
   get #isCheckpointDamaged(): boolean {
-    return this.#takesCheckpoints && this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
+    const { fileScrubber, hasDamagedValues } = this.#node.storage;
+    // A repair moves the values to another segment, but the current checkpoint still names the damaged one.
+    if (hasDamagedValues && this.needsCheckpointAfterGc) return true;
+    return this.#takesCheckpoints && fileScrubber?.isCheckpointDamaged === true;
   }
 
   #compactionIndexForRepair(index: LogIndex): LogIndex | null {

@@ -6,7 +6,7 @@ import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { DamagedValue, UnreadableError } from "../../../../src/engine/kv/damaged-values.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import type { PutOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
-import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
+import { fill, ledByServer0, NodeCluster, put } from "../node-cluster.ts";
 import { readValueForRepair } from "../../../../src/engine/kv/store/value-copy.ts";
 
 const valueOf = (key: string): string => key.padEnd(20, ".");
@@ -172,3 +172,27 @@ test.each([1, 3])(
     expect(cluster.failures).toEqual([]);
   },
 );
+
+test("G6: a backup right after a repair does not get the checkpoint that names the damaged segment", async () => {
+  const cluster = new NodeCluster(3);
+  for (const id of [0, 1, 2]) {
+    cluster.versions.set(id, 2);
+    cluster.killAndStart(id);
+  }
+  await cluster.until(() => cluster.nodes.values().every(({ clusterVersion }) => clusterVersion === 2));
+  const leader = cluster.node(0).status().leaderId ?? expect.unreachable();
+  await fill(cluster, leader, 3);
+  const takeSnapshot = () => cluster.finish(cluster.node(leader).maintenance.takeSnapshot());
+  const damagedCheckpoint = await takeSnapshot();
+
+  const storage = cluster.storages.get(leader) ?? expect.unreachable();
+  Object.defineProperty(storage, "hasDamagedValues", {
+    get: () => storage.snapshotInfo === damagedCheckpoint,
+  });
+  damage(cluster, leader, isK1);
+  expect(read(cluster, leader, "k1")).toBeInstanceOf(DamagedValue);
+  const intactCheckpoint = await takeSnapshot();
+  expect(cluster.count("repaired", leader)).toBe(1);
+  expect(intactCheckpoint).not.toBe(damagedCheckpoint);
+  expect(await takeSnapshot()).toBe(intactCheckpoint);
+});
