@@ -188,7 +188,10 @@ export class FailoverConnection {
     this.#needsLogin = false;
   }
 
-  /** Rejects with KvError if the configured addresses belong to more than one RaftKV cluster. */
+  /**
+   * Rejects with KvError if the configured addresses belong to more than one RaftKV cluster, because two clients could
+   * then use different clusters. Addresses that do not answer promptly are not checked.
+   */
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
     if (addresses.length === 1) return;

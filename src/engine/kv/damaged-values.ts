@@ -38,8 +38,9 @@ export class DamagedValue extends RaftKvError {
   /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
   isResolved = false;
   /**
-   * Whether log entries that read this value are applied without waiting for a repair. A member that did so could
-   * diverge from the others. It is therefore allowed only if no copy exists and no other member applies the log.
+   * Whether log entries stop waiting for this value. An entry that sorts by it is applied anyway, and one that is
+   * blocked on comparing it is skipped. That could make members diverge, so only an offline replay sets this, and only
+   * if no copy exists.
    */
   isLossAccepted = false;
   readonly #changeListeners = new Set<() => void>();

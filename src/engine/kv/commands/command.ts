@@ -147,7 +147,10 @@ export interface RequestId {
   readonly requestId: number;
 }
 
-/** The ids that a frontend assigns to a client's call. They stay the same when the frontend resends the call. */
+/**
+ * The ids that a frontend assigns to a client's call. They stay the same when the frontend resends the call. A member
+ * that forwards a write, and a client with its own session, count as frontends here (retries/sessions.ts).
+ */
 export interface RoutedCall {
   /** Identifies a frontend process. Never 0. */
   readonly routerId: number;

@@ -2,8 +2,8 @@
  * Reads and writes the keys and their history in snapshot format 4, which release 0.1 can read. Members write this
  * format until the cluster version is raised. The reader holds all values in memory.
  *
- *   {"keys":["k1","v2",2,401,2,0]}    current keys: key, value, createRevision, modRevision, version, lease (0 or a
- *   string)
+ *   {"keys":["k1","v2",2,401,2,0]}    current keys: key, value, createRevision, modRevision, version, lease
+ *                                     (0 or a string)
  *   {"changes":["<base64>"]}          changes since the compacted revision, each with the key's previous version
  */
 import type { ByteString } from "../../../base/byte-string.ts";

@@ -162,7 +162,7 @@ function* applyRevisions({ store, index, recordsTimestamps }: StepContext, step:
 
 /**
  * Grants, updates or removes a lease. A TTL of 0 requests removal, which is skipped while keys are still attached to
- * the lease.
+ * the lease. The source's revision that deletes those keys has yet to arrive.
  */
 function setLease({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);

@@ -37,8 +37,8 @@ export class ReadAhead {
 
   /**
    * Copies a value through the cache into `target`. `handle` identifies the value's segment. Returns false if the
-   * caller must read the value from the file instead. A checksum mismatch also returns false and evicts the block, so
-   * that only a direct read reports damage.
+   * caller must read the value from the file instead. A checksum mismatch also returns false and evicts the block,
+   * because the file may have been repaired since the block was read. Only a direct read reports damage.
    */
   read(
     handle: number,

@@ -434,7 +434,10 @@ export class SegmentSet {
     this.#appendRecord(to, handle, id, offset);
   }
 
-  /** Returns the segment that takes over the victim's history. It sits next to the victim, to keep revision order. */
+  /**
+   * Returns the segment that takes over the victim's history. It comes directly before the victim, so that a checkpoint
+   * taken in the middle of a collection still has the changes in revision order.
+   */
   #replacementOf(victim: GcVictim): number {
     if (victim.replacementHandle === -1) victim.replacementHandle = this.#insertBeside(victim.handle, 0);
     return victim.replacementHandle;

@@ -1,6 +1,9 @@
 /** Performance settings that never affect a store's content. The simulator makes them tiny. */
 export interface StoreTuning {
-  /** A segment is sealed when it reaches this size or 1/64 of the store's size, whichever is larger. */
+  /**
+   * A segment is sealed when it reaches this size or 1/64 of the store's size, whichever is larger. The threshold never
+   * exceeds MAX_SEGMENT_BYTES (segment-set.ts).
+   */
   readonly segmentBytes: number;
   /** The size of the write buffers that are appended to a segment's files. */
   readonly chunkBytes: number;

@@ -169,8 +169,8 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
 }
 
 /**
- * Decodes a TxnRequest. The operation limit of a nested transaction is its parent's limit minus the parent's own
- * operations. This also bounds the nesting depth.
+ * Decodes a TxnRequest. The operation limit of a nested transaction is its parent's limit minus the length of the
+ * parent's longest list (`compare`, `success` or `failure`). This also bounds the nesting depth.
  */
 export function decodeTransaction(
   cursor: MessageCursor,
