@@ -126,8 +126,7 @@ function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange
 
 /**
  * Returns the ids of the key versions to consider for a page, in the page's order. The result contains at least the
- * first `count` versions that pass `isVisible`, and may contain others that do not. It has no gaps: it never continues
- * past a visible version that it omits.
+ * first `count` versions that pass `isVisible`, and may contain others that do not.
  */
 function* findCandidateVersions(
   store: StoreReader,
