@@ -84,7 +84,8 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
-    // This server's own address is checked too, because authentication with the shared secret works only on localhost.
+    // This server's own address is checked too, because a generated secret authenticates callers only at a local
+    // address. Only a secret that the operator has configured works between machines.
     if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
       await requirePeersCanAuthenticate(
         authenticator,

@@ -19,7 +19,10 @@ import { memberOf } from "../../engine/raft/configuration.ts";
  * moment.
  */
 const START_GRACE_MS = 10_000;
-/** A member that a new leader never reaches is assumed to have failed this long before the election. */
+/**
+ * A member that a new leader never reaches is assumed to have failed this long before the election, so that the journal
+ * lists the failure first.
+ */
 const OUTAGE_BACKDATE_MS = 10;
 const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
   "unreachable",

@@ -219,7 +219,7 @@ export class BackupRounds {
 
   /**
    * Rolls all members back to older copies of their volumes, and writes new keys. Half of the time, the backup agent is
-   * down throughout.
+   * down meanwhile, so that the new log may already be longer than the archived one when the agent returns.
    */
   async #rollBackAllMembers(archive: SimArchive): Promise<void> {
     const site = this.#site;

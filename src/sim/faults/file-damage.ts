@@ -204,8 +204,8 @@ function lastLogFilePath(parts: DamageTarget): string | null {
 
 /**
  * Picks a file to damage: the snapshot, a segment file, a log file or the state file. Returns null if there is none.
- * Spares log files that are newer than the state file, because they are the only evidence that the state file is an
- * outdated copy.
+ * Spares log files after the last one that the state file names, because they are the only evidence that the state file
+ * is an outdated copy.
  */
 function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): string | null {
   const { disk, serverId, random } = parts;

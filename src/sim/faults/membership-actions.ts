@@ -209,7 +209,10 @@ export class MembershipActions {
     }
   }
 
-  /** Retries a membership change until it succeeds or is refused permanently. Resolves to whether the change is in effect. */
+  /**
+   * Retries a membership change until it succeeds, is refused permanently, or has been tried `MAX_ATTEMPTS` times.
+   * Resolves to whether the change is known to be in effect.
+   */
   async #changeWithRetries(change: Change): Promise<boolean> {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
       if (attempt > 0) await this.#sleepUpTo(RETRY_DELAY_US);

@@ -50,8 +50,8 @@ export async function checkStableLeader(
 }
 
 /**
- * Checks that a member on a wrong volume does not serve a second cluster. A member without --auto-rejoin may serve one,
- * but must then show a warning in its status.
+ * Checks that a member on a wrong volume does not serve a second cluster. Without --auto-rejoin, a member whose flags
+ * list only itself bootstraps a cluster, as in etcd. It must then show a warning in its status.
  */
 async function checkNoSecondCluster(
   { site, machinesWithVolumeFault }: FaultContext,

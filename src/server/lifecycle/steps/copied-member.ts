@@ -3,8 +3,8 @@
  * copy was made, so the member first asks all voters for their terms and log positions (term-poll.ts).
  *
  * If some voters do not respond, the member starts anyway, with the same risks as a start from a volume snapshot. It
- * starts at once if a running majority has every entry that the copy records as synced. Otherwise it starts after a
- * timeout. If the copied files are inconsistent, it keeps polling instead (rebuilding.ts).
+ * starts at once if a running majority has every entry that the copy records as synced. Without such a majority, it
+ * starts after a timeout if the copied files are consistent, and keeps polling if they are not (rebuilding.ts).
  */
 import { readFileHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";

@@ -292,7 +292,8 @@ function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): str
 
 /**
  * Returns the addresses of peers that may help with a repair: the members of `configuration`, and the contacts from the
- * flags. If the configuration is lost, the other servers in the same state directory take its place.
+ * flags. If the configuration is lost, the other servers in the same state directory take its place. Returns no address
+ * if the configuration lists only this member.
  */
 async function knownPeerAddresses(
   server: DamagedServer,

@@ -218,8 +218,8 @@ export class TimeoutChecker {
 }
 
 /**
- * Returns whether the request resets the election timer. Only the current leader's entries or snapshot chunks and a
- * granted vote do.
+ * Returns whether the request resets the election timer. Only the current leader's AppendEntries (including
+ * heartbeats), its snapshot chunks, and a granted vote do.
  */
 function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, leaderId }: RaftStatus): boolean {
   switch (request.kind) {
