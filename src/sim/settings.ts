@@ -49,7 +49,7 @@ export interface SimulationSettings {
    */
   readonly swapShare: number;
   readonly deleteShare: number;
-  /** The probability that a plain Put sets `ignore_value`, which keeps the key's current value. */
+  /** The probability that any remaining write through etcd's API is a Put with `ignore_value`. */
   readonly touchShare: number;
   /** How long random faults happen before everything is healed. */
   readonly faultPhaseUs: number;

@@ -130,7 +130,8 @@ async function haveUsersChanged({ source, writer }: FollowContext, mark: string 
   const copiedMark = writer.notes.users.authVersion.replace(UNVERIFIED_AUTH_VERSION_PREFIX, "");
   if (mark !== null) return mark !== copiedMark;
   const isEnabled = await probeAuthEnabled(source);
-  // If the auth revision was readable at the last copy, but is not now, assume that the users have changed.
+  // If authentication is enabled, and the auth revision was readable at the last copy but is not now, assume that the
+  // users have changed.
   return isEnabled !== (await hasAuthEnabled(writer.standby)) || (isEnabled && copiedMark !== "");
 }
 

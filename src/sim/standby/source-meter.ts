@@ -1,4 +1,7 @@
-/** Checks that agents put only a bounded load on the source (rule Y6), by observing the calls that arrive there. */
+/**
+ * Checks that agents put only a bounded load on the source (rule Y6), by observing the calls that arrive there. The
+ * check shares no code with the agent.
+ */
 import { RPC } from "../../net/methods.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";

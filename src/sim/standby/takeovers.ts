@@ -135,7 +135,7 @@ export class TakeoverScenarios {
 
   /**
    * Lifts the fence during a takeover, by clearing the alarm that blocks writes at the source. The takeover or an agent
-   * must detect the missing fence before any client writes.
+   * must detect the missing fence even if no client writes.
    */
   async #liftFence(): Promise<void> {
     const { source, standby, workload, checker } = this.#clusters;

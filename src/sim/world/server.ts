@@ -146,7 +146,7 @@ export class SimServer implements PeerEndpoint {
     return this.#peerRequests.hasPendingSnapshotChunk;
   }
 
-  /** Counts the unanswered client calls that the server accepted as leader before `untilUs`. */
+  /** Counts the unanswered client calls that the server accepted as leader. `untilUs` is a cutoff for reads only. */
   countPendingClientCalls(untilUs: number): number {
     return this.#state.kind === "running" ? countPendingClients(this.#state, untilUs) : 0;
   }

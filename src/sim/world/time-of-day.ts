@@ -14,6 +14,7 @@ const CLOCK_BASE_TIMES_MS = CLOCK_JUMP_TARGETS_MS.flatMap((wrongMs) => [
 
 /**
  * Returns a server's wall-clock time. If `isDrifting`, the clocks also jump:
+ * - Each clock cycles through `CLOCK_OFFSETS_MS`, out of step with the other servers.
  * - Server 0 is sometimes years ahead, provided that there are enough other voters to overrule its time.
  * - Sometimes all clocks jump together, years ahead or back to 1970.
  */

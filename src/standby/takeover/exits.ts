@@ -29,7 +29,7 @@ import {
  * never received. This is more revisions than a source creates in a day.
  */
 const REVISION_BUMP = 1_000_000_000;
-/** How long to wait for a progress report from the agent. A new report would show that the source is still reachable. */
+/** How long to wait for the agent to advance `progress.currentMs`, which shows that it still reaches the source. */
 const AGENT_REPORT_WAIT_MS = 1500;
 
 /** Lifts the fence, and resolves to a message for the operator. Rejects with RaftKvError. */

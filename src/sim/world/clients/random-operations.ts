@@ -118,7 +118,10 @@ export class RandomOperations {
     return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
   }
 
-  /** Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries. */
+  /**
+   * Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries, and
+   * contains versions that the transaction itself has deleted.
+   */
   readAndDelete(): TxnOperation {
     const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
       Object.assign(plainRangeOperation(WORKLOAD_KEY_RANGE), { order, sortBy, serializable }),

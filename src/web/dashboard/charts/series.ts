@@ -75,7 +75,7 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
   },
 };
 
-/** Returns the start time of every sampling interval in the last `seconds`, including intervals without data. */
+/** Returns the start time of every interval of `stepMs` in the last `seconds`, including intervals without data. */
 export function intervalStartTimes({ nowMs, stepMs }: SeriesReply, seconds: number): readonly number[] {
   const first = Math.ceil((nowMs - 1000 * seconds) / stepMs);
   const last = Math.floor((nowMs - SAMPLE_DELAY_MS) / stepMs);
