@@ -204,7 +204,8 @@ export class Authorizer {
 
   /**
    * Waits for a linearizable read, so that permissions are current. A call with a token waits even if authentication
-   * seems disabled, because this member may not have applied AuthEnable yet.
+   * seems disabled, because this member may not have applied AuthEnable yet. The promise also resolves if the read
+   * fails, and permissions may then be stale.
    */
   async waitForLatestPermissions(call: CallSource): Promise<void> {
     if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();

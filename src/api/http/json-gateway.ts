@@ -147,8 +147,8 @@ async function callGrpcMethod(
   };
   request.exchange.once("close", close);
   responses.call.send(requests, true);
-  // Treat an HTTP/1 half-close as cancellation only for calls that never end, such as Watch. `nc` half-closes right
-  // after its request, and still expects the response.
+  // Treat an HTTP/1 half-close as cancellation only for calls that may block indefinitely, such as Watch and Lock. `nc`
+  // half-closes right after its request, and still expects the response.
   if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new JsonResponseBody(responses, isStream, request.hold, close);

@@ -9,8 +9,8 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 const DELAYED_HEADER = "raftkv-delayed";
 
 /**
- * A frontend adds this metadata when too many of its calls are already delayed by rate limits. If the call exceeds a
- * rate limit, the member then rejects it instead of queuing it.
+ * A frontend adds this metadata when too many of its calls are already delayed by rate limits. The member then rejects
+ * a call that would have to wait, if the queue of its rate limit already exceeds GUARANTEED_QUEUE_BYTES (rate-gate.ts).
  */
 export const BACKLOG_FULL_HEADER = "raftkv-crowded";
 

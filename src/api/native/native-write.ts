@@ -30,7 +30,7 @@ export interface WriteContext {
 
 /**
  * Serves a write of the FrontEnd service, and forwards it to the leader if necessary. The request's `routed` field is
- * ignored, because this member assigns the request id that deduplicates forwarded writes.
+ * ignored, because this member assigns the retry ids that deduplicate forwarded writes.
  */
 export function writeAtAnyMember(
   { access, requestTimeoutMs }: WriteContext,

@@ -73,8 +73,8 @@ export class MinuteRecordStore {
   }
 
   /**
-   * A warning if the file cannot be read or written, and otherwise "". Clients see this text, so it omits the path and
-   * the cause, which are logged.
+   * A warning if the file cannot be read or written, and otherwise "". Clients can read this text without a login, so
+   * it omits the path and the cause, which are logged.
    */
   get warning(): string {
     return this.#file.fileError === null ? "" : "its file of series is not read or not saved: see its log";

@@ -120,7 +120,7 @@ export class BackupAgent {
 
   /**
    * Resolves to the id of the cluster that answers at a majority of the configured addresses. Without a majority, the
-   * first answer decides. Resolves to null if the agent is stopped.
+   * first answer decides. Only answers from a cluster with a leader count. Resolves to null if the agent is stopped.
    */
   async #findCluster(): Promise<string | null> {
     const { sources, clock, log } = this.#parts;

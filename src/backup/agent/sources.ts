@@ -17,8 +17,8 @@ import { RPCS } from "../../client-core/rpcs.ts";
 
 const DISCOVERY_TIMEOUT_MS = 2000;
 /**
- * A connection that receives nothing for this long is closed. Otherwise the backup would hang if a firewall silently
- * dropped the connection.
+ * A connection that receives nothing for this long gets a PING, and is closed if it stays silent for the same time
+ * again. Otherwise a read on a connection that a firewall has dropped would stall the backup until the call times out.
  */
 const IDLE_CONNECTION_TIMEOUT_MS = 3000;
 

@@ -67,8 +67,8 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
 }
 
 /**
- * Creates the Compact method. A standby refuses log commands that carry a client's request id. On a standby, the
- * request is therefore passed to the leader, which proposes the compaction without a request id.
+ * Creates the Compact method. A standby refuses a compaction that carries retry ids, which routing adds to a client's
+ * write. On a standby, the request is therefore passed to the leader, which proposes the compaction without retry ids.
  */
 function compactMethod(context: EtcdContext): ServedMethod {
   const { access, headers, machine, rights } = context;

@@ -53,7 +53,7 @@ const INTERNAL_CALLER: StoreCaller = {
 /** Returns the stream's caller without its deadline. A write that timed out could leave a key that blocks the queue. */
 function withoutDeadline({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
-  // Hide the call's request id. One Lock or Campaign call makes several writes, and with the same id the later writes
+  // Hide the call's retry ids. One Lock or Campaign call makes several writes, and with the same ids the later writes
   // would be dropped as retries.
   const header = (name: string): string | null =>
     name === ROUTED_CALL_HEADER || name === RETRY_IDS_HEADER ? null : call.header(name);

@@ -132,7 +132,7 @@ export class WatchResponseEncoder {
 
   /**
    * A response is split into fragments of at most `fragmentBytes`, if the client allows fragments. Events are encoded
-   * in chunks of half that size.
+   * in chunks of half that size. A single event is never split, so it can exceed both sizes.
    */
   constructor(headers: ResponseHeaders, fragmentBytes: number) {
     this.#fragmentBytes = fragmentBytes;

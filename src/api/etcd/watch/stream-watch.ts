@@ -85,7 +85,7 @@ export class StreamWatch implements WatchReceiver {
 
   /**
    * Returns whether to send a periodic progress notification: the client asked for them, and got no event in the last
-   * interval.
+   * interval. Call it once per interval, because each call starts the next one.
    */
   needsProgress(revision: Revision): boolean {
     const isIdle = !this.#hasSentSinceProgress && this.isSyncedTo(revision);
