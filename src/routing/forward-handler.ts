@@ -84,7 +84,7 @@ export class ForwardHandler {
 
   /**
    * Proposes commands until one is refused, and returns the log position of the last one appended. Calls `reply` once,
-   * when all appended commands have settled.
+   * when all appended commands have settled. If none was appended, calls `reply` synchronously and returns null.
    */
   propose(
     proposals: readonly Proposal[],

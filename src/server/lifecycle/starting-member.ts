@@ -61,8 +61,8 @@ export class StartingMember {
       this.unwatchCertificates();
       this.#id = id;
       this.#process = createMemberComponents({ ...this.options, id }, this.ports, this.incomingClusterCalls);
-      // Reload renewed certificates even during startup. Otherwise a member with an expired certificate could wait for
-      // its peers forever.
+      // Report certificate expiry even during startup. A member with an expired certificate may wait for its peers
+      // forever, and the log must show why.
       this.unwatchCertificates = this.#process.certificates.start();
     }
     return this.#process;

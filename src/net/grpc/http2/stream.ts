@@ -166,7 +166,7 @@ export class Stream {
 
   /**
    * Sends `head` and `rest` as one DATA frame, bypassing the stream's queue. Returns false if that is not possible
-   * right now. The listener's `drained` is not called.
+   * right now. Both parts are copied, so the caller may reuse them. The listener's `drained` is not called.
    */
   sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.trySendData(this, head, rest);

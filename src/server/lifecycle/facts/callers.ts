@@ -30,8 +30,8 @@ const MEMBERSHIP_NOTICE_TIMEOUT_MS = 12_000;
 
 export class IncomingClusterCalls {
   /**
-   * The number of Raft messages and Claim RPCs received. A change shows that an existing cluster has contacted this
-   * member since it decided how to start.
+   * Counts the calls that may change how this member starts: accepted Claim RPCs, and Raft messages from any cluster
+   * other than the last one that sent a Claim.
    */
   receivedCallCount = 0;
   readonly #clock: Clock;

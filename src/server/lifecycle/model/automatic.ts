@@ -177,8 +177,8 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   if (local.log === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
   if (isCopy) return stepForRecoveryOrder(context) ?? waitStep("copy", buildRecoveryAdvice(context));
-  // Even if a recovery order declares this member lost, the member keeps serving while it has a leader. That leader
-  // will invalidate the order within seconds.
+  // Even if a recovery order declares this member lost, the member keeps serving while it has a leader. If that leader
+  // still has a majority, it invalidates the order within seconds.
   if (isNamedAsLost && (!isServing || isLeaderless)) return decideWhenDeclaredLost(context, order);
   if (intent.platform !== null && survey.platformState === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);

@@ -44,7 +44,7 @@ export interface OwnFiles extends MembershipRecord {
   readonly formerClusters: readonly string[];
   /**
    * Whether this member must stop if another cluster lists its address (Claim RPC). Set if it bootstrapped a one-member
-   * cluster, although it may belong to a cluster that was merely down at the time.
+   * cluster without a backup, although it may belong to a cluster that was merely down at the time.
    */
   readonly yieldsToClaims: boolean;
   /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
