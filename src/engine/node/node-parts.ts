@@ -45,7 +45,7 @@ export interface SnapshotOptions {
   readonly bytes: number;
   /**
    * How many entries stay in the log after a snapshot, for followers that are slightly behind. Their total size is
-   * limited to half of `bytes`, or to half the size of the last snapshot.
+   * limited to half of `bytes`.
    */
   readonly keepEntries: number;
   /** Whether an idle server also retains `keepEntries` entries. */

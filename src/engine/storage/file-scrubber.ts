@@ -82,7 +82,7 @@ export class FileScrubber {
 
   /**
    * Checks the next chunk, and resolves to whether the scan of all files is complete. Rejects with RaftKvError
-   * "diskFull" if the disk is full. Calls must not overlap.
+   * "diskFull" if there is no free file descriptor. Calls must not overlap.
    */
   async step(): Promise<boolean> {
     const pass = this.#currentScan ?? this.#checkAll();

@@ -43,8 +43,9 @@ const MAX_CATCH_UP_CHECKPOINTS = 4;
 const REPAIR_BUDGET_FRACTION = 1 / 2;
 
 /**
- * Obsolete files are kept briefly in case an external tool is copying the data directory. That is rare, so these files
- * get only a fraction of the budget for held files, and a fraction of the free disk space.
+ * Obsolete files are kept briefly in case an external tool is copying the data directory. A member cannot tell whether
+ * one is, so these files get only a fraction of the free disk space. The log files among them are also limited to a
+ * fraction of the budget for held files.
  */
 const COPY_BUDGET_FRACTION = 1 / 4;
 const COPY_FREE_DISK_FRACTION = 1 / 16;

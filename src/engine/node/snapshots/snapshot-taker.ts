@@ -313,7 +313,10 @@ export class SnapshotTaker {
     return this.#node.storage.fileScrubber?.compactionIndexForRepair(index) ?? null;
   }
 
-  /** Returns whether an idle server should drop its whole log. That needs every entry to be applied and replicated. */
+  /**
+   * Returns whether an idle server should drop its whole log. Every entry must be applied and replicated, because the
+   * last log file can be deleted only together with its last entry.
+   */
   #shouldDropIdleLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsWhenQuiet === true) return false;

@@ -30,8 +30,8 @@ export interface CopiedFiles extends Provenance {
 }
 
 /**
- * Checks whether a tool such as cp or rsync has copied the member's files. Resolves to null if they are the originals.
- * Reads only small files.
+ * Checks whether a tool such as cp or rsync may have copied the member's files. Resolves to null if they are the
+ * originals, are marked as corrupt, or lack this member's state or end mark. Reads only small files.
  */
 export async function detectCopiedFiles(fs: FileSystem, files: ServerFiles): Promise<CopiedFiles | null> {
   const state = await readLatestState(localSource(fs, files));

@@ -36,6 +36,7 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
  * must wait until it is written. Below this limit, each padding doubles the file's size.
  */
 const MAX_PADDING_BYTES = 128 * 1024;
+/** Padding is worth its cost only if it has room for this many appends of the current size. */
 const MIN_APPENDS_PER_PADDING = 8;
 /**
  * The disk's block size and the size limit of a log file are both multiples of this. A file size that is a multiple of

@@ -25,8 +25,7 @@ const PADDED_JSON_LENGTH = 180;
 
 export interface SyncedLogEnd extends SnapshotPosition {
   /**
-   * True if this position is exactly the last entry that the member acknowledged. False if it is only a lower bound, as
-   * after a power loss.
+   * True if the member has acknowledged no entry after this position. False if it may have, as after a power loss.
    */
   readonly isExact: boolean;
 }

@@ -32,8 +32,9 @@ export interface FormerHistory {
 }
 
 /**
- * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. Rejects with
- * RaftKvError if the directory cannot be read.
+ * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. If it is
+ * null, the lineages must match whichever cluster the files belong to. Rejects with RaftKvError if the directory cannot
+ * be read.
  */
 export async function readFormerHistory(
   fs: FileSystem,

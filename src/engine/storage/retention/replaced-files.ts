@@ -104,7 +104,7 @@ export class ReplacedFiles {
   }
 
   /**
-   * Deletes the replaced files that no follower, backup or repair needs any more. A file that cannot be deleted is left
+   * Deletes the replaced files that the retention policy no longer keeps. A file that cannot be deleted is left
    * to the next start.
    */
   sweep(): Promise<void> {
