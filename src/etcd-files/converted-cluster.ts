@@ -60,9 +60,9 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
     const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
     throw notConvertedError(etcd.path, `two members have the peer address ${shared}`, how);
   }
-  // An etcd voter without a name has never started, so it becomes a non-voter until it has caught up. The exception is
-  // a majority of unnamed voters. They keep their votes, because they could have committed a write that no named voter
-  // has.
+  // An etcd voter without a name is assumed never to have started, so it becomes a non-voter until it has caught up.
+  // That is safe only if every majority includes a named voter, because the named voters then have every committed
+  // write. So the unnamed voters keep their votes if they are a majority.
   const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>

@@ -36,7 +36,7 @@ export class CertificateExpiryMonitor {
     return end ? { file: end.file, secondsLeft: Math.floor((end.expiresAtMs - this.#nowMs()) / 1000) } : null;
   }
 
-  /** Checks the certificates now and then periodically. Returns a function that stops the checks. */
+  /** Checks the certificates at once, and periodically after that. Returns a function that stops the checks. */
   start(): () => void {
     // Without TLS, start no timer. In the simulator, a real timer would keep each stopped process from being
     // garbage-collected.

@@ -14,7 +14,7 @@ export type FrontendRoute =
   | "read"
   /** Any member may answer, if there is no leader. */
   | "localRead"
-  /** Routed as "write", "read" or "localRead", depending on the request. */
+  /** Routed as "read", as "localRead", or as a write without a request id, depending on the request. */
   | "byRequest"
   /** The call waits at the leader, as etcd's Lock and Campaign do. It keeps its place in the queue if the leader changes. */
   | "queued"
