@@ -108,7 +108,7 @@ export function findOriginMarker(
  * - `child` is a restored or forced cluster, and `other` is its parent or never had a key.
  * - `child` is a standby, and `other` is its empty log from before it copied its source.
  *
- * The last two cases do not apply if `other` kept running after `child` began.
+ * None of the cases applies if `other` is known to have kept running after `child` began.
  */
 function supersedesHistory(
   child: HistoryCatalogue,

@@ -37,8 +37,8 @@ export interface ObjectStore {
   /** Does nothing if there is no such object. */
   delete(name: string): Promise<void>;
   /**
-   * Resolves to whether an object was written with other encryption keys than this store has. Rejects with MissingKey
-   * if the object is encrypted and the store has no key.
+   * Resolves to whether an object was written with other encryption keys than this store has, or to false if the
+   * object cannot be read. Rejects with MissingKey if the object is encrypted and the store has no key.
    */
   hasOtherKeys?(name: string): Promise<boolean>;
   /** Accepts the currently mounted volume, so that calls stop failing with ReplacedArchive. */

@@ -65,8 +65,9 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
 }
 
 /**
- * Resolves to the starting revision for listing the changes after `since`. If `since` is null, that is the oldest
- * revision. The outcome is "compacted" if some of the changes may no longer exist.
+ * Resolves to the starting point for listing the changes at or after `since`. For a revision, that is the revision
+ * itself; for a time, the last revision before it; and for null, the oldest revision. The outcome is "compacted" if
+ * some of the changes may no longer exist.
  */
 export async function revisionBeforePoint(
   past: HistorySource,

@@ -13,11 +13,11 @@ export interface CertificateFiles {
 }
 
 export interface TlsConfig {
-  /** The certificates of a frontend's client port, or null for plaintext. */
+  /** The certificates of a frontend's or a server's client port, or null for plaintext. */
   readonly clients: CertificateFiles | null;
-  /** The certificates for server ports and for connections to them, or null for plaintext. */
+  /** The certificates for the servers' peer ports and for connections to them, or null for plaintext. */
   readonly servers: CertificateFiles | null;
-  /** Whether a frontend requires client certificates. A member with TLS always requires them. */
+  /** Whether a frontend requires client certificates. A server that uses these TLS settings always does. */
   readonly clientAuth: boolean;
   /**
    * Whether TLS is optional. If so, this process accepts plaintext connections. It also dials in plaintext if the other

@@ -48,7 +48,7 @@ function optionalFlag(help: string): Parameter<boolean | null> {
   return { ...flag(help), read: (text) => (text === null ? null : true) };
 }
 
-/** The flags that only RaftKV has. They apply even with --config-file, which overrides all of etcd's flags. */
+/** The flags that only RaftKV has. Unlike etcd's, they apply even with --config-file, so that file needs no change. */
 export const RAFTKV_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),

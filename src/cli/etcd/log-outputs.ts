@@ -12,7 +12,7 @@ import { DAY_MS } from "../../base/time.ts";
 
 /**
  * The file descriptors of the standard log targets. They are used directly, because under systemd they are sockets, and
- * opening /dev/stderr fails.
+ * opening /dev/stderr fails. "systemd/journal" maps to stderr, which systemd connects to the journal.
  */
 const FD_BY_LOG_TARGET: ReadonlyMap<string, number> = new Map([
   ["stdout", 1],

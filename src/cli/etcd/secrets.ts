@@ -21,7 +21,7 @@ import { hasCa } from "./tls-flags.ts";
 
 /**
  * Resolves to the root user's initial password, or null if none is set. Only a new cluster uses this password, so a
- * member that already has data just warns about an invalid one.
+ * member that already has data just warns about an invalid one. Without data, the call rejects with UsageError.
  */
 export async function readInitialRootPassword(
   flags: EtcdFlags,

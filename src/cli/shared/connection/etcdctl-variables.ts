@@ -33,7 +33,7 @@ const FRONTEND_PROBE_TIMEOUT_MS = 1000;
 
 /**
  * Resolves to the ETCDCTL_* variables that apply to this command. Prints a notice on stderr if the variables are
- * ignored, or if they determine the address to call. Rejects with UsageError.
+ * ignored for a reason other than --address, or if they determine the address to call. Rejects with UsageError.
  */
 export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(
