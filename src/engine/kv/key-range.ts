@@ -27,10 +27,11 @@ export function singleKey(key: ByteString): KeyRange {
 
 export function keysWithPrefix(prefix: ByteString): KeyRange {
   // 0xff cannot be incremented, so drop trailing 0xff bytes and increment the byte before them.
-  const kept = prefix.replace(/\xff+$/, "");
-  if (kept === "") return { start: prefix, end: null };
-  const last = kept.charCodeAt(kept.length - 1);
-  return { start: prefix, end: kept.slice(0, -1) + String.fromCharCode(last + 1) };
+  // A regular expression would need quadratic time for that.
+  let last = prefix.length - 1;
+  while (last >= 0 && prefix.charCodeAt(last) === 0xff) last -= 1;
+  if (last < 0) return { start: prefix, end: null };
+  return { start: prefix, end: prefix.slice(0, last) + String.fromCharCode(prefix.charCodeAt(last) + 1) };
 }
 
 /** Returns the only key of the range; null if it may contain several. */

@@ -99,10 +99,7 @@ export const ELECTION_QUERY_FORMAT: RequestFormat<ByteString> = {
   keys: (name) => ({ name, operation: plainRangeOperation(waiterKeyRange(name)) }),
 };
 
-/**
- * Returns the key range "<name>/" that holds the waiters of a lock or election. It avoids `keysWithPrefix`, which takes
- * quadratic time: 4.7 s for a name of 80,000 bytes 0xff.
- */
+/** Returns the key range "<name>/" that holds the waiters of a lock or election. */
 export function waiterKeyRange(name: ByteString): KeyRange {
   return { start: `${name}/`, end: `${name}0` };
 }
