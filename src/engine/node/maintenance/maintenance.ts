@@ -35,7 +35,7 @@ export class Maintenance {
       replacedFiles === undefined ? null : new FileRetention(context, replacedFiles, feed.archive);
     this.storeMaintenance = new StoreMaintenance(context);
     this.#scrubs = new ScrubScheduler(context);
-    this.valueRepair = new ValueRepair(context);
+    this.valueRepair = new ValueRepair(context, () => this.snapshotTaker.segmentRepaired());
     context.machine.onBeforeStoreReplaced = () => {
       this.snapshotTaker.beforeStoreReplaced();
       this.storeMaintenance.retireCurrentStore();

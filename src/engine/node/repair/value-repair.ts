@@ -66,6 +66,7 @@ export function lookUpRequestedValues(
 
 export class ValueRepair {
   readonly #node: NodeContext;
+  readonly #onSegmentRepaired: () => void;
   #segments: SegmentSet | null = null;
   readonly #attempts = new WeakMap<DamagedValue, RepairAttemptTimes>();
   /** The members with a request in flight. */
@@ -78,8 +79,9 @@ export class ValueRepair {
   #timer: Timer | null = null;
   #isStopped = false;
 
-  constructor(node: NodeContext) {
+  constructor(node: NodeContext, onSegmentRepaired: () => void) {
     this.#node = node;
+    this.#onSegmentRepaired = onSegmentRepaired;
     this.attachToStore();
   }
 
@@ -90,8 +92,10 @@ export class ValueRepair {
     this.#segments?.damaged.abandonRepairs();
     this.#segments = machine.store.segments;
     this.#segments.damaged.onDamageFound = wake;
-    this.#segments.onRepaired = ({ part, why }, count) =>
+    this.#segments.onRepaired = ({ part, why }, count) => {
+      this.#onSegmentRepaired();
       onEvent({ kind: "repaired", what: part === "keys" ? "keys" : "value", why: withoutAdvice(why), count });
+    };
   }
 
   stop(): void {

@@ -99,6 +99,9 @@ export class SnapshotTaker {
   #gcBytesAtSnapshot = 0;
   /** Since when garbage-collected segments have been waiting for a checkpoint. */
   #checkpointNeededSinceMs: number | null = null;
+  /** The number of segments repaired since the start, and how many of these repairs the last snapshot covers. */
+  #repairs = 0;
+  #repairsAtSnapshot = 0;
 
   constructor(node: NodeContext, feed: LogFeed) {
     this.#feed = feed;
@@ -108,6 +111,11 @@ export class SnapshotTaker {
   /** Called for every entry that was applied, with the size of its command. */
   applied(byteLength: number): void {
     this.#appliedBytes += byteLength + ENTRY_OVERHEAD_BYTES;
+  }
+
+  /** Called when the values of a damaged segment have moved. The current checkpoint may still name that segment. */
+  segmentRepaired(): void {
+    this.#repairs += 1;
   }
 
   /** Whether garbage-collected segments still occupy the disk. Their files can be deleted only after the next checkpoint. */
@@ -171,9 +179,7 @@ export class SnapshotTaker {
       this.#snapshotSwitchWaiter.before !== info
     )
       this.#snapshotSwitchWaiter.done(info);
-    if (this.#snapshotWaiters.length === 0 || this.#isCheckpointDamaged) return;
-    for (const caller of this.#snapshotWaiters) if (caller.index <= index) caller.resolve(info);
-    this.#snapshotWaiters = this.#snapshotWaiters.filter((caller) => caller.index > index);
+    this.#resolveCallers(info);
   }
 
   /**
@@ -303,10 +309,9 @@ export class SnapshotTaker {
 
   /** Whether the current checkpoint has damage that a new one would not have. */
   get #isCheckpointDamaged(): boolean {
-    const { fileScrubber, hasDamagedValues } = this.#node.storage;
-    // A repair moves the values to another segment, but the current checkpoint still names the damaged one.
-    if (hasDamagedValues && this.needsCheckpointAfterGc) return true;
-    return this.#takesCheckpoints && fileScrubber?.isCheckpointDamaged === true;
+    if (!this.#takesCheckpoints) return false;
+    const namesDamagedSegment = this.#repairs > this.#repairsAtSnapshot;
+    return namesDamagedSegment || this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
   }
 
   #compactionIndexForRepair(index: LogIndex): LogIndex | null {
@@ -344,6 +349,7 @@ export class SnapshotTaker {
     const term = raft.termAt(index);
     assert(term !== null, `the log knows the term of entry ${index}, which was applied last`);
     const appliedBytes = this.#appliedBytes;
+    const repairs = this.#repairs;
     const { segments } = machine.store;
     const { collectedBytes } = segments;
     this.#lastSnapshotAtMs = clock.nowMs();
@@ -355,6 +361,8 @@ export class SnapshotTaker {
       if (info === null) return;
       this.#appliedBytesAtSnapshot = Math.max(this.#appliedBytesAtSnapshot, appliedBytes);
       if (machine.store.segments === segments) this.#gcBytesAtSnapshot = collectedBytes;
+      this.#repairsAtSnapshot = repairs;
+      this.#resolveCallers(info);
       this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastSnapshotAtMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
@@ -448,6 +456,13 @@ export class SnapshotTaker {
   #releaseFrozenState(): void {
     this.#frozenState?.release();
     this.#frozenState = null;
+  }
+
+  #resolveCallers(info: SnapshotInfo): void {
+    if (this.#snapshotWaiters.length === 0 || this.#isCheckpointDamaged) return;
+    const { index } = info.position;
+    for (const caller of this.#snapshotWaiters) if (caller.index <= index) caller.resolve(info);
+    this.#snapshotWaiters = this.#snapshotWaiters.filter((caller) => caller.index > index);
   }
 
   #rejectCallers(error: RaftKvError): void {

@@ -185,14 +185,14 @@ test("G6: a backup right after a repair does not get the checkpoint that names t
   const takeSnapshot = () => cluster.finish(cluster.node(leader).maintenance.takeSnapshot());
   const damagedCheckpoint = await takeSnapshot();
 
-  const storage = cluster.storages.get(leader) ?? expect.unreachable();
-  Object.defineProperty(storage, "hasDamagedValues", {
-    get: () => storage.snapshotInfo === damagedCheckpoint,
-  });
+  // The storage goes on reporting damage while a slow reader keeps the old segment open.
+  (cluster.storages.get(leader) ?? expect.unreachable()).hasDamagedValues = true;
+  const checkpoints = cluster.count("snapshotTaken", leader);
   damage(cluster, leader, isK1);
   expect(read(cluster, leader, "k1")).toBeInstanceOf(DamagedValue);
   const intactCheckpoint = await takeSnapshot();
   expect(cluster.count("repaired", leader)).toBe(1);
   expect(intactCheckpoint).not.toBe(damagedCheckpoint);
   expect(await takeSnapshot()).toBe(intactCheckpoint);
+  expect(cluster.count("snapshotTaken", leader)).toBe(checkpoints + 1);
 });
