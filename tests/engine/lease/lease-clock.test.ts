@@ -1,4 +1,5 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import { CORRUPT_ALARM } from "../../../src/engine/kv/cluster-info.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
@@ -223,4 +224,18 @@ test("W5: a server that no longer leads does not promise that a renewal will be 
   expect(leader.leases.clearSavedTtl(7n)).toBeNull();
   leader.role = "follower";
   expect(await leader.leases.clearSavedTtl(7n)).toBe(false);
+});
+
+test("no revocation is proposed until a CORRUPT alarm is disarmed", async () => {
+  const leader = new Leader();
+  const alarm = { member: "1", type: CORRUPT_ALARM };
+  leader.put({ kind: "clusterInfo", change: { kind: "version", version: 2 }, ...NO_IDS });
+  leader.grant(7n, 2);
+  leader.put({ kind: "clusterInfo", change: { kind: "alarm", alarm, isActive: true }, ...NO_IDS });
+  const propose = spyOn(leader, "put");
+  await leader.clock.advance(3000);
+  expect(propose).not.toHaveBeenCalled();
+  leader.put({ kind: "clusterInfo", change: { kind: "alarm", alarm, isActive: false }, ...NO_IDS });
+  await leader.clock.advance(500);
+  expect(leader.leaseCount).toBe(0);
 });

@@ -76,3 +76,19 @@ test("P12: after a crash, a server asks for read indexes, with pauses, until it 
   node.machine.skip(1);
   expect(await askedAfter(50)).toBe(2);
 });
+
+test("a commit index that was ahead of the disk is saved once its entry is durable", async () => {
+  const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]), leaderId: 1, durableIndex: 0 };
+  const node = Object.assign(new FakeContext(), { raft: { status: () => status, termAt: () => 1 } });
+  const save = spyOn(node.context.storage, "saveCommitted");
+  const reads = { lowestReadIndex: 0 } as LinearizableReads;
+  const readBarrier = new StartupReadBarrier(node.context, reads, {} as RecoveredStorage);
+  status.commitIndex = 1;
+  readBarrier.update(node.context.raft.status());
+  await node.pass(100);
+  expect(save).not.toHaveBeenCalled();
+  status.durableIndex = 1;
+  readBarrier.persisted();
+  await node.pass(100);
+  expect(save.mock.calls).toEqual([[{ index: 1, term: 1 }, false, false]]);
+});

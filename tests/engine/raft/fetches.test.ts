@@ -214,3 +214,16 @@ test("S7: one fetch fills all messages that may be in flight, so that a follower
   });
   expect(rounds).toEqual([["2+1"], ["3+1", "4+1", "5+1"]]);
 });
+
+test("entries leave the memory in bulk, not one at each write", () => {
+  // A sixteenth of this window holds almost four entries.
+  const leader = new TestServer({ options: { windowBytes: 16 * 1900 } }).lead();
+  const cachedCounts = Array.from({ length: 10 }, () => {
+    leader.propose("x");
+    leader.persist();
+    leader.acceptAll();
+    leader.runTurn((raft) => raft.applied(raft.status().commitIndex));
+    return leader.status.lastLogIndex + 1 - windowStartOf(leader);
+  });
+  expect(cachedCounts).toEqual([2, 3, 4, 5, 6, 7, 3, 4, 5, 6]);
+});

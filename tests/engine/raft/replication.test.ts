@@ -315,3 +315,19 @@ test("an idle follower learns a new commit index at once, but with at most one m
     expect(told()).toEqual(expected);
   }
 });
+
+test.each([
+  { pipelinesOnlyFullBatches: true, maxBatchEntries: 2, receivers: 1 },
+  { pipelinesOnlyFullBatches: true, maxBatchEntries: 1, receivers: 2 },
+  { pipelinesOnlyFullBatches: false, maxBatchEntries: 2, receivers: 2 },
+])(
+  "a throttled follower rests only if the batch is not full and the leader is set so: %j",
+  ({ receivers, ...options }) => {
+    const leader = new TestServer({ options }).lead();
+    const { requests } = leader.runTurn((raft) => {
+      raft.propose(textCommand("a"));
+      return raft.takeBatch({ followersToPipeline: [], highBandwidth: [], isThrottled: () => true });
+    });
+    expect(requests).toHaveLength(receivers);
+  },
+);

@@ -48,3 +48,12 @@ test("K7: only a write from before the start may be older than the lag says", ()
   };
   expect([mayLagMoreAt(2), mayLagMoreAt(3)]).toEqual([true, false]);
 });
+
+test("a reader that has every applied entry gets the present mark, and one that is further ahead gets none", async () => {
+  const raft = { status: () => ({ lastLogIndex: 1, firstCachedIndex: 1, durableIndex: 1 }) };
+  const { machine, context } = Object.assign(new FakeContext(), { raft });
+  const feed = new LogFeed(context);
+  machine.apply(1, put("k", "v"));
+  expect(await feed.read(2)).toMatchObject({ entries: [], mark: { index: 1, keys: 1 } });
+  expect(await feed.read(3)).toEqual({ entries: [], mark: null });
+});

@@ -133,3 +133,11 @@ test.each([
   expect(Math.min(...lengths)).toBe(kept);
   expect(Math.max(...lengths)).toBeLessThanOrEqual(1.1 * kept);
 });
+
+test("deleting one key does not open an index that is far beyond its limit to new keys", () => {
+  const { machine, capacity, apply } = member("[Limits]\nmax_index_bytes = 1000000");
+  for (let count = 0; machine.store.memoryBytes < 1_100_000; count++) void apply(put(`k${count}`));
+  const operation = { kind: "delete", range: { start: "k0", end: "k1" }, wantsFormer: false } as const;
+  void apply({ kind: "operation", operation, ...IDS });
+  expect(capacity.limitExceededBy(put("new"))).toBe("memory");
+});

@@ -132,3 +132,12 @@ test("the oldest pinned revision follows every order of pins and releases", () =
     }),
   );
 });
+
+test("W8: pins give way on a full disk, however little of the quota is used", () => {
+  const node = new Pinned();
+  node.compact();
+  expect(node.held).toEqual([true, true]);
+  Object.defineProperty(node.diskSpace, "isFull", { value: true });
+  node.turn();
+  expect(node.held).toEqual([false, true]);
+});

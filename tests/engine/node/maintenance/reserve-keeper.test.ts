@@ -5,6 +5,7 @@ import { ReserveKeeper } from "../../../../src/engine/node/maintenance/reserve-k
 import { retryingFileSystem } from "../../../../src/engine/storage/fs/retrying-file-system.ts";
 import { DiskReserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { FakeContext } from "../fake-context.ts";
 import { FakeStorage } from "../fake-storage.ts";
 import { VirtualClock } from "../virtual-clock.ts";
 
@@ -47,4 +48,22 @@ test("I8: writes draw on the reserve in steps, and it comes back with the free s
   await fs.removeFile("d/large");
   expect(await stateAt(16 * MIB)).toEqual([3, 11.5]);
   expect(events).toEqual(["diskShort", "diskHasRoom"]);
+});
+
+test("I8: between measurements, segments that grow take space, but those that shrink add none", async () => {
+  const node = new FakeContext();
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("d");
+  const keeper = new ReserveKeeper(node.context, new DiskReserve(fs, "d", async () => 16 * MIB));
+  let segmentBytes = 2000;
+  Object.defineProperty(node.machine.store.segments, "size", { get: () => segmentBytes });
+  keeper.tick();
+  await node.pass(0);
+  const measuredBytes = node.diskSpace.availableBytes;
+  segmentBytes = 1000;
+  keeper.update();
+  expect(node.diskSpace.availableBytes).toBe(measuredBytes);
+  segmentBytes = 3000;
+  keeper.update();
+  expect(node.diskSpace.availableBytes).toBeLessThan(measuredBytes);
 });
