@@ -1,11 +1,13 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
+import { RaftKvError } from "../../../src/base/errors.ts";
 import {
   repairableOrThrow,
   DamagedValues,
   type ValueIdentity,
 } from "../../../src/engine/kv/damaged-values.ts";
 import { FULL_KEY_RANGE } from "../../../src/engine/kv/store/revision-store.ts";
+import { readValueForRepair } from "../../../src/engine/kv/store/value-copy.ts";
 import { Stamped } from "./history/stamped.ts";
 
 const VALUE: ValueIdentity = { key: "k", modRevision: 2, valueLength: 1, valueChecksum: 0 };
@@ -43,4 +45,28 @@ test("G6: an entry names the damaged value that it waits for, until a copy arriv
   expect(values.acceptCopy(damaged, Buffer.from("v"))).toBe(true);
   while (machine.isApplying) machine.resume();
   expect([machine.blockingDamagedValue, machine.size]).toEqual([null, 0]);
+});
+
+test("a copy for a repair must match both the revision and the checksum", () => {
+  const machine = new Stamped();
+  machine.put("k", "v", 1000);
+  machine.put("k", "v", 2000);
+  const copyOf = (value: string) =>
+    readValueForRepair(machine.store, { ...VALUE, valueChecksum: crc32(value) });
+  expect([copyOf("v"), copyOf("w")]).toEqual([Buffer.from("v"), null]);
+});
+
+test("G6: garbage collection fails at a damaged value in a store that is not repaired", () => {
+  const machine = new Stamped();
+  machine.put("k", "v", 1000);
+  for (let n = 0; n < 50; n++) machine.put("garbage", "x".repeat(500), 1000);
+  const [segment = expect.unreachable()] = machine.store.segments.all();
+  segment.values.file = {
+    readInto: (target, at, length) => void target.fill(0, at, at + length),
+    throwCorruption() {
+      throw new RaftKvError("corruption", "bad checksum");
+    },
+  };
+  segment.values.markWritten(segment.values.size);
+  expect(() => machine.compact(machine.revision)).toThrow("bad checksum");
 });

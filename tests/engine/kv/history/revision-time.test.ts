@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { RevisionTimeQuery } from "../../../../src/engine/kv/history/history-types.ts";
 import { resolveRevisionTime } from "../../../../src/engine/kv/history/revision-time.ts";
-import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
+import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 import { Stamped } from "./stamped.ts";
 
 const NOW_MS = 1_000_000;
@@ -37,4 +37,15 @@ test("unknown, compacted and future times and revisions are told apart", () => {
   expect(ask(machine, { timeMs: 2000 })).toBe("found 201 2000");
   expect(ask(machine, { revision: 199 })).toBe("compacted 200 2000");
   expect(ask(machine, { revision: 200 })).toBe("found 200 2000");
+});
+
+test("a search pauses only when its step has run out of time", () => {
+  const { store } = upgraded();
+  function pauses(msPerRead: number): number {
+    let nowMs = 0;
+    store.newWorkBudget = () => new WorkBudget(Infinity, () => (nowMs += msPerRead));
+    return [...resolveRevisionTime(store, { timeMs: 1000 }, NOW_MS)].length;
+  }
+  expect(pauses(0)).toBe(0);
+  expect(pauses(100)).toBeGreaterThan(0);
 });

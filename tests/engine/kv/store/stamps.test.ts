@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { decodeCommand, encodeCommand, withTime } from "../../../../src/engine/kv/commands/command-codec.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
+import { StampBlock } from "../../../../src/engine/kv/store/stamp-block.ts";
 import { Stamped } from "../history/stamped.ts";
 import { loaded, sectionsOf } from "../machines.ts";
 import { readValueForRepair } from "../../../../src/engine/kv/store/value-copy.ts";
@@ -149,4 +150,12 @@ test("a frozen store leaves out its newest block of stamps, even if later writes
   const overtaken = new FrozenStore(store, "history");
   for (let at = 1000; at < 2000; at++) machine.put("k", "", at);
   expect(blocksOf(overtaken)).toEqual(before);
+});
+
+test("a block of stamps is refused if it refers to an author that it lacks", () => {
+  const startAndAuthors = [64, 1, 1, ...Buffer.from("a")];
+  const decode = (authorNumber: number) =>
+    StampBlock.decode(Buffer.from([...startAndAuthors, authorNumber, 9]));
+  expect(decode(1).at(64)).toEqual({ timeMs: 9, author: "a" });
+  expect(() => decode(2)).toThrow("a block of stamps is malformed");
 });

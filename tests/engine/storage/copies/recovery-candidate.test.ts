@@ -5,11 +5,13 @@ import {
   findCandidateInCopy,
   detectCopiedFiles,
 } from "../../../../src/engine/storage/copies/copied-files.ts";
+import { recoveryCandidates } from "../../../../src/engine/storage/copies/recovery-candidate.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { EndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { END_MARK_FILE, isLogFile, STATE_COPY_FILE } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { longTest } from "../../../long-test.ts";
 import { read } from "../recovery/damaged-server.ts";
@@ -108,3 +110,16 @@ longTest.each([true, false])(
     }
   },
 );
+
+test("P20: a directory that has lost its whole log does not pass for an empty member", async () => {
+  const fs = new MemoryDisk().mount();
+  await createServerStorage(fs, STATE_DIR, IDENTITY);
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1);
+  await storage.persist(group(term(1), append(...puts(1, 3, 1))));
+  await storage.close();
+  const state = decodeStateFile(FILES.stateFile, await read(fs, FILES.stateFile));
+  const candidates = () => Array.fromAsync(recoveryCandidates(fs, FILES.directory, state));
+  expect(await candidates()).toMatchObject([{ last: { index: 3 } }]);
+  for (const name of state.log) await fs.removeFile(`${FILES.directory}/${name}`);
+  expect(await candidates()).toEqual([]);
+});

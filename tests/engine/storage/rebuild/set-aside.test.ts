@@ -18,7 +18,7 @@ import { putMany } from "../../kv/command-arbitrary.ts";
 import { leaderSnapshot } from "../sample-snapshot.ts";
 import { expectRefused, flip, read, STATE } from "../recovery/damaged-server.ts";
 import { contents, IDENTITY, readServer, refusal } from "../sample-log.ts";
-import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
+import { FILES, Member, NO_IDS, RAISE, STATE_DIR } from "../sample-member.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { decodeKeyRecords } from "../../../../src/engine/storage/rebuild/key-records.ts";
 import {
@@ -300,4 +300,16 @@ test("G12: values that are asked for together take one search, and a damaged one
   expect(await copiesIn(new SpareCopies(fs, FILES, true))).toEqual(["none", ...VALUES.slice(1)]);
   expect(list).toHaveBeenCalledTimes(2);
   expect(await copiesIn(new SpareCopies(fs, FILES, false), ["b"])).toEqual(["none"]);
+});
+
+test("P15: the proof of a checkpoint ignores damage to a compacted value", async () => {
+  const member = await Member.start((await filledDisk()).mount());
+  const { fs, machine } = member;
+  await member.write(putMany([["b", "new"]]));
+  await member.write({ kind: "compact", revision: machine.revision, ...NO_IDS });
+  while (machine.store.reclaimer.reclaimStep(false) !== null);
+  await member.checkpoint();
+  const [inB, inC] = [70, 130];
+  for (const at of [inB, inC]) await fs.writeFile(FIRST_VALUES, flip(at)(await read(fs, FIRST_VALUES)));
+  expect(await findDamagedValues(localSource(fs, FILES))).toMatchObject([{ key: "c" }]);
 });

@@ -39,3 +39,7 @@ test("G6: a start refuses a keys file that is changed or cut short", () => {
   expect(() => loadedKeys((file) => file.fill("x", 100, 101))).toThrow("the checksum does not match");
   expect(() => loadedKeys((file) => file.subarray(0, -1))).toThrow("the file is cut short");
 });
+
+test("G6: a start stops at an invalid record, before it has read enough to verify the checksum", () => {
+  expect(() => loadedKeys((file) => file.fill(0))).toThrow("do not fit its checkpoint");
+});
