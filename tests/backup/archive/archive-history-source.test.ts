@@ -274,3 +274,14 @@ test("a state is closed before the next one is restored, so that the disk needs 
   expect([await valuesAt(past, 9), await valuesAt(past, 3)]).toEqual(["9", "3"]);
   expect([reading.states.restored, reading.mostOpen()]).toEqual([2, 1]);
 });
+
+test("a revision that the cluster has lost in a rollback is refused, although an older base is at it", async () => {
+  const { store } = memoryArchive();
+  await new SampleCluster(store).write(...puts(1, 2)).base();
+  const rolledBack = new SampleCluster(store).write(...puts(1));
+  for (const lease of [7n, 8n]) rolledBack.write({ kind: "grantLease", lease, ttlSeconds: 60, ...NO_IDS });
+  await rolledBack.base();
+  await using past = await open(store);
+  expect(await valuesAt(past, 2)).toBe("v1");
+  await expect(valuesAt(past, 3)).rejects.toThrow("cannot be restored");
+});

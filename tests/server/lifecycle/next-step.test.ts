@@ -1,6 +1,10 @@
 import { expect, test } from "bun:test";
 import { OtherHistoryError } from "../../../src/engine/storage/recovery/corrupt-mark.ts";
-import { appendOperatorAdvice } from "../../../src/server/lifecycle/next-step.ts";
+import {
+  appendOperatorAdvice,
+  noFilesAdvice,
+  surveyRunningCluster,
+} from "../../../src/server/lifecycle/next-step.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { ScriptedPeers } from "./steps/scripted-peers.ts";
 
@@ -15,4 +19,12 @@ test.each([
   expect(await peers.outcomeOf(appendOperatorAdvice(process, new OtherHistoryError(0)), 5000)).toMatch(
     advice,
   );
+});
+
+test("a member without files is told how to rejoin the cluster that lists it", async () => {
+  const peers = new ScriptedPeers();
+  const advice = surveyRunningCluster(peers.server, ["m1:2380", "m2:2380"], 0).then((cluster) =>
+    noFilesAdvice(cluster, 0),
+  );
+  expect(await peers.outcomeOf(advice, 100)).toMatch(/Check the data directory.*--rejoin --cluster-id c/);
 });

@@ -80,7 +80,7 @@ interface Serving {
 export async function serve(
   peers: ScriptedPeers,
   identity: ServerIdentity = IDENTITY,
-  intent: Partial<ManualIntent> = {},
+  intent: Partial<ManualIntent> | AutomaticIntent = {},
 ): Promise<Serving> {
   const { fs } = peers.server;
   const process = createMemberComponents(optionsOf(peers, intent));
@@ -91,7 +91,8 @@ export async function serve(
     health: { damagedValues: 0 },
     feed: { archive: { statuses: () => [] } },
   };
-  const loop = new ServingLoop(process, local, { files: { fs, identity }, node } as unknown as ServingParts);
+  const parts = { files: { fs, identity }, node, members: { list: () => [] } };
+  const loop = new ServingLoop(process, local, parts as unknown as ServingParts);
   return { running: loop.run(peers.stop), claim: membershipNoticeHandler(process, identity, peers.node) };
 }
 
@@ -108,12 +109,18 @@ export async function call(
   );
 }
 
-export function optionsOf({ server }: ScriptedPeers, intent: Partial<ManualIntent>): ServerOptions {
+export function optionsOf(
+  { server }: ScriptedPeers,
+  intent: Partial<ManualIntent> | AutomaticIntent,
+): ServerOptions {
   return {
     ...server.process.options,
     system: server.system,
     config: defaultConfig(),
-    intent: { ...EXISTING_FILES_ONLY_INTENT, addresses: ["m0:2380"], ...intent },
+    intent:
+      intent.kind === "automatic"
+        ? intent
+        : { ...EXISTING_FILES_ONLY_INTENT, addresses: ["m0:2380"], ...intent },
   };
 }
 

@@ -205,3 +205,20 @@ longTest("a member that is stopped while it holds calls refuses them at once", (
     await stopped;
   }),
 );
+
+test("a member that has caught up with AuthDisable forgets that a stopped member withheld its users", () =>
+  withKey(async (site, late, witness) => {
+    await late.stop();
+    await site.enableAuthentication();
+    loseMajority(site);
+    withoutProof(late);
+    await start(site, late);
+    expect(await read(site, late)).toBe(NEEDS_LOGIN);
+    witness.kill();
+    for (const machine of site.machines.slice(1, 4)) machine.start();
+    const second = defined(site.machines[1], "the second member");
+    await site.requireEventually("AuthDisable", async () =>
+      site.isFromExpectedCluster(await site.call(second, request("Auth/AuthDisable"))),
+    );
+    expect(await site.pollUntil(async () => (await read(site, late)) === 1, 10_000)).toBe(true);
+  }));

@@ -1,5 +1,7 @@
 import { expect } from "bun:test";
 import { reloadStandbyFromSource } from "../../../src/standby/loading.ts";
+import { StandbyClient } from "../../../src/standby/standby-client.ts";
+import { Takeover } from "../../../src/standby/takeover/takeover.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import {
   following,
@@ -49,4 +51,20 @@ longTest(
       for (const machine of source.machines) machine.kill();
       expect(await refusalOf(pair, takeOver)).toBe("");
     }),
+);
+
+longTest("a takeover succeeds if another one has finished since its plan", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await interruptTakeover(pair);
+    for (const machine of source.machines) machine.kill();
+    let result = "";
+    const refusal = await refusalOf(pair, async (parts) => {
+      using late = new Takeover(parts, new StandbyClient(parts), []);
+      const plan = await late.plan();
+      await takeOver(parts);
+      result = await plan.run(() => {});
+    });
+    expect([refusal, result]).toEqual(["", "The standby has already taken over."]);
+  }),
 );

@@ -3,12 +3,13 @@ import { getEventListeners } from "node:events";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { listSetAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
-import { logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { logFileName, serverFiles, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { MemberFiles } from "../../../../src/server/files.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
+import { findUnadoptedCopy } from "../../../../src/server/lifecycle/steps/copied-member.ts";
 import { rebuild, replaceRetiredFiles } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
@@ -248,4 +249,37 @@ test("a member that waits for a rebuild keeps no listener from its earlier attem
   expect(getEventListeners(peers.stop, "abort")).toHaveLength(listeners);
   peers.stopping.abort();
   expect(await peers.outcomeOf(rebuilt, 100)).not.toBe("pending");
+});
+
+/** Lets the others report their terms and the ends of their logs, and nothing else. */
+async function answerTermPoll(peers: ScriptedPeers): Promise<void> {
+  const { fs } = peers.server;
+  for (const serverId of [1, 2])
+    await createServerStorage(fs, "/others", { clusterId: "c", serverId, members: voters(0, 1, 2) });
+  peers.setBoth({ lastLogIndex: 5, lastLogTerm: 2 });
+  peers.answers.ReadFile = async ({ name, offset }, host) => ({
+    data: await localSource(fs, serverFiles("/others", host))(name, offset),
+  });
+}
+
+test("P21: a member that has lost its state file and the end of its log repairs both without a leader", async () => {
+  const { peers, server, fs, loseEnd, recovered } = await stopped();
+  await answerTermPoll(peers);
+  peers.set(1, { role: "follower" });
+  await fs.removeFile(server.files.stateFile);
+  await loseEnd();
+  expect(await peers.outcomeOf(rebuild(server), 5000)).toBe(true);
+  expect(await recovered()).toMatchObject({
+    hardState: { abstainsUntil: { index: 5, term: 2 } },
+    log: { entries: puts(1, 3, 2) },
+  });
+});
+
+test("P18: a copy of retired files is replaced, although all voters tell where their logs end", async () => {
+  const { peers, server, fs, recovered } = await stopped();
+  await answerTermPoll(peers);
+  fs.metadataOf = () => ({ id: "copy", createdMs: 1, modifiedMs: 1, changedMs: 1 });
+  expect(await findUnadoptedCopy(server)).not.toBeNull();
+  expect(await peers.outcomeOf(replaceRetiredFiles(server), 1000)).toBeUndefined();
+  expect(await recovered()).toMatchObject(REJOINED);
 });

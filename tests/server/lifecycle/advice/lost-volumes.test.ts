@@ -1,0 +1,24 @@
+/** What a pod advises when its cluster has lost all volumes. */
+import { expect, test } from "bun:test";
+import { assert } from "../../../../src/base/assert.ts";
+import { waitingText } from "../../../../src/server/lifecycle/advice.ts";
+import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
+import type { PlatformState } from "../../../../src/server/lifecycle/model/platform.ts";
+import { ON_PLATFORM, VIEW, changed, record, surveyed } from "../model/changes.ts";
+
+function adviceWith(view: Partial<PlatformState>): string {
+  const facts = changed(ON_PLATFORM, [surveyed({ platformState: { ...VIEW, ...view } }), record("a")]);
+  const step = decide(facts);
+  assert(step.kind === "wait", "the pod waits for an order");
+  return waitingText(step, facts, "/state", null);
+}
+
+test("the advice is to restore only if the installation has a backup agent", () => {
+  expect(adviceWith({ archive: ["/archive"] })).toMatch(/To restore the backup.*recover=a:restore/);
+  expect(adviceWith({ archive: [] })).toMatch(/has no backup.*recover=a:empty/);
+});
+
+test("deleting the record is advised only if the order is to restore into a new installation", () => {
+  expect(adviceWith({ order: "none:restore" })).toContain("delete configmap");
+  expect(adviceWith({ order: "" })).not.toContain("delete configmap");
+});
