@@ -4,6 +4,7 @@ import { raftkv } from "../cli/raftkv-process.ts";
 import { longTest } from "../long-test.ts";
 
 const SEEDS = {
+  193666575: "two damaged members block each other for good, below cluster version 4",
   775922947: "a rebuild reads many small log files over a slow network",
   910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",

@@ -17,6 +17,8 @@ import type { RandomFaults } from "./random-faults.ts";
 
 /** The time within which a healthy cluster must converge: twenty election timeouts. */
 export const CONVERGENCE_TIMEOUT_US = 20 * 300_000;
+/** The longest wait for a repair that need not succeed. Longer waits could use up all events that a run may have. */
+const MAX_OPTIONAL_REPAIR_US = 120_000_000;
 /** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
 const DISK_OPS_PER_LOG_FILE = 9;
 /** The number of disk operations needed to sync, send, receive and load one segment. */
@@ -118,7 +120,10 @@ export class HealedCluster {
       void server.repair();
       // Allow one full transfer per member, because a rebuild may try the snapshot of each.
       const allowedUs = CONVERGENCE_TIMEOUT_US + this.members.length * this.maxCatchUpUs;
-      this.runUntil(allowedUs + (mustSucceed ? this.maxLogFetchUs : 0), () => !server.recovery.isRunning);
+      this.runUntil(
+        mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, MAX_OPTIONAL_REPAIR_US),
+        () => !server.recovery.isRunning,
+      );
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
         return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
       });
