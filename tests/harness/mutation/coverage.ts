@@ -63,7 +63,7 @@ export class Coverage {
 
   /** Runs one test file or all seeds, once in a run. Rejects if they fail: they would seem to find every mutant. */
   async #measure(kind: JudgeKind, judges: Judges): Promise<readonly Baseline[]> {
-    const path = `${RUN_DIRECTORY}/${hash("sha1", this.#probes + judges.join())}.json`;
+    const path = `${RUN_DIRECTORY}/${hash("sha1", this.#probes + kind + judges.join())}.json`;
     if (await Bun.file(path).exists()) return Bun.file(path).json();
     process.stdout.write(`measuring the coverage of ${judges.length > 1 ? "the seeds" : judges[0]}\n`);
     await Bun.write(PROBES, this.#probes);
