@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { basename } from "node:path";
 import { dispatch } from "./cli/dispatch.ts";
-import { failureResult, type Job, type Service } from "./cli/shared/result.ts";
+import { failureResult, type InterruptibleJob, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
 import { extendStartTimeout, lacksJit, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
@@ -44,7 +44,7 @@ async function main(): Promise<void> {
 }
 
 /** Runs the job, and returns its exit code. A termination signal asks the job to stop early. */
-async function runJob(job: Job, asJson: boolean): Promise<number> {
+async function runJob(job: InterruptibleJob, asJson: boolean): Promise<number> {
   const signal = abortOnTerminationSignal();
   const { output, exitCode } = await job.run(signal).catch(failureResult);
   await print(output, asJson);
@@ -68,8 +68,8 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
     if (signal.aborted) return 0;
     throw error;
   }
-  if (running.announcement !== null && !signal.aborted) {
-    await print(running.announcement, asJson).catch((error: unknown) =>
+  if (running.startupMessage !== null && !signal.aborted) {
+    await print(running.startupMessage, asJson).catch((error: unknown) =>
       log.warn("cannot write to stdout", { error }),
     );
   }
@@ -96,7 +96,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
  * not restart.
  */
 async function restartProcess(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
-  log.error(error.summary, { why: error.message });
+  log.error(error.restartLogMessage, { why: error.message });
   await Bun.sleep(RESTART_PAUSE_MS);
   if (signal.aborted) return;
   process.execve?.(

@@ -21,7 +21,7 @@ export class VirtualTime {
   /** Begins at a minute: at 0, the sum of two times could not be told from their difference. */
   constructor() {
     this.clock.setTimer(60_000, () => {});
-    this.timeline.next();
+    this.timeline.advanceToNextAction();
   }
 
   async pass(ms: number): Promise<void> {
@@ -33,7 +33,7 @@ export class VirtualTime {
     const late = new Promise<string>((resolve) => this.clock.setTimer(maxMs, () => resolve("pending")));
     const outcome = Promise.race([promise.catch(describeError), late]);
     for (await setImmediate(); Bun.peek.status(outcome) === "pending"; await setImmediate())
-      defined(this.timeline.next(), "the deadline has a timer")();
+      defined(this.timeline.advanceToNextAction(), "the deadline has a timer")();
     return outcome;
   }
 

@@ -1,5 +1,5 @@
 /** Collects per-member data by calling every member with the original caller's identity. No leader is needed. */
-import { RaftKvError, describeError, expectedError } from "../base/errors.ts";
+import { RaftKvError, describeError, raftKvErrorOrRethrow } from "../base/errors.ts";
 import type { CallContext } from "./rpc-server.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
@@ -10,9 +10,9 @@ import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { callMemberAsClient } from "./call-as-client.ts";
 
 /** The timeout for each member's reply. A member that exceeds it is listed with an error. */
-const MEMBER_TIMEOUT_MS = 1500;
+const MEMBER_REPLY_TIMEOUT_MS = 1500;
 
-export interface MembersRequest<Reply> {
+export interface AskMembersRequest<Reply> {
   readonly currentCluster: CurrentCluster;
   readonly call: CallContext;
   readonly method: readonly [ServiceName, string];
@@ -40,7 +40,7 @@ export interface MemberAnswer<Reply> {
 
 /** Calls the member `args.to`, or else all members and merges their replies. Rejects with GrpcError or RaftKvError. */
 export async function askMembers<Reply>(
-  request: MembersRequest<Reply>,
+  request: AskMembersRequest<Reply>,
   merge: (answers: readonly MemberAnswer<Reply>[]) => Reply,
 ): Promise<Reply> {
   const { currentCluster, args, localMember, tooOldErrorSuffix } = request;
@@ -70,15 +70,18 @@ export async function askMembers<Reply>(
       return {
         id,
         reply: null,
-        error: memberErrorText(error instanceof GrpcError ? error : expectedError(error), tooOldErrorSuffix),
+        error: memberErrorText(
+          error instanceof GrpcError ? error : raftKvErrorOrRethrow(error),
+          tooOldErrorSuffix,
+        ),
       };
     }
   });
   return merge(await Promise.all(answers));
 }
 
-async function askOneMember<Reply>(request: MembersRequest<Reply>, args: Recipient): Promise<Reply> {
-  const { currentCluster, call, method, timeoutMs: maxMs = MEMBER_TIMEOUT_MS } = request;
+async function askOneMember<Reply>(request: AskMembersRequest<Reply>, args: Recipient): Promise<Reply> {
+  const { currentCluster, call, method, timeoutMs: maxMs = MEMBER_REPLY_TIMEOUT_MS } = request;
   const client = currentCluster.connection?.client(args.to ?? -1) ?? null;
   if (client === null) throw new RaftKvError("invalidArgument", `there is no member ${args.to}`);
   const timeoutMs = Math.max(1, Math.min(maxMs, 0.8 * (call.remainingMs ?? Infinity)));

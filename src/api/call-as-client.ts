@@ -23,7 +23,7 @@ export async function callMemberAsClient(
     services[service][method],
     `no RPC ${service}.${method}`,
   );
-  const options = { timeoutMs, metadata: authenticator.credentialsOf(call)(member.address) };
+  const options = { timeoutMs, metadata: authenticator.forwardingCredentialsOf(call)(member.address) };
   const answer = await new Promise<Buffer>((resolve, reject) => {
     sendUnaryRequest(member.grpc, path, frameRequest(args), options, (bytes, { error }) =>
       bytes === null ? reject(error) : resolve(bytes),

@@ -26,7 +26,7 @@ export async function commitMembershipChange(
   for (;;) {
     const term = context.node.status().currentTerm;
     const outcome = await context.audit.runWithAuthor({ ...wanted, term }, context.author, () =>
-      tryChange(context, wanted, deadlineMs),
+      attemptMembershipChange(context, wanted, deadlineMs),
     );
     const isTooEarly = outcome.kind === "refused" && outcome.why === "notReady";
     if (!isTooEarly || context.clock.nowMs() + RETRY_DELAY_MS >= deadlineMs) return outcome;
@@ -44,7 +44,7 @@ export function preventMemberIdReuse({ node }: Pick<ChangeContext, "node">, id: 
   void node.execute({ kind: "clusterInfo", change, request: null, routed: null });
 }
 
-async function tryChange(
+async function attemptMembershipChange(
   { node, clock }: ChangeContext,
   wanted: ConfigurationChange,
   deadlineMs: number,

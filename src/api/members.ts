@@ -15,7 +15,7 @@ import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
 import type { Addresses } from "../net/member-addresses.ts";
-import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
+import { etcdMemberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 
 /** The attributes that a server chooses itself. */
@@ -33,7 +33,7 @@ interface PeerTlsSettings {
 }
 
 export class Members {
-  readonly cluster: Pick<ServerIdentity, "clusterId" | "longIds">;
+  readonly clusterIds: Pick<ServerIdentity, "clusterId" | "longIds">;
   readonly #node: Node;
   readonly #machine: Pick<StateReader, "clusterInfo">;
   readonly #addresses: Addresses;
@@ -50,11 +50,11 @@ export class Members {
     machine: Pick<StateReader, "clusterInfo">,
     addresses: Addresses,
     own: Partial<PublishedAttributes>,
-    cluster: Members["cluster"],
+    cluster: Members["clusterIds"],
     schemes: PeerTlsSettings = { urls: null, isTls: false },
   ) {
     this.#peerTlsSettings = schemes;
-    this.cluster = cluster;
+    this.clusterIds = cluster;
     this.#node = node;
     this.#machine = machine;
     this.#addresses = addresses;
@@ -69,7 +69,7 @@ export class Members {
     const { id, configuration } = this.#node.status();
     const describe = (member: Member) => ({
       ...member,
-      address: this.#addresses.advertised(member),
+      address: this.#addresses.advertisedAddress(member),
       ...this.#recordedAttributes(member),
       ...(member.id === id ? this.#localAttributes(member) : {}),
     });
@@ -83,12 +83,12 @@ export class Members {
 
   /** Converts a RaftKV server id to the 64-bit member id that etcd's API uses. */
   memberIdOf(id: MemberId): bigint {
-    return memberIdOf(this.cluster, id);
+    return etcdMemberIdOf(this.clusterIds, id);
   }
 
   /** Converts an etcd member id to the server id of a current or former member. Returns null for an unknown id. */
   serverIdOf(memberId: bigint): MemberId | null {
-    return serverIdOf(this.cluster, this.#usedIds(), memberId);
+    return serverIdOf(this.clusterIds, this.#usedIds(), memberId);
   }
 
   /** Returns all members with their peer URLs. */
@@ -175,7 +175,7 @@ export class Members {
     } = this.#machine.clusterInfo.members.get(member.id) ?? {};
     // The recorded URLs may not match the member's address. The address and the URLs are changed by two separate log
     // entries, and the leader may have failed after the first.
-    const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertised(member);
+    const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertisedAddress(member);
     return {
       ...(this.#configuredAttributes.name === undefined
         ? this.#defaultAttributes(member)
@@ -204,7 +204,7 @@ export class Members {
   }
 
   #advertisedUrlOf(member: Member): string {
-    const address = this.#addresses.advertised(member);
+    const address = this.#addresses.advertisedAddress(member);
     const isTls = this.#peerTlsSettings.urls?.usesTls(address) ?? this.#peerTlsSettings.isTls;
     return urlOfAddress(address, isTls);
   }

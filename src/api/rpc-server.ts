@@ -1,7 +1,7 @@
 import { defined } from "../base/assert.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { OS_NETWORK } from "../net/dialing/os-network.ts";
-import { listenByName } from "../net/dialing/own-hosts.ts";
+import { resolveAndListen } from "../net/dialing/own-hosts.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
 import type { CallerClass } from "../net/grpc/server/connection-limit.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
@@ -18,7 +18,7 @@ import { METHODS, methodPathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_CONFIGURABLE_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import type { Outgoing, RpcTypes, ServiceRpcs } from "../net/wire/wire.ts";
 import type { CallRecord } from "../net/grpc/server/call-record.ts";
-import type { Declaration } from "../net/declaration.ts";
+import type { MethodDeclaration } from "../net/declaration.ts";
 import {
   type Handler,
   type ServedMethod,
@@ -79,12 +79,12 @@ const DRAIN_TIMEOUT_MS = 1500;
 /** The shorter grace period after `drain`, when only final responses and errors remain to be sent. */
 const GRACE_AFTER_DRAIN_MS = 100;
 
-export type GrpcPort = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
-export type GrpcServerFactory = (options: GrpcServerOptions) => GrpcPort;
+export type GrpcListener = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
+export type GrpcServerFactory = (options: GrpcServerOptions) => GrpcListener;
 
 class HostResolvingGrpcServer extends GrpcServer {
   override listen(hosts: readonly string[], port: number): Promise<number> {
-    return listenByName(OS_NETWORK, hosts, createLogger("server"), (addresses) =>
+    return resolveAndListen(OS_NETWORK, hosts, createLogger("server"), (addresses) =>
       super.listen(addresses, port),
     );
   }
@@ -122,9 +122,9 @@ export class RpcServer {
   readonly queue: TurnQueue;
   readonly #pipeline: CallPipeline;
   readonly #isClientPort: boolean;
-  readonly #server: GrpcPort;
+  readonly #server: GrpcListener;
   readonly #rateGate: RateGate | null;
-  #graceMs = CLOSE_GRACE_MS;
+  #closeGraceMs = CLOSE_GRACE_MS;
 
   /**
    * `onRefused` is called with the client's address and the reason when TLS prevents a connection. Without a `guard`,
@@ -171,8 +171,8 @@ export class RpcServer {
     });
   }
 
-  add<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
-    const declared: Readonly<Record<string, Declaration>> = RPC[name];
+  addService<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
+    const declared: Readonly<Record<string, MethodDeclaration>> = RPC[name];
     for (const [method, handler] of Object.entries(handlers)) {
       const rpc = defined(declared[method], `no RPC ${name}.${method}`);
       this.addMethods([serveUnary(this.#pipeline, rpc, handler as Handler<unknown>)]);
@@ -209,13 +209,13 @@ export class RpcServer {
    * served until `close`.
    */
   drain(): Promise<void> {
-    this.#graceMs = GRACE_AFTER_DRAIN_MS;
+    this.#closeGraceMs = GRACE_AFTER_DRAIN_MS;
     return this.#server.drain(CLOSE_GRACE_MS, DRAIN_TIMEOUT_MS);
   }
 
   /** Refuses new calls, and aborts any in-flight calls that do not finish within a short grace period. */
   close(): Promise<void> {
-    return this.#server.close(this.#graceMs);
+    return this.#server.close(this.#closeGraceMs);
   }
 }
 

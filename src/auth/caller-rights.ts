@@ -2,7 +2,7 @@ import { decodeUtf8OrNull } from "../base/byte-string.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { Permission } from "../engine/kv/auth/permission.ts";
 import type { AuthGuard } from "./guard.ts";
-import { identityOf, type CallOrigin } from "./identity.ts";
+import { cachedIdentityOf, type CallOrigin } from "./identity.ts";
 import type { CallerRights } from "../net/wire/wire.ts";
 import { RPC } from "../net/methods.ts";
 
@@ -12,7 +12,7 @@ const FULL_ACCESS: Permission = { range: { start: "", end: null }, access: "read
 export function callerRights(call: CallOrigin, guard: AuthGuard, auth: AuthState): CallerRights {
   const mayManage = guard.allows(call, RPC.FrontEnd.TransferLeadership.path);
   const mayUseKeys = guard.allows(call, RPC.FrontEnd.Get.path);
-  const identity = identityOf(call);
+  const identity = cachedIdentityOf(call);
   const user = identity.kind === "user" ? identity.name : "";
   const rolePermissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
   const granted = mayManage || !auth.isEnabled ? [FULL_ACCESS] : rolePermissions;

@@ -116,7 +116,7 @@ export type SecretProofs = Pick<ClusterSecret, "proofFor" | "verifyProof"> & { r
 interface ConfiguredSecret {
   readonly text: string;
   /** This member's advertised addresses, as "host:port". */
-  readonly addresses: readonly string[];
+  readonly advertisedAddresses: readonly string[];
 }
 
 export class ClusterSecret {
@@ -172,7 +172,7 @@ export class ClusterSecret {
     if (!hasListened) return false;
     // A socket that listens on "::" reports IPv4 addresses with the prefix "::ffff:".
     const host = ipAddress.replace(/^::ffff:/, "");
-    const advertised = this.#configuredSecret?.addresses.map(splitAddress) ?? [];
+    const advertised = this.#configuredSecret?.advertisedAddresses.map(splitAddress) ?? [];
     const sent = Buffer.from(proof);
     return [{ host, port }, ...advertised].some((own) => {
       const expected = Buffer.from(computeHmacProof(key, own.host, own.port, Number(time)));

@@ -4,7 +4,7 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import {
-  identityOf,
+  cachedIdentityOf,
   isUntrustedClient,
   type CallOrigin,
   type CallerIdentity,
@@ -46,7 +46,7 @@ export interface GuardOptions {
 }
 
 /** The superuser, which must exist before authentication is enabled. A client certificate can also name it. */
-const ROOT = "root";
+const ROOT_USER_NAME = "root";
 
 const DENIAL_HINTS: Readonly<Record<PrivilegeLevel, string>> = {
   anybody: "is for anybody",
@@ -102,13 +102,13 @@ export class AuthGuard {
   /** Returns the caller's identity even if the method needs none. A caller with invalid credentials is anonymous. */
   identityOf(call: CallOrigin): CallerIdentity {
     if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);
-    if (identityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
-    return identityOf(call);
+    if (cachedIdentityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
+    return cachedIdentityOf(call);
   }
 
   /** Calls `onRefused` for a call that was denied, or that was ended because a permission was revoked. Returns `error`. */
   reportRefusal(call: CallOrigin, error: GrpcError): GrpcError {
-    const identity = identityOf(call);
+    const identity = cachedIdentityOf(call);
     const who = identity.kind === "user" ? ` by the user ${decodeUtf8OrNull(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
     this.#options.onRefused?.(this.authenticator.clientAddressOf(call), reason);
@@ -119,7 +119,7 @@ export class AuthGuard {
     const { isEncrypted, arePeersProven = false } = this.#options;
     const authority = this.#options.getAuthState();
     const { isEnabled } = authority;
-    if (this.#isUnrestricted(call)) return identityOf(call);
+    if (this.#isUnrestricted(call)) return cachedIdentityOf(call);
     const { authenticated, otherwise } =
       REQUIRED_PRIVILEGES[
         defined(PRIVILEGE_CLASS_BY_PATH.get(path), `net/methods.ts has no row for ${path}`)
@@ -130,7 +130,7 @@ export class AuthGuard {
       throw new GrpcError(STATUS.permissionDenied, `${what}: see "raftkv auth enable --help"`);
     }
     if (needed === "anybody" || (needed === "server" && !isEncrypted && !arePeersProven)) {
-      return identityOf(call);
+      return cachedIdentityOf(call);
     }
     const identity = this.authenticator.identify(
       call,
@@ -155,7 +155,7 @@ export function withoutPeerPrivileges(guard: AuthGuard): Pick<AuthGuard, "check"
 }
 
 /** Returns a guard that accepts only in-process calls from the JSON gateway. */
-export function jsonOnlyGuard(guard: Pick<AuthGuard, "check">): Pick<AuthGuard, "check"> {
+export function jsonGatewayOnlyGuard(guard: Pick<AuthGuard, "check">): Pick<AuthGuard, "check"> {
   return {
     check(call, path) {
       if (call.connection instanceof TcpSocket) {
@@ -170,7 +170,8 @@ function isAllowed(needed: PrivilegeLevel, identity: CallerIdentity, authority: 
   if (identity.kind === "server") return true;
   if (identity.kind === "anonymous" || needed === "server") return false;
   return (
-    needed === "user" || (authority.isEnabled ? authority.isRoot(identity.name) : identity.name === ROOT)
+    needed === "user" ||
+    (authority.isEnabled ? authority.isRoot(identity.name) : identity.name === ROOT_USER_NAME)
   );
 }
 

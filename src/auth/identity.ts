@@ -46,7 +46,7 @@ const ANONYMOUS: CallerIdentity = { kind: "anonymous" };
 const SERVER_IDENTITY: CallerIdentity = { kind: "server" };
 
 const ACT_AS_HEADER = "raftkv-as";
-const PROOF_HEADER = "raftkv-proof";
+const SECRET_PROOF_HEADER = "raftkv-proof";
 const CLIENT_ADDRESS_HEADER = "raftkv-from";
 const CLIENT_PORT_HEADER = "raftkv-port";
 /**
@@ -57,11 +57,11 @@ const PATHS_WITH_CLIENT_ADDRESS = methodPathsWhere(
   ({ rights }, path) =>
     path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
 );
-const UNTRUSTED_CLIENT = "stranger";
+const ACT_AS_UNTRUSTED_CLIENT = "stranger";
 const ACT_AS_USER_PREFIX = "user ";
 
 export function isUntrustedClient(call: CallOrigin): boolean {
-  return call.header(ACT_AS_HEADER) === UNTRUSTED_CLIENT;
+  return call.header(ACT_AS_HEADER) === ACT_AS_UNTRUSTED_CLIENT;
 }
 
 /** The extended key usage of certificates for servers. */
@@ -83,7 +83,7 @@ interface ConnectionCredentials {
 }
 
 /** Returns the caller's cached identity. The caller is anonymous until `Authenticator.identify` has run for this call. */
-export function identityOf(call: CallOrigin): CallerIdentity {
+export function cachedIdentityOf(call: CallOrigin): CallerIdentity {
   return identityCacheOf(call)[IDENTITY_CACHE_KEY] ?? ANONYMOUS;
 }
 
@@ -117,7 +117,7 @@ export class Authenticator {
   readonly dialer: Dialer;
   /** The dialer for calls that this process makes on its own behalf, with server privileges. */
   readonly privilegedDialer: Dialer;
-  readonly secret: SecretProofs;
+  readonly secretProofs: SecretProofs;
   readonly #ownCertificate: X509Certificate | null;
   /** The metadata attached to forwarded calls of unauthenticated clients. */
   readonly #anonymousMetadata: Metadata;
@@ -128,10 +128,12 @@ export class Authenticator {
     secret: SecretProofs = new ClusterSecret(secretPath),
   ) {
     this.dialer = dialer;
-    this.privilegedDialer = dialer.with((address) => this.#identityClaimHeaders(address, "server"));
-    this.secret = secret;
+    this.privilegedDialer = dialer.withCredentials((address) =>
+      this.#identityClaimHeaders(address, "server"),
+    );
+    this.secretProofs = secret;
     this.#ownCertificate = ownCertificate;
-    this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? UNTRUSTED_CLIENT : "anonymous"]];
+    this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? ACT_AS_UNTRUSTED_CLIENT : "anonymous"]];
   }
 
   /**
@@ -157,14 +159,14 @@ export class Authenticator {
   }
 
   /** Returns the credentials with which to forward a client's call. An unauthenticated client is forwarded as anonymous. */
-  credentialsOf(call: CallOrigin): Credentials {
+  forwardingCredentialsOf(call: CallOrigin): Credentials {
     const credentials = this.#identityCredentials(call);
     if (!PATHS_WITH_CLIENT_ADDRESS.has(call.header(":path") ?? "")) return credentials;
     const from = this.clientAddressOf(call);
     const port = String(this.clientPortOf(call));
     return (address) => {
       const named = credentials(address);
-      const proof = named.some(([name]) => name === PROOF_HEADER)
+      const proof = named.some(([name]) => name === SECRET_PROOF_HEADER)
         ? NO_METADATA
         : this.#secretProofHeaders(address);
       return [...named, [CLIENT_ADDRESS_HEADER, from], [CLIENT_PORT_HEADER, port], ...proof];
@@ -205,7 +207,7 @@ export class Authenticator {
         ...this.#identityClaimHeaders(address, `${ACT_AS_USER_PREFIX}${named.name}`),
         ...tokens,
       ];
-    if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT], ...tokens];
+    if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, ACT_AS_UNTRUSTED_CLIENT], ...tokens];
     // With TLS, explicitly mark the forwarded call as anonymous. The receiver could otherwise mistake this process's
     // certificate for the client's.
     return this.dialer.tls !== null ? () => [...this.#anonymousMetadata, ...tokens] : () => tokens;
@@ -216,8 +218,8 @@ export class Authenticator {
   }
 
   #secretProofHeaders(address: string): Metadata {
-    const proof = this.secret.proofFor(address);
-    return proof === null ? NO_METADATA : [[PROOF_HEADER, proof]];
+    const proof = this.secretProofs.proofFor(address);
+    return proof === null ? NO_METADATA : [[SECRET_PROOF_HEADER, proof]];
   }
 
   /**
@@ -226,7 +228,7 @@ export class Authenticator {
    */
   #claimedIdentity(call: CallOrigin): CallerIdentity | null {
     const who = call.header(ACT_AS_HEADER);
-    if (who === "anonymous" || who === UNTRUSTED_CLIENT) return ANONYMOUS;
+    if (who === "anonymous" || who === ACT_AS_UNTRUSTED_CLIENT) return ANONYMOUS;
     const client = this.#connectionCredentials(call.connection);
     if (who === null)
       return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
@@ -243,11 +245,11 @@ export class Authenticator {
   }
 
   #hasValidSecretProof(call: CallOrigin, client: ConnectionCredentials): boolean {
-    const proof = call.header(PROOF_HEADER);
+    const proof = call.header(SECRET_PROOF_HEADER);
     if (proof === null) return false;
     if (proof !== client.verifiedSecretProof) {
       const { localAddress = "", localPort = 0 } = call.connection;
-      if (!this.secret.verifyProof(proof, localAddress, localPort)) return false;
+      if (!this.secretProofs.verifyProof(proof, localAddress, localPort)) return false;
       client.verifiedSecretProof = proof;
     }
     return true;
@@ -281,7 +283,10 @@ export class Authenticator {
 }
 
 /** The authenticator of a process that has neither a secret nor a certificate. */
-export const NO_AUTHENTICATOR: Authenticator = new Authenticator({ dialer: PLAIN_DIALER, secretPath: null });
+export const PLAIN_AUTHENTICATOR: Authenticator = new Authenticator({
+  dialer: PLAIN_DIALER,
+  secretPath: null,
+});
 
 /**
  * Returns whether a certificate identifies a peer. The rule depends on `own`, this server's peer certificate:

@@ -18,9 +18,9 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 /** etcd's default cost. Passwords use bcrypt because etcd can verify no other hash. */
 export const DEFAULT_BCRYPT_COST = 10;
 /** bcrypt ignores the bytes of a password beyond this length. */
-const MAX_BCRYPT_BYTES = 72;
+const MAX_BCRYPT_PASSWORD_BYTES = 72;
 /** OWASP's recommended parameters, for passwords too long for bcrypt. Release 0.1 used Argon2 for all passwords. */
-const ARGON2 = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
+const ARGON2_OPTIONS = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
 /** A dummy bcrypt salt and digest, checked for unknown users so that timing does not reveal whether a user exists. */
 const DUMMY_HASH = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
@@ -34,22 +34,22 @@ const FAILED_LOGIN_DELAY_MS = 1000;
 const MAX_QUEUED_HASHES_PER_ADDRESS = 10_000;
 const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
-const MAX_QUEUED_ATTEMPTS = 5;
+const MAX_QUEUED_LOGIN_ATTEMPTS = 5;
 /**
  * Once this many addresses have queued logins for one user, every password is checked with the slow hash instead of the
  * cache. Guesses are throttled only per address, so an attacker with many addresses could otherwise test them quickly
  * against the cache.
  */
-const CACHE_BYPASS_ADDRESS_COUNT = 10;
+const MIN_ADDRESSES_TO_SKIP_CACHE = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
 
 /** A set of named, bounded task queues. The tasks in one queue run one at a time. */
 class KeyedTaskQueues {
-  readonly #capacity: number;
+  readonly #maxTasksPerKey: number;
   readonly #queues = new Map<string, { length: number; last: Promise<unknown> }>();
 
   constructor(capacity: number) {
-    this.#capacity = capacity;
+    this.#maxTasksPerKey = capacity;
   }
 
   /** The number of queues that are not empty. */
@@ -59,7 +59,7 @@ class KeyedTaskQueues {
 
   /** Throws GrpcError if the queue is full. */
   checkCapacity(name: string): void {
-    if (this.#queues.get(name)?.length === this.#capacity) throw etcdError("too many requests");
+    if (this.#queues.get(name)?.length === this.#maxTasksPerKey) throw etcdError("too many requests");
   }
 
   /** Runs `task` after the earlier tasks in the queue `name`. Rejects with GrpcError if that queue is full. */
@@ -89,7 +89,7 @@ interface SharedPasswordCheck {
   readonly logins: LoginCall[];
 }
 
-const LOGIN_CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
+const LOGIN_CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
 /** Computes bcrypt and Argon2 hashes. The simulator substitutes a hasher that takes no real time. */
 export interface PasswordHasher {
@@ -129,8 +129,8 @@ export class Passwords {
   /** Hashes a new password. Rejects with GrpcError if the queue is full. */
   hash(password: ByteString): Promise<string> {
     const algorithm =
-      password.length > MAX_BCRYPT_BYTES
-        ? ARGON2
+      password.length > MAX_BCRYPT_PASSWORD_BYTES
+        ? ARGON2_OPTIONS
         : ({ algorithm: "bcrypt", cost: this.#bcryptCost } as const);
     return this.#enqueueHash("", () => this.#hasher.hash(Buffer.from(password, "latin1"), algorithm));
   }
@@ -150,7 +150,7 @@ export class Passwords {
     // Check the attempt limit before the password cache. Otherwise a client over the limit could keep guessing, because
     // a correct guess would still succeed through the cache.
     attempts?.checkCapacity(address);
-    const mayBeFast = hash !== null && (attempts?.size ?? 0) < CACHE_BYPASS_ADDRESS_COUNT;
+    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MIN_ADDRESSES_TO_SKIP_CACHE;
     const fast = createHmac("sha256", this.#cacheHmacKey).update(password, "latin1").digest("hex");
     if (mayBeFast && this.#verifiedPasswords.get(hash) === fast) return true;
     const name = `${fast} ${hash} ${user}`;
@@ -161,7 +161,7 @@ export class Passwords {
       // cancelling each login that the cache does not confirm at once.
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
-          ? Promise.reject(LOGIN_CANCELLED)
+          ? Promise.reject(LOGIN_CANCELLED_ERROR)
           : passwordMatchesHash(this.#hasher, password, hash, this.#bcryptCost);
       check = {
         logins,
@@ -180,7 +180,7 @@ export class Passwords {
 
   /** Queues `verify` behind earlier attempts for this user and address, with a delay after each failure. */
   #verifyThrottled(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
-    const attempts = this.#loginQueuesByUser.get(user) ?? new KeyedTaskQueues(MAX_QUEUED_ATTEMPTS);
+    const attempts = this.#loginQueuesByUser.get(user) ?? new KeyedTaskQueues(MAX_QUEUED_LOGIN_ATTEMPTS);
     this.#loginQueuesByUser.set(user, attempts);
     return new Promise((resolve) => {
       const attempt = async (): Promise<void> => {
@@ -216,7 +216,7 @@ async function passwordMatchesHash(
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
   // Truncate a long password for bcrypt, as older releases of etcd did when they hashed it. Bun would otherwise verify
   // a digest of the whole password.
-  const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_BYTES;
+  const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_PASSWORD_BYTES;
   // Treat a malformed hash, on which Bun throws, as a mismatch. Data imported from etcd can contain such hashes.
   const isSame = await hasher.verify(given.subarray(0, length), checked).catch(() => false);
   return isSame && hash !== null && password !== "";

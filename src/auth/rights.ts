@@ -18,18 +18,18 @@ import { intersection, isEmptyRange, singleKey, type KeyRange } from "../engine/
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { UserAuthView, AuthGuard } from "./guard.ts";
-import { identityOf, tokenOf, type CallOrigin, type CallerIdentity } from "./identity.ts";
+import { cachedIdentityOf, tokenOf, type CallOrigin, type CallerIdentity } from "./identity.ts";
 import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/required-permissions.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
-import { etcdError, STALE_USERS_ERROR_TEXT } from "../net/wire/etcd-errors.ts";
+import { etcdError, STANDBY_STALE_AUTH_ERROR_TEXT } from "../net/wire/etcd-errors.ts";
 import { standbyServesOnlyRoot } from "./stale-users.ts";
 
 /** Returns the permissions that a call by this user requires. Evaluated once the store is up to date. */
 export type RequiredPermissions = (user: ByteString) => Iterable<RequiredPermission>;
 
-export const NO_PERMISSIONS: RequiredPermissions = () => [];
+export const NO_PERMISSIONS_REQUIRED: RequiredPermissions = () => [];
 
 /** The origin of a call. `connection` is null for the server's internal calls. */
 export type CallSource = Pick<CallOrigin, "header"> & {
@@ -70,25 +70,25 @@ const ANONYMOUS_USER_NAME = "";
 
 export class Authorizer {
   readonly #guard: AuthGuard;
-  readonly #node: Pick<Node, "status" | "read" | "rightsIndex">;
+  readonly #node: Pick<Node, "status" | "awaitLinearizableRead" | "lastAuthChangeIndex">;
   readonly #machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
-  readonly #users: AuthStateSource;
+  readonly #authSource: AuthStateSource;
   /** The users and roles at the last notification of the listeners. */
   #lastNotifiedAuth: AuthState;
-  #lastNotifiedRootOnlyReads = false;
-  readonly #listeners = new Set<() => void>();
+  #wereReadsRootOnly = false;
+  readonly #permissionListeners = new Set<() => void>();
   #isCatchingUp: boolean;
 
   constructor(
     guard: AuthGuard,
-    node: Pick<Node, "status" | "read" | "rightsIndex">,
+    node: Pick<Node, "status" | "awaitLinearizableRead" | "lastAuthChangeIndex">,
     machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">,
     users: AuthStateSource,
   ) {
     this.#guard = guard;
     this.#node = node;
     this.#machine = machine;
-    this.#users = users;
+    this.#authSource = users;
     this.#lastNotifiedAuth = users.auth;
     this.#isCatchingUp = node.status().abstains;
   }
@@ -109,7 +109,7 @@ export class Authorizer {
   permissionErrorFor(holder: AuthorizedCaller, needs: RequiredPermissions): GrpcError | null {
     const verdict = this.#evaluatePermissions(holder, needs);
     if (verdict === "permitted") return null;
-    if (verdict === "stale") return etcdError(STALE_USERS_ERROR_TEXT);
+    if (verdict === "stale") return etcdError(STANDBY_STALE_AUTH_ERROR_TEXT);
     const { call, identity } = holder;
     // A call that began before authentication was enabled was never authenticated. Authenticate it now, because it may
     // have a certificate or the cluster secret.
@@ -122,16 +122,16 @@ export class Authorizer {
     return isClientCall(call) ? this.#guard.reportRefusal(call, error) : error;
   }
 
-  get isEnabled(): boolean {
-    return this.#users.auth.isEnabled;
+  get isAuthEnabled(): boolean {
+    return this.#authSource.auth.isEnabled;
   }
 
   /** Returns whether `check` would pass, without logging a denial. */
   allows(call: CallSource, needs: RequiredPermissions): boolean {
     if (!isClientCall(call)) return true;
     if (!this.#guard.allows(call, call.header(":path") ?? "")) return false;
-    if (!this.isEnabled) return true;
-    const identity = identityOf(call);
+    if (!this.isAuthEnabled) return true;
+    const identity = cachedIdentityOf(call);
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
     return this.#evaluatePermissions(holder, needs) === "permitted";
   }
@@ -146,7 +146,9 @@ export class Authorizer {
    * authentication was enabled in between. Call `allows` first, which refreshes the caller's identity.
    */
   isSameUser(call: CallSource, user: ByteString): boolean {
-    return !this.isEnabled || !isClientCall(call) || this.#recordedUserName(identityOf(call)) === user;
+    return (
+      !this.isAuthEnabled || !isClientCall(call) || this.#recordedUserName(cachedIdentityOf(call)) === user
+    );
   }
 
   authorOf(call: CallSource, user: ByteString = this.userOf(call)): ByteString {
@@ -155,18 +157,18 @@ export class Authorizer {
 
   /** Returns the parts of a range's history that an already authenticated caller may read. Throws GrpcError if there are none. */
   historyVisibilityOf(call: CallOrigin, range: KeyRange): HistoryVisibility {
-    const { auth } = this.#users;
-    const identity = identityOf(call);
+    const { auth } = this.#authSource;
+    const identity = cachedIdentityOf(call);
     const user = identity.kind === "user" ? identity.name : ANONYMOUS_USER_NAME;
     if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_VISIBILITY;
-    if (this.#areReadsRootOnly) throw etcdError(STALE_USERS_ERROR_TEXT);
-    if (auth.permits(user, "read", range)) return { ranges: null, showsClientAddresses: false };
+    if (this.#areReadsRootOnly) throw etcdError(STANDBY_STALE_AUTH_ERROR_TEXT);
+    if (auth.permits(user, "read", range)) return { readableRanges: null, showsClientAddresses: false };
     const ranges = [...(auth.users.get(user)?.roles ?? [])]
       .flatMap((role) => auth.roles.get(role) ?? [])
       .filter((each) => each.access !== "write" && !isEmptyRange(intersection(each.range, range)))
       .map((each) => each.range);
     if (ranges.length === 0) throw this.reportRefusal(call, permissionDeniedError(call, identity));
-    return { ranges, showsClientAddresses: false };
+    return { readableRanges: ranges, showsClientAddresses: false };
   }
 
   permissionsForCommand(content: CommandContent): RequiredPermissions {
@@ -177,7 +179,7 @@ export class Authorizer {
   mayAccessKeys(call: CallOrigin, keys: KeyAccess): boolean {
     const { within } = keys;
     if (within === undefined) return this.allows(call, this.permissionsForKeys(keys));
-    const { auth } = this.#users;
+    const { auth } = this.#authSource;
     return this.allows(call, (user) => {
       const permissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
       const granted = permissions.filter(({ range }) => !isEmptyRange(intersection(range, within)));
@@ -190,7 +192,7 @@ export class Authorizer {
 
   permissionsForKeys(keys: KeyAccess | null): RequiredPermissions {
     const operation = keys?.isFiltered ? null : keys?.operation;
-    return operation ? () => permissionsOfOperation(operation, this.#machine.store) : NO_PERMISSIONS;
+    return operation ? () => permissionsOfOperation(operation, this.#machine.store) : NO_PERMISSIONS_REQUIRED;
   }
 
   /**
@@ -208,13 +210,13 @@ export class Authorizer {
    * fails, and permissions may then be stale.
    */
   async waitForLatestPermissions(call: CallSource): Promise<void> {
-    if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();
+    if (this.isAuthEnabled || tokenOf(call) !== null) await this.#node.awaitLinearizableRead();
   }
 
   /** Calls `listener` after each change of permissions. Returns a function that unsubscribes. */
-  onChange(listener: () => void): () => void {
-    this.#listeners.add(listener);
-    return () => this.#listeners.delete(listener);
+  onPermissionsChanged(listener: () => void): () => void {
+    this.#permissionListeners.add(listener);
+    return () => this.#permissionListeners.delete(listener);
   }
 
   /**
@@ -224,19 +226,19 @@ export class Authorizer {
   onEntriesApplied(): void {
     this.#updateCatchingUp();
     if (
-      this.#lastNotifiedAuth === this.#users.auth &&
-      this.#lastNotifiedRootOnlyReads === this.#areReadsRootOnly
+      this.#lastNotifiedAuth === this.#authSource.auth &&
+      this.#wereReadsRootOnly === this.#areReadsRootOnly
     )
       return;
-    this.#lastNotifiedRootOnlyReads = this.#areReadsRootOnly;
-    this.#lastNotifiedAuth = this.#users.auth;
-    for (const listener of this.#listeners) listener();
+    this.#wereReadsRootOnly = this.#areReadsRootOnly;
+    this.#lastNotifiedAuth = this.#authSource.auth;
+    for (const listener of this.#permissionListeners) listener();
   }
 
   /** Returns the user name to record. With authentication enabled, a cluster process is recorded as root. */
   #recordedUserName(identity: CallerIdentity): ByteString {
     if (identity.kind === "user") return identity.name;
-    return identity.kind === "server" && this.isEnabled ? "root" : ANONYMOUS_USER_NAME;
+    return identity.kind === "server" && this.isAuthEnabled ? "root" : ANONYMOUS_USER_NAME;
   }
 
   #updateCatchingUp(): void {
@@ -253,7 +255,7 @@ export class Authorizer {
     { identity, passwordRevision }: AuthorizedCaller,
     needs: RequiredPermissions,
   ): "permitted" | "denied" | "stale" {
-    const { auth } = this.#users;
+    const { auth } = this.#authSource;
     if (!auth.isEnabled || identity.kind === "server") return "permitted";
     if (passwordRevision !== this.#passwordRevisionOf(identity)) return "denied";
     const user = identity.kind === "user" ? identity.name : ANONYMOUS_USER_NAME;
@@ -267,7 +269,7 @@ export class Authorizer {
 
   #passwordRevisionOf(identity: CallerIdentity): number | null {
     if (identity.kind !== "user") return null;
-    return this.#users.auth.users.get(identity.name)?.passwordRevision ?? null;
+    return this.#authSource.auth.users.get(identity.name)?.passwordRevision ?? null;
   }
 }
 

@@ -2,12 +2,12 @@
  * Detects whether a standby's copy of the users and roles is stale, meaning that it may be older than the copied keys
  * (rule Y7 in RULES.md). The standby marks its users as stale in its notes before it copies newer keys.
  */
-import type { Standby } from "../engine/kv/standby/standby-step.ts";
+import type { StandbyState } from "../engine/kv/standby/standby-step.ts";
 import { raftCodecOf } from "../net/wire/definition.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
 /** Caches whether the users are stale in each standby state, so that the standby's notes are not decoded on every read. */
-const stalenessCache = new WeakMap<Standby, boolean>();
+const stalenessCache = new WeakMap<StandbyState, boolean>();
 
 /** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */
 export function decodeStandbyNotes(notes: string): StandbyNotes {
@@ -18,7 +18,7 @@ export function hasStaleUsers(notes: StandbyNotes | null): boolean {
   return notes !== null && (notes.awaitsUsers || notes.hasFrozenUsers);
 }
 
-export function standbyServesOnlyRoot(standby: Standby | null): boolean {
+export function standbyServesOnlyRoot(standby: StandbyState | null): boolean {
   if (standby === null || standby.isOpen) return false;
   return stalenessCache.getOrInsertComputed(standby, ({ notes }) => hasStaleUsers(decodeStandbyNotes(notes)));
 }

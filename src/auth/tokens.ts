@@ -8,7 +8,7 @@ import { createHmac, hash, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
-import { NO_TOKEN_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
+import { PLACEHOLDER_TOKEN_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
 import { DamagedValue } from "../engine/kv/damaged-values.ts";
 import type { StoreReader } from "../engine/kv/store/store-reader.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -21,7 +21,7 @@ const TOKEN_CACHE_SIZE = 1024;
 /** The tolerated clock skew: how far in the future a token's issue time may lie. */
 const MAX_CLOCK_SKEW_MS = 60_000;
 
-interface TokenState {
+interface AuthAndStore {
   readonly auth: AuthState;
   /** The key-value store. Undefined in a frontend. */
   readonly store?: StoreReader | undefined;
@@ -33,7 +33,7 @@ type LoginRevisionAndTime = readonly [revision: number, timeMs: number];
 interface TokenClaims {
   readonly user: ByteString;
   /** The auth revision in the token. A password change after this revision invalidates the token. */
-  readonly revision: number;
+  readonly authRevision: number;
   expiresMs: number;
   /** When the token was issued or renewed. Null in tokens from release 0.3. */
   issuedMs: number | null;
@@ -43,7 +43,7 @@ interface TokenClaims {
    */
   isRejectedForClockSkew?: boolean;
   /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
-  readonly login: LoginRevisionAndTime | null;
+  readonly loginRevisionAndTime: LoginRevisionAndTime | null;
   /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the next revision. */
   isLoginTimeChecked?: boolean;
 }
@@ -55,7 +55,7 @@ export interface TokenOptions {
 }
 
 export class Tokens {
-  readonly #authAndStore: TokenState;
+  readonly #authAndStore: AuthAndStore;
   readonly #nowMs: () => number;
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
@@ -66,7 +66,7 @@ export class Tokens {
   #cachedSigningKey: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
-  constructor(machine: TokenState, nowMs: () => number, lifetimeMs: number, options: TokenOptions = {}) {
+  constructor(machine: AuthAndStore, nowMs: () => number, lifetimeMs: number, options: TokenOptions = {}) {
     this.#options = options;
     this.#authAndStore = machine;
     this.#nowMs = nowMs;
@@ -84,7 +84,11 @@ export class Tokens {
     const { jwt } = this.#options;
     const login: LoginRevisionAndTime = [this.#authAndStore.store?.revision ?? 0, issuedMs];
     if (jwt !== undefined)
-      return signedJwt(jwt, { user, revision: passwordRevision, expiresMs, issuedMs, login }, key);
+      return signedJwt(
+        jwt,
+        { user, authRevision: passwordRevision, expiresMs, issuedMs, loginRevisionAndTime: login },
+        key,
+      );
     const claim = encodeMessage([
       [1, user],
       [2, passwordRevision],
@@ -98,7 +102,7 @@ export class Tokens {
   /** Returns the user to whom the token was issued. Throws GrpcError if the token is invalid or has expired. */
   userForToken(token: string): ByteString {
     const { tokenKey, users } = this.#authAndStore.auth;
-    const hasNoKey = tokenKey === NO_TOKEN_KEY && this.#options.jwt === undefined;
+    const hasNoKey = tokenKey === PLACEHOLDER_TOKEN_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
     if (tokenKey !== this.#cachedSigningKey) {
       this.#verifiedTokens.clear();
@@ -117,8 +121,8 @@ export class Tokens {
     // External JWT issuers use the current auth revision, which can be later than the password's revision.
     const isCurrent =
       this.#options.jwt === undefined
-        ? claim.revision === passwordRevision
-        : claim.revision >= passwordRevision;
+        ? claim.authRevision === passwordRevision
+        : claim.authRevision >= passwordRevision;
     if (!isCurrent) throw etcdError("invalid auth token");
     if (this.#options.isRenewedByUse === true) {
       claim.issuedMs = nowMs;
@@ -153,9 +157,9 @@ export class Tokens {
  * Returns whether the clock was set back after the token was issued, which would extend the token's lifetime. The
  * evidence is the stored timestamps of later revisions, so it survives a restart.
  */
-function wasClockSetBack(claim: TokenClaims, { store }: TokenState): boolean {
-  if (claim.login === null || store === undefined) return false;
-  const [revision, timeMs] = claim.login;
+function wasClockSetBack(claim: TokenClaims, { store }: AuthAndStore): boolean {
+  if (claim.loginRevisionAndTime === null || store === undefined) return false;
+  const [revision, timeMs] = claim.loginRevisionAndTime;
   if ((store.stamps.lastBackwardJump?.[0] ?? 0) > revision) return true;
   if (claim.isLoginTimeChecked === true || store.revision <= revision) return false;
   claim.isLoginTimeChecked = true;
@@ -184,7 +188,7 @@ function verifyNativeToken(token: string, key: string): TokenClaims | null {
 
 function signedJwt(
   { sign }: JwtKeys,
-  { user, revision, expiresMs, issuedMs, login }: TokenClaims,
+  { user, authRevision, expiresMs, issuedMs, loginRevisionAndTime }: TokenClaims,
   key: string,
 ): string {
   if (sign === null)
@@ -195,7 +199,14 @@ function signedJwt(
     throw new GrpcError(STATUS.invalidArgument, "a JWT can only name a user whose name is UTF-8");
   }
   const exp = Math.floor(expiresMs / 1000);
-  return sign({ username, revision, exp, issuedMs, after: login?.[0], cluster: clusterClaimOf(key) });
+  return sign({
+    username,
+    revision: authRevision,
+    exp,
+    issuedMs,
+    after: loginRevisionAndTime?.[0],
+    cluster: clusterClaimOf(key),
+  });
 }
 
 function verifyJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null {
@@ -215,7 +226,13 @@ function verifyJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null
   const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
   const issuedMs = typeof ownMs === "number" ? ownMs : cluster === undefined ? foreignMs : null;
   const login = cluster === undefined ? null : parseLoginClaim(after, issuedMs);
-  return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp, issuedMs, login };
+  return {
+    user: Buffer.from(username).toString("latin1"),
+    authRevision: revision,
+    expiresMs: 1000 * exp,
+    issuedMs,
+    loginRevisionAndTime: login,
+  };
 }
 
 /**
@@ -236,12 +253,18 @@ function decodeTokenClaims(bytes: Buffer): TokenClaims {
   let issuedMs: number | null = null;
   let after: number | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) user = cursor.byteString();
-    else if (tag === integerTag(2)) revision = cursor.integer();
-    else if (tag === integerTag(3)) expiresMs = cursor.integer();
-    else if (tag === integerTag(4)) issuedMs = cursor.integer();
-    else if (tag === integerTag(5)) after = cursor.integer();
+    if (tag === bytesTag(1)) user = cursor.readByteString();
+    else if (tag === integerTag(2)) revision = cursor.readInteger();
+    else if (tag === integerTag(3)) expiresMs = cursor.readInteger();
+    else if (tag === integerTag(4)) issuedMs = cursor.readInteger();
+    else if (tag === integerTag(5)) after = cursor.readInteger();
     else cursor.skip(tag & 7);
   }
-  return { user, revision, expiresMs, issuedMs, login: parseLoginClaim(after, issuedMs) };
+  return {
+    user,
+    authRevision: revision,
+    expiresMs,
+    issuedMs,
+    loginRevisionAndTime: parseLoginClaim(after, issuedMs),
+  };
 }

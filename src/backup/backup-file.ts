@@ -9,7 +9,7 @@ import { createHash } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import { loadSegments } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { BoltReader, isBoltFile } from "../etcd-files/bbolt/reader.ts";
-import { checkSnapshotHash, importDatabase, type ImportProgress } from "../etcd-files/import.ts";
+import { checkSnapshotHash, importDatabase, type ImportProgressCallback } from "../etcd-files/import.ts";
 import { mergeRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
@@ -29,7 +29,7 @@ import {
   type FilePart,
 } from "../engine/storage/values/segment-reading.ts";
 
-const BLOCK_BYTES = 512;
+const TRAILER_ALIGNMENT_BYTES = 512;
 const NOT_A_SNAPSHOT_MESSAGE = "this is not a snapshot of RaftKV or etcd, or it is damaged";
 
 /** An open backup. Its values stay in the file and are read on demand. */
@@ -42,7 +42,7 @@ export interface Backup extends SnapshotContent, AsyncDisposable {
 export async function readBackupFile(
   fs: FileSystem,
   path: string,
-  progress: ImportProgress = () => {},
+  progress: ImportProgressCallback = () => {},
 ): Promise<Backup> {
   const ofEtcd = await readEtcdSnapshot(fs, path, progress);
   if (ofEtcd !== null) return ofEtcd;
@@ -68,7 +68,7 @@ export function readBackupCheckpoint(fs: FileSystem, path: string): Promise<Snap
 async function readEtcdSnapshot(
   fs: FileSystem,
   path: string,
-  progress: ImportProgress,
+  progress: ImportProgressCallback,
 ): Promise<Backup | null> {
   const file = await fs.openRead(path);
   if (file === null) return null;
@@ -103,11 +103,11 @@ async function* checkpointChunks(
 }
 
 function loadSegmentsFrom(whole: FilePart, content: SnapshotContent): Promise<void> {
-  let start = content.file.size;
+  let start = content.fileSizeAndChecksum.size;
   return loadSegments(content, {
-    closesKeysFiles: false,
-    keys: async () => ({ ...whole, start }),
-    async values(info) {
+    closesKeysFilesAfterLoad: false,
+    openKeysFile: async () => ({ ...whole, start }),
+    async openValuesFile(info) {
       const values = { ...whole, start: start + info.keys.size };
       await verifyPart(values, info.values);
       start = values.start + info.values.size;
@@ -121,9 +121,9 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
   for (let at = 0; at < snapshotBytes; at += SEGMENT_CHUNK_BYTES) {
     hash.update(await file.read(at, Math.min(SEGMENT_CHUNK_BYTES, snapshotBytes - at)));
   }
-  const padding = Buffer.alloc(BLOCK_BYTES - (snapshotBytes % BLOCK_BYTES));
+  const padding = Buffer.alloc(TRAILER_ALIGNMENT_BYTES - (snapshotBytes % TRAILER_ALIGNMENT_BYTES));
   const expected = Buffer.concat([padding, hash.update(padding).digest()]);
-  if (!expected.equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
+  if (!expected.equals(await file.read(snapshotBytes, 2 * TRAILER_ALIGNMENT_BYTES))) {
     throw corruptFileError(path, snapshotBytes, NOT_A_SNAPSHOT_MESSAGE);
   }
 }
@@ -136,7 +136,7 @@ export async function readBackupAndBumpRevision(
   fs: FileSystem,
   path: string,
   bump: number,
-  progress?: ImportProgress,
+  progress?: ImportProgressCallback,
 ): Promise<Backup> {
   const backup = await readBackupFile(fs, path, progress);
   const { isStandby, standby } = backup.state.clusterInfo;

@@ -7,9 +7,9 @@ import { randomUUID } from "node:crypto";
 import { open, rm, type FileHandle } from "node:fs/promises";
 import { deserialize, serialize } from "node:v8";
 import { assert } from "../base/assert.ts";
-import { countGarbage } from "./garbage.ts";
+import { collectGarbageIfDue } from "./garbage.ts";
 
-const LENGTH_BYTES = 4;
+const LENGTH_PREFIX_BYTES = 4;
 
 export class BatchFile<Item> implements AsyncDisposable {
   readonly #file: FileHandle;
@@ -35,20 +35,20 @@ export class BatchFile<Item> implements AsyncDisposable {
   async append(items: readonly Item[]): Promise<void> {
     if (items.length === 0) return;
     const batch = serialize(items);
-    const bytes = Buffer.concat([Buffer.alloc(LENGTH_BYTES), batch]);
+    const bytes = Buffer.concat([Buffer.alloc(LENGTH_PREFIX_BYTES), batch]);
     bytes.writeUInt32LE(batch.length);
     await this.#file.appendFile(bytes);
     this.#size += bytes.length;
-    countGarbage(bytes.length);
+    collectGarbageIfDue(bytes.length);
   }
 
   /** Yields the batches between two offsets, as they were appended. */
   async *batches(start: number = 0, end: number = this.#size): AsyncGenerator<readonly Item[]> {
     for (let at = start; at < end;) {
-      const length = (await this.#read(at, LENGTH_BYTES)).readUInt32LE();
-      yield deserialize(await this.#read(at + LENGTH_BYTES, length)) as readonly Item[];
-      countGarbage(length);
-      at += LENGTH_BYTES + length;
+      const length = (await this.#read(at, LENGTH_PREFIX_BYTES)).readUInt32LE();
+      yield deserialize(await this.#read(at + LENGTH_PREFIX_BYTES, length)) as readonly Item[];
+      collectGarbageIfDue(length);
+      at += LENGTH_PREFIX_BYTES + length;
     }
   }
 

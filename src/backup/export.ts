@@ -13,7 +13,7 @@ import type { HistorySource } from "./undo/history-source.ts";
  * Yields the keys and values of a snapshot as JSON lines, in key order. The snapshot is not sorted by key, so it is
  * first written to a temporary file in `directory`. Rejects with the same errors as `readBackupFile`.
  */
-export async function* exportLines(
+export async function* exportSnapshotAsJsonLines(
   chunks: AsyncIterable<Uint8Array>,
   directory: string,
   onKey: () => void = () => {},
@@ -26,7 +26,7 @@ export async function* exportLines(
   );
   for await (const page of keys.pages(range)) {
     for (const key of page) {
-      yield formatKeyAsJsonLine(keys.content.state.store, key);
+      yield formatKeyAsJsonLine(keys.snapshotMetadata.state.store, key);
       onKey();
     }
   }
@@ -58,7 +58,7 @@ function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: L
  * The TTL to export for a key of a past revision if its lease has ended, so that the real TTL is unknown. Without a
  * TTL, an import would make the key permanent.
  */
-const ENDED_LEASE_TTL = 1;
+const ENDED_LEASE_TTL_SECONDS = 1;
 
 /** Yields the keys and values of an earlier revision as JSON lines. Rejects with RaftKvError. */
 export async function* exportRevisionAsJsonLines(
@@ -72,7 +72,8 @@ export async function* exportRevisionAsJsonLines(
     const ttls = new Map<bigint, number | null>([[NO_LEASE, null]]);
     for (const { key, value, lease } of page) {
       if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
-      if (!ttls.has(lease)) ttls.set(lease, (await past.leaseTtl(lease, revision)) ?? ENDED_LEASE_TTL);
+      if (!ttls.has(lease))
+        ttls.set(lease, (await past.grantedTtlSeconds(lease, revision)) ?? ENDED_LEASE_TTL_SECONDS);
       yield formatLine({ key, value, ttl: ttls.get(lease) ?? null });
       onKey();
     }

@@ -16,7 +16,7 @@ const GC_THRESHOLD_RSS_FRACTION = 1 / 32;
 let bytesUntilCollection = MIN_BYTES_BETWEEN_GCS;
 
 /** Counts bytes that a command has read or written and does not keep, and collects the garbage when enough have passed. */
-export function countGarbage(bytes: number): void {
+export function collectGarbageIfDue(bytes: number): void {
   bytesUntilCollection -= bytes;
   if (bytesUntilCollection > 0) return;
   Bun.gc(true);

@@ -14,8 +14,8 @@ import { decodeImportRecord, type ImportLine } from "./records.ts";
 
 /** How many bytes are peeked to detect the format: enough for the first field of an object. */
 const FORMAT_DETECTION_BYTES = 128;
-const ETCD_RESPONSE = /^\s*\{\s*"(?:header|kvs|count|more)"/;
-const ARRAY_OR_INDENTED = /^\s*(?:\[|\{\s*\n)/;
+const ETCD_RESPONSE_START_PATTERN = /^\s*\{\s*"(?:header|kvs|count|more)"/;
+const JSON_DOCUMENT_START_PATTERN = /^\s*(?:\[|\{\s*\n)/;
 const BYTE_ORDER_MARK = Buffer.from("\uFEFF");
 
 const DROPPED_FIELD_WARNINGS = {
@@ -32,7 +32,9 @@ export async function* readImportFile(
   warn: (warning: string) => void,
 ): AsyncGenerator<readonly ImportLine[]> {
   const { head, chunks } = await peekStreamStart(transcodeToUtf8(file));
-  const isLines = ![ETCD_RESPONSE, ARRAY_OR_INDENTED].some((form) => form.test(head.toString()));
+  const isLines = ![ETCD_RESPONSE_START_PATTERN, JSON_DOCUMENT_START_PATTERN].some((form) =>
+    form.test(head.toString()),
+  );
   const counts = { lease: 0, flags: 0 };
   for await (const lines of isLines
     ? readJsonLines(chunks)
@@ -54,7 +56,7 @@ async function* readTopLevelValues(
     head = await cursor.peek(FORMAT_DETECTION_BYTES)
   ) {
     if (head.startsWith("[")) yield* readArray(cursor, "");
-    else if (ETCD_RESPONSE.test(head)) yield* readEtcdResponse(cursor, warn);
+    else if (ETCD_RESPONSE_START_PATTERN.test(head)) yield* readEtcdResponse(cursor, warn);
     else yield [await readRecord(cursor)];
   }
 }
@@ -66,7 +68,7 @@ async function* readEtcdResponse(
   let [found, counted, hasValues] = [0, 0, false];
   await cursor.expect("{");
   do {
-    const { value: name } = await cursor.value();
+    const { value: name } = await cursor.readValue();
     await cursor.expect(":");
     if (name === "kvs") {
       for await (const lines of readArray(cursor, name)) {
@@ -74,8 +76,8 @@ async function* readEtcdResponse(
         hasValues ||= lines.some(({ value }) => value !== "");
         yield lines;
       }
-    } else if (name === "count") counted = Number((await cursor.value(name)).value);
-    else await cursor.value();
+    } else if (name === "count") counted = Number((await cursor.readValue(name)).value);
+    else await cursor.readValue();
   } while ((await cursor.expect(",", "}")) === ",");
   if (found > 0 && !hasValues) warn("all values are empty, as in the output of --keys-only");
   if (counted > found) warn(`the file has only ${found} of the ${counted} keys that etcd has counted`);
@@ -84,13 +86,13 @@ async function* readEtcdResponse(
 async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<readonly ImportLine[]> {
   let count = 0;
   await cursor.expect("[");
-  if (await cursor.accept("]")) return;
+  if (await cursor.consumeIfNext("]")) return;
   do yield [await readRecord(cursor, `${name}[${count++}]`)];
   while ((await cursor.expect(",", "]")) === ",");
 }
 
 async function readRecord(cursor: JsonCursor, path?: string): Promise<ImportLine> {
-  const { value, place } = await cursor.value(path);
+  const { value, place } = await cursor.readValue(path);
   return { ...place, ...decodeImportRecord(value, place) };
 }
 

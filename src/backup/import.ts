@@ -4,7 +4,7 @@ import type { EtcdClient } from "../cli-client/etcd-client.ts";
 import type { FrontendClient } from "../cli-client/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
 import { MAX_CACHED_RESPONSE_BYTES } from "../engine/kv/log-rules.ts";
-import { countGarbage } from "./garbage.ts";
+import { collectGarbageIfDue } from "./garbage.ts";
 import { LineError, type ImportLine } from "./records.ts";
 
 interface Clients {
@@ -17,7 +17,7 @@ interface LineBatch {
   /** Whether all lines are text without a lease. They can then use PutMany, which is faster than a transaction. */
   readonly canUsePutMany: boolean;
   /** The TTL of the one new lease that all keys of the batch share; null for no lease. */
-  readonly ttl: number | null;
+  readonly leaseTtlSeconds: number | null;
   readonly keys: Set<string>;
   readonly lines: ImportLine[];
   bytes: number;
@@ -30,10 +30,10 @@ const MAX_PUT_MANY_LINES = 1024;
 /** Keeps a transaction's response (up to 15 bytes per put) small enough to be cached for a retry after a leader change. */
 const MAX_TRANSACTION_LINES = MAX_CACHED_RESPONSE_BYTES / 16;
 
-const MAX_IN_FLIGHT = 4;
+const MAX_BATCHES_IN_FLIGHT = 4;
 
 /** The pause before an overloaded cluster is asked again. */
-const OVERLOADED_PAUSE_MS = 100;
+const OVERLOAD_RETRY_DELAY_MS = 100;
 
 /**
  * Writes `records` to the cluster, and reports the number of lines written so far to `onImported`.
@@ -74,10 +74,11 @@ export async function importLines(
       errors.push(error);
     }
     inFlight.delete(batch);
-    countGarbage(batch.bytes);
+    collectGarbageIfDue(batch.bytes);
   };
   const mustWait = ({ keys }: LineBatch): boolean =>
-    inFlight.size === MAX_IN_FLIGHT || [...inFlight.keys()].some((other) => !other.keys.isDisjointFrom(keys));
+    inFlight.size === MAX_BATCHES_IN_FLIGHT ||
+    [...inFlight.keys()].some((other) => !other.keys.isDisjointFrom(keys));
   try {
     for await (const batch of groupIntoBatches(records)) {
       while (mustWait(batch)) await Promise.race(inFlight.values());
@@ -103,7 +104,7 @@ async function* groupIntoBatches(records: AsyncIterable<readonly ImportLine[]>):
           yield batch;
           batch = null;
         }
-        batch ??= { canUsePutMany: isPlain, ttl: line.ttl, keys: new Set(), lines: [], bytes: 0 };
+        batch ??= { canUsePutMany: isPlain, leaseTtlSeconds: line.ttl, keys: new Set(), lines: [], bytes: 0 };
         batch.keys.add(line.key);
         batch.lines.push(line);
         batch.bytes += bytes;
@@ -118,7 +119,9 @@ async function* groupIntoBatches(records: AsyncIterable<readonly ImportLine[]>):
 
 function fitsInBatch(batch: LineBatch, { ttl }: ImportLine, bytes: number): boolean {
   const maxLines = batch.canUsePutMany ? MAX_PUT_MANY_LINES : MAX_TRANSACTION_LINES;
-  return batch.ttl === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < maxLines;
+  return (
+    batch.leaseTtlSeconds === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < maxLines
+  );
 }
 
 /** Repeats `call` while the cluster is overloaded, for up to `timeoutMs`. */
@@ -131,7 +134,7 @@ async function retryWhileOverloaded(call: () => Promise<void>, timeoutMs: number
       const isOverloaded = error instanceof RaftKvError && error.code === "overloaded";
       if (!isOverloaded || performance.now() > deadlineMs) throw error;
     }
-    await Bun.sleep(OVERLOADED_PAUSE_MS);
+    await Bun.sleep(OVERLOAD_RETRY_DELAY_MS);
   }
 }
 

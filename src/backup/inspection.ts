@@ -4,7 +4,7 @@
  */
 import { basename, dirname, resolve } from "node:path";
 import { unreachable } from "../base/assert.ts";
-import { nullIfExpected, RaftKvError } from "../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
@@ -13,7 +13,7 @@ import type { StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../engine/kv/store/value-segment.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
-import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import { readBackupFile } from "./backup-file.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { convertEntry } from "../engine/storage/legacy/format1-entry.ts";
@@ -23,8 +23,8 @@ import { readFormat1Server } from "../engine/storage/legacy/format1-server.ts";
 import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
 import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
 import { NewerFormatError } from "../engine/storage/refusal.ts";
-import { serverFiles, valueFileName } from "../engine/storage/server-files.ts";
-import { readServer } from "../engine/storage/recovery/server-recovery.ts";
+import { serverPaths, segmentFileName } from "../engine/storage/server-files.ts";
+import { readServerContent } from "../engine/storage/recovery/server-recovery.ts";
 import { readStoppedServer } from "../engine/storage/recovery/stopped-server.ts";
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
@@ -66,7 +66,7 @@ export type FileContent =
   /** `keys` is null if a segment of a checkpoint is damaged. */
   | {
       readonly kind: "snapshot";
-      readonly position: SnapshotPosition;
+      readonly position: LogPosition;
       readonly keys: number | null;
       /** `format` and `revision` are set only for a backup file. */
       readonly format?: "etcd" | "RaftKV";
@@ -114,13 +114,13 @@ export interface ServerInspection {
   readonly files: readonly FileInspection[];
   readonly start: StartOutcome;
   /** The last entry that --force-new-cluster would keep; null if it would refuse the files, or the server runs. */
-  readonly lastEntry: SnapshotPosition | null;
+  readonly lastEntry: LogPosition | null;
 }
 
 export const REDACTED_TEXT = "(hidden)";
 
 /** The maximum number of inspections of a running server. A file can look damaged merely because it changed during the read. */
-const MAX_ATTEMPTS = 3;
+const MAX_INSPECTION_ATTEMPTS = 3;
 
 /** Checks every file of one server. */
 export async function inspectServer(
@@ -130,16 +130,18 @@ export async function inspectServer(
   isRunning: boolean,
 ): Promise<ServerInspection> {
   const readState = async (): Promise<Buffer> =>
-    Buffer.from((await fs.readFile(serverFiles(stateDir, serverId).stateFile).catch(nullIfExpected)) ?? []);
+    Buffer.from(
+      (await fs.readFile(serverPaths(stateDir, serverId).stateFile).catch(nullIfRaftKvError)) ?? [],
+    );
   for (let attempt = 1; ; attempt++) {
     const before = await readState();
     const files = await inspectFiles(fs, stateDir, serverId);
     const start: StartOutcome = isRunning ? { kind: "running" } : await predictStart(fs, stateDir, serverId);
     const lastEntry = isRunning
       ? null
-      : await readLastLogPosition(fs, stateDir, serverId).catch(nullIfExpected);
+      : await readLastLogPosition(fs, stateDir, serverId).catch(nullIfRaftKvError);
     const inspection = { serverId, files, start, lastEntry };
-    if (attempt === MAX_ATTEMPTS || isUndamagedAndStartable(inspection)) return inspection;
+    if (attempt === MAX_INSPECTION_ATTEMPTS || isUndamagedAndStartable(inspection)) return inspection;
     // Retry only if the server is running. `isRunning` misses members that run in containers or with etcd's flags, so a
     // change of the state file counts as evidence too.
     if (!isRunning && before.equals(await readState())) return inspection;
@@ -160,7 +162,7 @@ export async function inspectSnapshot(fs: FileSystem, path: string): Promise<Fil
     return {
       kind: "snapshot",
       position: info.position,
-      keys: state.store.size,
+      keys: state.store.keyCount,
       format: backup.hasEtcdFormat ? "etcd" : "RaftKV",
       revision: state.store.revision,
       ...(users.length > 0 && { usersWithoutBcrypt: users }),
@@ -203,7 +205,7 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
     const { items, users } = command.step;
     return {
       ...command,
-      step: { ...command.step, items: inspectItems(items), users: users && REDACTED_TEXT },
+      step: { ...command.step, items: inspectStandbyStepItems(items), users: users && REDACTED_TEXT },
     };
   }
   if (command.kind !== "auth") return command;
@@ -217,7 +219,7 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
  * Decodes the changes in a standby's replication command. A malformed change is not log damage, because the log
  * also keeps commands that the state machine has refused.
  */
-function inspectItems(items: Buffer): readonly object[] {
+function inspectStandbyStepItems(items: Buffer): readonly object[] {
   try {
     return Array.from(decodeStepItems(items), (item) => {
       if ("id" in item) return item;
@@ -236,7 +238,7 @@ async function inspectFiles(
   stateDir: string,
   serverId: MemberId,
 ): Promise<readonly FileInspection[]> {
-  const { stateFile, directory } = serverFiles(stateDir, serverId);
+  const { stateFile, directory } = serverPaths(stateDir, serverId);
   if (!fs.exists(stateFile)) return [];
   const first = await inspectFile(stateFile, async () => {
     const bytes = await readRequiredFile(fs, stateFile);
@@ -298,7 +300,7 @@ async function readCheckpointInfo(
 ): Promise<Checkpoint | null> {
   if (snapshot === null || numbers === undefined) return null;
   const path = `${directory}/${snapshot}`;
-  const content = await readSnapshotFile(fs, path).catch(nullIfExpected);
+  const content = await readSnapshotFile(fs, path).catch(nullIfRaftKvError);
   const infos = content?.segmentList?.segments ?? [];
   return {
     path,
@@ -318,11 +320,11 @@ export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promi
       try {
         // Verify each value's own checksum. The file's checksum misses a value that was already damaged when it was
         // copied into the file.
-        content.state.store.segments.readAll();
+        content.state.store.segments.verifyAllValues();
       } finally {
         await closeSegments(opened);
       }
-      return { kind: "snapshot", position, keys: content.state.store.size };
+      return { kind: "snapshot", position, keys: content.state.store.keyCount };
     } catch (error) {
       // If a segment file is damaged, report that file and not the checkpoint.
       if ((await inspectSegments(fs, checkpoint)).every(({ damage }) => damage === null)) throw error;
@@ -340,11 +342,11 @@ export async function inspectSegments(
   const files: FileInspection[] = [];
   for (const [number, info] of segments) {
     for (const kind of SEGMENT_PARTS) {
-      const partPath = `${directory}/${valueFileName(number, kind)}`;
+      const partPath = `${directory}/${segmentFileName(number, kind)}`;
       const file = await inspectFile(partPath, async () => {
         const part = await openFilePart(fs, partPath, info[kind].size);
         await verifyPart(part, info[kind]).finally(() => part.file.close());
-        return { kind, records: info.records, checkedBytes: info[kind].size };
+        return { kind, records: info.recordCount, checkedBytes: info[kind].size };
       });
       const isCollected =
         !fs.exists(partPath) &&
@@ -358,8 +360,8 @@ export async function inspectSegments(
 function inspectFormat1LogFile(path: string, bytes: Buffer): FileContent {
   // Show an unfinished file as empty. `predictStart` decides whether a crash explains it.
   if (hasIncompleteHeader(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
-  const { header, last } = scanFormat1LogFile(path, bytes, () => {});
-  return { kind: "log", firstIndex: header.firstIndex, lastIndex: last.index };
+  const { header, lastPosition } = scanFormat1LogFile(path, bytes, () => {});
+  return { kind: "log", firstIndex: header.firstIndex, lastIndex: lastPosition.index };
 }
 
 async function inspectFile(path: string, read: () => Promise<FileContent>): Promise<FileInspection> {
@@ -374,20 +376,20 @@ async function readLastLogPosition(
   fs: FileSystem,
   stateDir: string,
   serverId: MemberId,
-): Promise<SnapshotPosition> {
-  const { last, segments } = await readStoppedServer(fs, stateDir, serverId, true);
+): Promise<LogPosition> {
+  const { lastPosition, segments } = await readStoppedServer(fs, stateDir, serverId, true);
   await closeSegments(segments);
-  return last;
+  return lastPosition;
 }
 
 async function predictStart(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<StartOutcome> {
   try {
-    const files = serverFiles(stateDir, serverId);
+    const files = serverPaths(stateDir, serverId);
     const old = await readFormat1Server(fs, files, serverId);
-    if (old !== null) return { kind: "starts", repairs: old.repairs };
-    const { repairs, segments } = await readServer(fs, files, serverId);
+    if (old !== null) return { kind: "starts", repairs: old.repairMessages };
+    const { repairMessages, segments } = await readServerContent(fs, files, serverId);
     await closeSegments(segments);
-    return { kind: "starts", repairs };
+    return { kind: "starts", repairs: repairMessages };
   } catch (error) {
     return { kind: "refuses", why: toFileFault(error) };
   }

@@ -8,7 +8,7 @@ export class JsonCursor {
   readonly #chunks: AsyncIterator<Uint8Array>;
   #bytes: Buffer = Buffer.alloc(0);
   #offset = 0;
-  #line = 1;
+  #lineNumber = 1;
   /** The nesting depth within the value that is being read. */
   #depth = 0;
   #isInString = false;
@@ -22,14 +22,14 @@ export class JsonCursor {
   async peek(count: number = 1): Promise<string> {
     do {
       for (; /[ \t\r\n]/.test(String.fromCharCode(this.#bytes[this.#offset] ?? 0)); this.#offset += 1) {
-        if (this.#bytes[this.#offset] === NEWLINE) this.#line += 1;
+        if (this.#bytes[this.#offset] === NEWLINE) this.#lineNumber += 1;
       }
     } while (this.#bytes.length - this.#offset < count && (await this.#readChunk()));
     return this.#bytes.toString("latin1", this.#offset, this.#offset + count);
   }
 
   /** Consumes the next character if it is `character`. */
-  async accept(character: string): Promise<boolean> {
+  async consumeIfNext(character: string): Promise<boolean> {
     if ((await this.peek()) !== character) return false;
     this.#offset += 1;
     return true;
@@ -37,16 +37,16 @@ export class JsonCursor {
 
   /** Consumes and returns one of the `characters`. Rejects with LineError if another one follows. */
   async expect(...characters: readonly string[]): Promise<string> {
-    for (const character of characters) if (await this.accept(character)) return character;
+    for (const character of characters) if (await this.consumeIfNext(character)) return character;
     const expected = characters.map((character) => `"${character}"`).join(" or ");
     const what = (await this.peek()) === "" ? "the file ends too early" : "it is not JSON";
-    throw new LineError({ number: this.#line }, `${what}: expected ${expected}`);
+    throw new LineError({ number: this.#lineNumber }, `${what}: expected ${expected}`);
   }
 
   /** Consumes and parses the next value. Returns the value and its location in the file. Rejects with LineError. */
-  async value(path?: string): Promise<{ readonly value: unknown; readonly place: RecordLocation }> {
+  async readValue(path?: string): Promise<{ readonly value: unknown; readonly place: RecordLocation }> {
     await this.peek();
-    const place = { number: this.#line, ...(path === undefined ? {} : { path }) };
+    const place = { number: this.#lineNumber, ...(path === undefined ? {} : { path }) };
     const parts: Buffer[] = [];
     for (let length = 0; ;) {
       const start = this.#offset;
@@ -70,7 +70,7 @@ export class JsonCursor {
       const isTopLevel = this.#depth === 0 && !this.#isInString;
       if (isTopLevel && (closes || byte === COMMA || byte === SPACE || byte === NEWLINE)) return true;
       this.#offset += 1;
-      if (byte === NEWLINE) this.#line += 1;
+      if (byte === NEWLINE) this.#lineNumber += 1;
       if (this.#isEscaped) this.#isEscaped = false;
       else if (byte === QUOTE) this.#isInString = !this.#isInString;
       else if (this.#isInString) this.#isEscaped = byte === BACKSLASH;

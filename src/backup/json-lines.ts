@@ -13,13 +13,13 @@ import {
   MAX_RECORD_BYTES,
   parseRecordJson,
   type ImportLine,
-  type LineContent,
+  type KeyValueRecord,
 } from "./records.ts";
 
 const NEWLINE = 0x0a;
 
 /** Formats a record as one line of JSON, including the newline. */
-export function formatLine({ key, value, ttl }: LineContent): string {
+export function formatLine({ key, value, ttl }: KeyValueRecord): string {
   const line = { key: bytesToJson(key), value: bytesToJson(value), ttl: ttl ?? undefined };
   return `${JSON.stringify(line)}\n`;
 }

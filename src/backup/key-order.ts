@@ -70,8 +70,8 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
   let page: Item[] = [];
   let bytes = 0;
   for (;;) {
-    if (earlier.needsPage) await earlier.load();
-    if (later.needsPage) await later.load();
+    if (earlier.needsPage) await earlier.loadPageIfNeeded();
+    if (later.needsPage) await later.loadPageIfNeeded();
     const next = peekLowerKey(later, earlier);
     if (next === undefined) break;
     earlier.takeIfKey(next.key);
@@ -113,7 +113,7 @@ export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
     return this.#page[this.#indexInPage];
   }
 
-  async load(): Promise<void> {
+  async loadPageIfNeeded(): Promise<void> {
     while (this.needsPage) {
       const next = await this.#pages.next();
       if (next.done === true) this.#hasEnded = true;

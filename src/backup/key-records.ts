@@ -1,15 +1,15 @@
 /** Reads the keys file of a segment (engine/kv/store/value-segment.ts) without building an index. */
 import type { ByteString } from "../base/byte-string.ts";
 import {
-  readRecordHead,
-  RECORD_HEAD_BYTES,
+  readRecordHeader,
+  RECORD_HEADER_BYTES,
   type KeyRecordHeader,
   type SegmentInfo,
 } from "../engine/kv/store/value-segment.ts";
 import { corruptFileError } from "../engine/storage/refusal.ts";
 
 export interface StreamedKeyRecord {
-  readonly head: KeyRecordHeader;
+  readonly header: KeyRecordHeader;
   readonly key: ByteString;
 }
 
@@ -27,15 +27,15 @@ export async function* keyRecords(
     const bytes = Buffer.concat([rest, chunk]);
     const records: StreamedKeyRecord[] = [];
     let at = 0;
-    while (at + RECORD_HEAD_BYTES <= bytes.length) {
-      const head = readRecordHead(bytes, at);
+    while (at + RECORD_HEADER_BYTES <= bytes.length) {
+      const head = readRecordHeader(bytes, at);
       if (Math.max(head.keyLength, head.valueLength) > maxFieldBytes) {
         yield records;
         throw corruptFileError(path, null, "a record is damaged");
       }
-      const end = at + RECORD_HEAD_BYTES + head.keyLength;
+      const end = at + RECORD_HEADER_BYTES + head.keyLength;
       if (end > bytes.length) break;
-      records.push({ head, key: bytes.toString("latin1", at + RECORD_HEAD_BYTES, end) });
+      records.push({ header: head, key: bytes.toString("latin1", at + RECORD_HEADER_BYTES, end) });
       at = end;
     }
     yield records;

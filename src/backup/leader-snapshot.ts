@@ -5,12 +5,12 @@ import { leaderOf } from "../net/wire/leader-of.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../net/wire/snapshot-codec.ts";
 import type { ClusterStatus, MemberStatus } from "../net/wire/wire.ts";
-import { countGarbage } from "./garbage.ts";
+import { collectGarbageIfDue } from "./garbage.ts";
 import { downloadSnapshot } from "./snapshot-download.ts";
 import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
 
 /** The pause before a cluster without a leader is asked again. */
-const POLL_MS = 200;
+const LEADER_POLL_INTERVAL_MS = 200;
 
 /**
  * How long to wait for a leader before taking the snapshot without one. This is longer than an election with etcd's
@@ -51,7 +51,7 @@ export async function takeLeaderSnapshot(
     const leaderId = leaderOf(cluster);
     const leader = cluster.members.find(({ id }) => id === leaderId);
     const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
-    const server = withoutLeader ? chooseServerWithoutLeader(cluster) : leader;
+    const server = withoutLeader ? leaderlessSnapshotSource(cluster) : leader;
     // If the client is connected to a member, download from that member, because the leader's port may be closed to
     // clients.
     const anyServer = cluster.memberId !== undefined;
@@ -59,12 +59,12 @@ export async function takeLeaderSnapshot(
     const snapshot =
       source === undefined
         ? null
-        : await takeSnapshotOf(frontend.dialer, source, { anyServer, withoutLeader }, timeoutMs);
+        : await requestSnapshotFromServer(frontend.dialer, source, { anyServer, withoutLeader }, timeoutMs);
     if (snapshot !== null) return snapshot;
     if (performance.now() > deadlineMs) {
       throw new RaftKvError("unavailable", 'the cluster has no leader: see "raftkv status"');
     }
-    await Bun.sleep(POLL_MS);
+    await Bun.sleep(LEADER_POLL_INTERVAL_MS);
   }
 }
 
@@ -72,7 +72,7 @@ export async function takeLeaderSnapshot(
  * Chooses the server that takes the snapshot when there is no leader. A client of a member uses that member. A client
  * of a frontend uses the member with the highest applied index.
  */
-function chooseServerWithoutLeader({ members, memberId }: ClusterStatus): MemberStatus | undefined {
+function leaderlessSnapshotSource({ members, memberId }: ClusterStatus): MemberStatus | undefined {
   if (memberId !== undefined) return members.find(({ id }) => id === memberId);
   return members
     .filter((member) => appliedIndexOf(member) > 0)
@@ -84,7 +84,7 @@ function appliedIndexOf({ server }: MemberStatus): number {
 }
 
 /** Requests a snapshot from one server. Resolves to null if the server refuses because it is no longer the leader. */
-export async function takeSnapshotOf(
+export async function requestSnapshotFromServer(
   dialer: Dialer,
   { id, address }: Pick<MemberStatus, "id" | "address">,
   request: { readonly anyServer: boolean; readonly withoutLeader: boolean },
@@ -108,7 +108,7 @@ export async function takeSnapshotOf(
           { ...snapshotInfoToWire(info), offset },
           timeoutMs,
         );
-        countGarbage(data.length);
+        collectGarbageIfDue(data.length);
         return data;
       });
     return { serverId: id, isLinearizable: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };

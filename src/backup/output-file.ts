@@ -16,7 +16,7 @@ export async function writeOutputFile(
   chunks: AsyncIterable<Uint8Array | string>,
   beforeReplacing?: (bytes: number) => Promise<void>,
 ): Promise<void> {
-  await requireReplaceable(path);
+  await requireRegularFileOrAbsent(path);
   const draft = await DraftFile.create(fs, `${path}.${randomUUID().slice(0, 8)}.tmp`);
   try {
     for await (const chunk of chunks) await draft.append(chunk);
@@ -35,7 +35,7 @@ export async function writeOutputFile(
  * Rejects if `path` exists and is not a regular file. Renaming the output into place would otherwise replace a device
  * such as /dev/null.
  */
-async function requireReplaceable(path: string): Promise<void> {
+async function requireRegularFileOrAbsent(path: string): Promise<void> {
   const found = await stat(path).catch(() => null);
   if (found === null || found.isFile()) return;
   throw new RaftKvError("failedPrecondition", `${path} is not a regular file: choose another name`);

@@ -19,7 +19,7 @@ import {
 } from "../engine/storage/values/segment-reading.ts";
 import { readBackupCheckpoint, readBackupFile } from "./backup-file.ts";
 import { BatchFile } from "./batch-file.ts";
-import { countGarbage } from "./garbage.ts";
+import { collectGarbageIfDue } from "./garbage.ts";
 import { sortKeepingLastDuplicate } from "./key-order.ts";
 import { isDeadRecord, keyRecords } from "./key-records.ts";
 
@@ -32,7 +32,7 @@ export interface LiveSnapshotKey {
 
 export interface LiveKeyReader extends AsyncDisposable {
   /** The snapshot's metadata. Its store has the leases, but may lack the keys. */
-  readonly content: SnapshotContent;
+  readonly snapshotMetadata: SnapshotContent;
   /** Yields the keys of `range` in sorted pages. Rejects with RaftKvError. */
   pages(range: KeyRange): AsyncIterable<Iterable<LiveSnapshotKey>> | Iterable<Iterable<LiveSnapshotKey>>;
 }
@@ -63,9 +63,9 @@ export async function openLiveKeyReader(
   const { segments } = content.segmentList;
   const whole = await openFilePart(fs, path, content.info.totalBytes);
   return {
-    content,
+    snapshotMetadata: content,
     async *pages(range) {
-      const all = readValueLocations({ ...whole, start: content.file.size }, segments, range);
+      const all = readValueLocations({ ...whole, start: content.fileSizeAndChecksum.size }, segments, range);
       let isSorted = false;
       try {
         await using file = await BatchFile.create<ValueLocation>(directory);
@@ -100,7 +100,7 @@ async function openWithInMemoryIndex(fs: FileSystem, path: string): Promise<Live
   const backup = await readBackupFile(fs, path);
   const { store } = backup.state;
   return {
-    content: backup,
+    snapshotMetadata: backup,
     pages: (range) => [store.versionsAt(range, store.revision).filter((version) => version !== null)],
     [Symbol.asyncDispose]: () => backup[Symbol.asyncDispose](),
   };
@@ -120,8 +120,8 @@ async function* readValueLocations(
     let record = 0;
     for await (const records of keyRecords(first.path, chunks)) {
       const page: ValueLocation[] = [];
-      for (const { head, key } of records) {
-        const { lease, version, valueLength: length, valueChecksum: checksum } = head;
+      for (const { header, key } of records) {
+        const { lease, version, valueLength: length, valueChecksum: checksum } = header;
         // Records without a key hold timestamps, or changes that a standby has not applied yet, so they are skipped.
         if (key !== "" && !isDeadRecord(info, record) && isInRange(key, range))
           page.push({ key, lease, offset: version === 0 ? null : offset, length, checksum });
@@ -129,7 +129,7 @@ async function* readValueLocations(
         offset += length;
       }
       yield page;
-      countGarbage(KEYS_READ_CHUNK_BYTES);
+      collectGarbageIfDue(KEYS_READ_CHUNK_BYTES);
     }
     start += info.keys.size + info.values.size;
   }

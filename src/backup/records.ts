@@ -10,10 +10,10 @@ import type { ByteString } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesFromBase64, bytesFromJson } from "../base/json-bytes.ts";
 import type { Write } from "../engine/kv/commands/command.ts";
-import { describeFormat } from "../engine/storage/refusal.ts";
+import { describeFormatMismatch } from "../engine/storage/refusal.ts";
 import { printable } from "../base/observability/printable.ts";
 
-export interface LineContent extends Write {
+export interface KeyValueRecord extends Write {
   /** The lease's TTL in seconds; null if the key has no lease. */
   readonly ttl: number | null;
   /**
@@ -31,7 +31,7 @@ export interface RecordLocation {
   readonly path?: string;
 }
 
-export interface ImportLine extends LineContent, RecordLocation {}
+export interface ImportLine extends KeyValueRecord, RecordLocation {}
 
 /** A record that cannot be imported. */
 export class LineError extends RaftKvError {
@@ -48,8 +48,8 @@ export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
 
 /** The version of the export format. Version 1 is implicit. Later versions must put a "format" field in the first line. */
 const EXPORT_FORMAT_VERSION = 1;
-const MAX_SHOWN_LENGTH = 60;
-const EXPECTED_BYTES_TEXT = 'a string or {"base64":"…"}';
+const MAX_ERROR_EXCERPT_CHARS = 60;
+const BYTES_FIELD_SYNTAX_HINT = 'a string or {"base64":"…"}';
 
 /** This decoder skips a byte order mark. */
 const decoder = new TextDecoder("utf-8", { fatal: true });
@@ -69,23 +69,26 @@ export function parseRecordJson(bytes: Uint8Array, place: RecordLocation): unkno
 }
 
 /** Converts a record of any supported format. Throws LineError, which names the bad field. */
-export function decodeImportRecord(record: unknown, place: RecordLocation): LineContent {
+export function decodeImportRecord(record: unknown, place: RecordLocation): KeyValueRecord {
   if (typeof record !== "object" || record === null || Array.isArray(record)) {
     throw new LineError(place, 'it is not of the form {"key":"…","value":"…"}');
   }
   const fields = record as Fields;
-  if ("mod_revision" in fields || "create_revision" in fields) return fromEtcd(fields, place);
-  if ("flags" in fields) return fromConsul(fields, place);
-  if (place.path === undefined) return fromRaftKv(fields, place);
+  if ("mod_revision" in fields || "create_revision" in fields) return decodeEtcdRecord(fields, place);
+  if ("flags" in fields) return decodeConsulRecord(fields, place);
+  if (place.path === undefined) return decodeRaftKvRecord(fields, place);
   // The encoding cannot be guessed: "test" is valid both as text and as base64.
   const why = 'without "mod_revision" (etcd) or "flags" (Consul), it is unknown whether "value" is base64';
   throw new LineError(place, `${why}. If it is text, write one record on each line, as jq -c '.[]' does`);
 }
 
-function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: RecordLocation): LineContent {
+function decodeRaftKvRecord(
+  { key, value, ttl = null, ...others }: Fields,
+  place: RecordLocation,
+): KeyValueRecord {
   const { format } = others;
   if (typeof format === "number" && format > EXPORT_FORMAT_VERSION) {
-    throw new LineError(place, `it ${describeFormat(format, EXPORT_FORMAT_VERSION)}`);
+    throw new LineError(place, `it ${describeFormatMismatch(format, EXPORT_FORMAT_VERSION)}`);
   }
   const unknown = Object.keys(others).find((name) => name !== "revision" && name !== "at");
   if (unknown !== undefined) {
@@ -97,13 +100,13 @@ function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: Record
   const isTtl = ttl === null || (Number.isSafeInteger(ttl) && Number(ttl) > 0);
   if (!isTtl) throwInvalidField(place, "ttl", ttl, "a whole number of seconds, at least 1");
   return {
-    key: bytesFromJson(key) ?? throwInvalidField(place, "key", key, EXPECTED_BYTES_TEXT),
-    value: bytesFromJson(value) ?? throwInvalidField(place, "value", value, EXPECTED_BYTES_TEXT),
+    key: bytesFromJson(key) ?? throwInvalidField(place, "key", key, BYTES_FIELD_SYNTAX_HINT),
+    value: bytesFromJson(value) ?? throwInvalidField(place, "value", value, BYTES_FIELD_SYNTAX_HINT),
     ttl: ttl === null ? null : Number(ttl),
   };
 }
 
-function fromEtcd({ key, value, lease }: Fields, place: RecordLocation): LineContent {
+function decodeEtcdRecord({ key, value, lease }: Fields, place: RecordLocation): KeyValueRecord {
   const content = {
     key: decodeBase64Field(place, "key", key),
     value: decodeBase64Field(place, "value", value ?? ""),
@@ -112,7 +115,7 @@ function fromEtcd({ key, value, lease }: Fields, place: RecordLocation): LineCon
   return Number(lease ?? 0) === 0 ? content : { ...content, dropped: "lease" };
 }
 
-function fromConsul({ key, value, flags }: Fields, place: RecordLocation): LineContent {
+function decodeConsulRecord({ key, value, flags }: Fields, place: RecordLocation): KeyValueRecord {
   const content = {
     key: bytesFromJson(key) ?? throwInvalidField(place, "key", key, "a string"),
     value: decodeBase64Field(place, "value", value === null ? "" : value),
@@ -138,5 +141,7 @@ function jsonExcerpt(value: unknown): string {
 }
 
 function truncateForMessage(text: string): string {
-  return text.length > MAX_SHOWN_LENGTH ? `${text.slice(0, MAX_SHOWN_LENGTH).toWellFormed()}…` : text;
+  return text.length > MAX_ERROR_EXCERPT_CHARS
+    ? `${text.slice(0, MAX_ERROR_EXCERPT_CHARS).toWellFormed()}…`
+    : text;
 }

@@ -1,7 +1,7 @@
 /** The input of a restore: a snapshot file, or a point of an archive. */
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
-import type { ImportProgress } from "../etcd-files/import.ts";
+import type { ImportProgressCallback } from "../etcd-files/import.ts";
 import { openArchivedState } from "./archive/archived-state.ts";
 import type { ArchivePoint } from "./archive/choice.ts";
 import type { ArchivePosition } from "./archive/layout.ts";
@@ -27,7 +27,7 @@ export interface RestoreSource extends AsyncDisposable {
   readonly info: Pick<SnapshotInfo, "position">;
   readonly state: KvState;
   /** Identifies the restored state. Members that restore the same state compute the same name. */
-  readonly name: string;
+  readonly stateIdentity: string;
   /** The archive position that was restored, before --bump-revision is applied; null for a snapshot file. */
   readonly archived: (ArchivePosition & { readonly clusterId: string }) | null;
   readonly warnings: readonly string[];
@@ -38,11 +38,11 @@ export async function openSnapshotSource(
   fs: FileSystem,
   path: string,
   bump: number,
-  progress?: ImportProgress,
+  progress?: ImportProgressCallback,
 ): Promise<RestoreSource> {
   const backup = await readBackupAndBumpRevision(fs, path, bump, progress);
   const name = `snapshot ${backup.info.position.index}/${backup.info.checksum}`;
-  return { ...backup, name, archived: null, warnings: [] };
+  return { ...backup, stateIdentity: name, archived: null, warnings: [] };
 }
 
 /** Restores a point of an archive, and adds `bump` to its revision. Rejects with RaftKvError. */
@@ -56,7 +56,7 @@ export async function openArchiveSource(
   const source = {
     info: { position: replay.header.position },
     state: replay.machine.state,
-    name: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
+    stateIdentity: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
     archived,
     warnings,
     [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose](),

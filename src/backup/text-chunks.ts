@@ -1,4 +1,4 @@
-import { countGarbage } from "./garbage.ts";
+import { collectGarbageIfDue } from "./garbage.ts";
 
 /** The size of an output chunk, which matches the capacity of a pipe. */
 const CHUNK_LENGTH = 65_536;
@@ -17,7 +17,7 @@ export async function* joinIntoTextChunks(parts: TextParts): AsyncGenerator<stri
       chunk += part;
       if (chunk.length < CHUNK_LENGTH) continue;
       yield chunk;
-      countGarbage(chunk.length);
+      collectGarbageIfDue(chunk.length);
       chunk = "";
     }
   } catch (error) {

@@ -1,6 +1,6 @@
-import { expectedError, RaftKvError } from "./errors.ts";
+import { raftKvErrorOrRethrow, RaftKvError } from "./errors.ts";
 
-export interface Outcome<Member, Answer> {
+export interface MemberCallOutcome<Member, Answer> {
   readonly member: Member;
   /** The member's answer, or an error. The error's code shows whether the member refused the call or did not respond. */
   readonly answer: Answer | RaftKvError;
@@ -13,13 +13,18 @@ export interface Outcome<Member, Answer> {
 export function askAll<Member, Answer>(
   members: Iterable<Member>,
   ask: (member: Member) => Promise<Answer>,
-): Promise<readonly Outcome<Member, Answer>[]> {
+): Promise<readonly MemberCallOutcome<Member, Answer>[]> {
   return Promise.all(
-    Array.from(members, async (member) => ({ member, answer: await ask(member).catch(expectedError) })),
+    Array.from(members, async (member) => ({
+      member,
+      answer: await ask(member).catch(raftKvErrorOrRethrow),
+    })),
   );
 }
 
 /** Returns the answers, without the members that have refused or not responded. */
-export function successfulAnswers<Answer>(outcomes: readonly Outcome<unknown, Answer>[]): readonly Answer[] {
+export function successfulAnswers<Answer>(
+  outcomes: readonly MemberCallOutcome<unknown, Answer>[],
+): readonly Answer[] {
   return outcomes.flatMap(({ answer }) => (answer instanceof RaftKvError ? [] : [answer]));
 }

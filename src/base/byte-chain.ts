@@ -5,8 +5,8 @@ export class ByteChain {
   readonly length: number;
   readonly #ranges: readonly ByteRange[];
   /** The range in which the last copy ended, and its offset in the chain. The next copy usually starts there. */
-  #rangeIndex = 0;
-  #rangeOffset = 0;
+  #currentRangeIndex = 0;
+  #currentRangeStart = 0;
 
   constructor(links: readonly ByteRange[]) {
     this.#ranges = links;
@@ -15,15 +15,15 @@ export class ByteChain {
 
   /** Copies the bytes from `from` until `end` to `target[at..]`. */
   copy(target: Buffer, at: number, from: number, end: number): void {
-    if (from < this.#rangeOffset) [this.#rangeIndex, this.#rangeOffset] = [0, 0];
+    if (from < this.#currentRangeStart) [this.#currentRangeIndex, this.#currentRangeStart] = [0, 0];
     for (let next = from; next < end;) {
-      const { bytes, start, length } = this.#ranges[this.#rangeIndex] as ByteRange;
-      const shift = start - this.#rangeOffset;
-      const until = Math.min(end, this.#rangeOffset + length);
+      const { bytes, start, length } = this.#ranges[this.#currentRangeIndex] as ByteRange;
+      const shift = start - this.#currentRangeStart;
+      const until = Math.min(end, this.#currentRangeStart + length);
       if (next < until) next += bytes.copy(target, at + next - from, next + shift, until + shift);
       if (next === end) return;
-      this.#rangeIndex += 1;
-      this.#rangeOffset += length;
+      this.#currentRangeIndex += 1;
+      this.#currentRangeStart += length;
     }
   }
 }

@@ -1,4 +1,4 @@
-import { decodeText, isText } from "./text.ts";
+import { decodeText, isWtf8 } from "./text.ts";
 
 /**
  * Bytes as a string with one character for each byte, from U+0000 to U+00FF. Unlike a buffer, it can be the key of a Map,
@@ -11,7 +11,7 @@ const NOT_ASCII = /[^\0-\x7f]/;
 /** Returns whether the bytes are valid UTF-8, without decoding them. */
 export function isUtf8ByteString(bytes: ByteString): boolean {
   const isAscii = Buffer.byteLength(bytes) === bytes.length;
-  return isAscii || isText(Buffer.from(bytes, "latin1"));
+  return isAscii || isWtf8(Buffer.from(bytes, "latin1"));
 }
 
 /** Returns null if the bytes are not valid UTF-8. */

@@ -1,7 +1,7 @@
 /** How long a client call or a wait may take. */
 
 /** How often `waitUntil` checks its condition. */
-const POLL_MS = 20;
+const CONDITION_POLL_INTERVAL_MS = 20;
 
 /** The upper limit on any call's timeout. */
 const MAX_CALL_TIMEOUT_MS = 60_000;
@@ -11,7 +11,7 @@ export type Deadline = number;
 
 /** The timeout of a call, both as a duration and as a deadline. */
 export interface CallBudget {
-  readonly ms: number;
+  readonly timeoutMs: number;
   readonly deadline: Deadline;
 }
 
@@ -27,7 +27,7 @@ export function remainingMs(deadline: Deadline): number {
 /** Returns the server-side timeout of a call (see `serverSideTimeoutMs`), and the resulting deadline if the call starts now. */
 export function budgetFromNow(callerMs: number | null, defaultMs: number): CallBudget {
   const ms = serverSideTimeoutMs(callerMs, defaultMs);
-  return { ms, deadline: deadlineIn(ms) };
+  return { timeoutMs: ms, deadline: deadlineIn(ms) };
 }
 
 /**
@@ -45,6 +45,6 @@ export async function waitUntil(deadline: Deadline, condition: () => Promise<boo
   for (;;) {
     if (await condition()) return true;
     if (remainingMs(deadline) === 0) return false;
-    await Bun.sleep(Math.min(POLL_MS, remainingMs(deadline)));
+    await Bun.sleep(Math.min(CONDITION_POLL_INTERVAL_MS, remainingMs(deadline)));
   }
 }

@@ -54,13 +54,13 @@ export function isDiskFull(error: unknown): error is RaftKvError {
 }
 
 /** A `catch` handler that turns a RaftKvError into null. Any other error is a bug, and is rethrown. */
-export function nullIfExpected(error: unknown): null {
+export function nullIfRaftKvError(error: unknown): null {
   if (error instanceof RaftKvError) return null;
   throw error;
 }
 
 /** A `catch` handler that returns a RaftKvError as a value. Any other error is a bug, and is rethrown. */
-export function expectedError(error: unknown): RaftKvError {
+export function raftKvErrorOrRethrow(error: unknown): RaftKvError {
   if (error instanceof RaftKvError) return error;
   throw error;
 }
@@ -79,7 +79,7 @@ export function errnoOf(error: unknown): string {
   return error instanceof Error && "code" in error ? String(error.code) : "";
 }
 
-const UNSUPPORTED_ERROR_CODES: ReadonlySet<unknown> = new Set([
+const UNSUPPORTED_SYSCALL_ERRNOS: ReadonlySet<unknown> = new Set([
   "EPERM",
   "EINVAL",
   "ENOSYS",
@@ -88,6 +88,6 @@ const UNSUPPORTED_ERROR_CODES: ReadonlySet<unknown> = new Set([
 ]);
 
 /** Returns whether the error means that the file system does not support the system call. */
-export function isUnsupported(error: unknown): boolean {
-  return UNSUPPORTED_ERROR_CODES.has(errnoOf(error));
+export function isUnsupportedSyscallError(error: unknown): boolean {
+  return UNSUPPORTED_SYSCALL_ERRNOS.has(errnoOf(error));
 }

@@ -20,7 +20,7 @@ export class Random {
   }
 
   /** Returns an integer from 0 to 2^32 - 1. */
-  #next(): number {
+  #nextUint32(): number {
     const state = this.#state;
     // Destructuring a typed array is an order of magnitude slower.
     const a = state[0] ?? 0;
@@ -40,7 +40,7 @@ export class Random {
 
   /** Returns an integer from `min` to `max`. */
   int(min: number, max: number): number {
-    return min + Math.floor((this.#next() / 2 ** 32) * (max - min + 1));
+    return min + Math.floor((this.#nextUint32() / 2 ** 32) * (max - min + 1));
   }
 
   /**
@@ -48,7 +48,7 @@ export class Random {
    * disabled fault does not affect the rest of a simulation.
    */
   chance(probability: number): boolean {
-    return probability > 0 && this.#next() / 2 ** 32 < probability;
+    return probability > 0 && this.#nextUint32() / 2 ** 32 < probability;
   }
 
   /** Returns a random element of the list. */
@@ -57,7 +57,7 @@ export class Random {
   }
 
   /** Returns a random subset in the original order. Each element is included with the given probability. */
-  some<T>(list: readonly T[], probability: number): readonly T[] {
+  subset<T>(list: readonly T[], probability: number): readonly T[] {
     return list.filter(() => this.chance(probability));
   }
 
@@ -72,8 +72,8 @@ export class Random {
   }
 
   /** Returns an integer that is mostly near `min` and sometimes up to `max`, as latencies are. */
-  skewed(min: number, max: number): number {
-    const share = this.#next() / 2 ** 32;
+  intSkewedToMin(min: number, max: number): number {
+    const share = this.#nextUint32() / 2 ** 32;
     return min + Math.floor((max - min) * share ** 4);
   }
 }

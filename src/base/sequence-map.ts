@@ -8,11 +8,11 @@ const EMPTY_VALUE_SLOTS = Array.from({ length: INITIAL_SLOTS }, () => undefined)
  *
  * Example: with 8 slots, keys 17 and 18 use slots 1 and 2. Key 25 also maps to slot 1, so it goes to an overflow Map.
  */
-export class SequenceMap<V> {
-  /** A key's low bits select its slot. Colliding keys go to `#overflow`. */
+export class SequentialIdMap<V> {
+  /** A key's low bits select its slot. Colliding keys go to `#collidedEntries`. */
   #keys: number[] = EMPTY_KEY_SLOTS.slice();
   #values: (V | undefined)[] = EMPTY_VALUE_SLOTS.slice();
-  #overflow: Map<number, V> | null = null;
+  #collidedEntries: Map<number, V> | null = null;
   #size = 0;
 
   get size(): number {
@@ -22,7 +22,7 @@ export class SequenceMap<V> {
   get(key: number): V | undefined {
     const slot = key & (this.#keys.length - 1);
     const value = this.#values[slot];
-    return value !== undefined && this.#keys[slot] === key ? value : this.#overflow?.get(key);
+    return value !== undefined && this.#keys[slot] === key ? value : this.#collidedEntries?.get(key);
   }
 
   set(key: number, value: V): void {
@@ -35,8 +35,8 @@ export class SequenceMap<V> {
   delete(key: number): void {
     const slot = key & (this.#keys.length - 1);
     if (this.#values[slot] !== undefined && this.#keys[slot] === key) this.#values[slot] = undefined;
-    else if (this.#overflow?.delete(key) !== true) return;
-    else if (this.#overflow.size === 0) this.#overflow = null;
+    else if (this.#collidedEntries?.delete(key) !== true) return;
+    else if (this.#collidedEntries.size === 0) this.#collidedEntries = null;
     this.#size -= 1;
   }
 
@@ -48,7 +48,7 @@ export class SequenceMap<V> {
   }
 
   #entries(): (readonly [key: number, value: V])[] {
-    const entries: (readonly [number, V])[] = [...(this.#overflow ?? [])];
+    const entries: (readonly [number, V])[] = [...(this.#collidedEntries ?? [])];
     this.#values.forEach((value, slot) => {
       if (value !== undefined) entries.push([this.#keys[slot] as number, value]);
     });
@@ -61,7 +61,7 @@ export class SequenceMap<V> {
       this.#keys[slot] = key;
       this.#values[slot] = value;
     } else {
-      (this.#overflow ??= new Map()).set(key, value);
+      (this.#collidedEntries ??= new Map()).set(key, value);
     }
   }
 
@@ -70,7 +70,7 @@ export class SequenceMap<V> {
     const length = 2 * this.#keys.length;
     this.#keys = Array.from({ length }, () => 0);
     this.#values = Array.from({ length }, () => undefined);
-    this.#overflow = null;
+    this.#collidedEntries = null;
     for (const [key, value] of entries) this.#insert(key, value);
   }
 }

@@ -23,7 +23,7 @@ export function encodeText(text: string): Buffer {
 }
 
 /** Returns whether the bytes are valid WTF-8: UTF-8 that may contain lone surrogates. */
-export function isText(bytes: Uint8Array): boolean {
+export function isWtf8(bytes: Uint8Array): boolean {
   if (isUtf8(bytes)) return true;
   // Validate without decoding. Decoding 1 MB with a lone surrogate takes 490 ms, and this runs before authorization.
   const copy = new Uint8Array(bytes);

@@ -5,4 +5,4 @@ export const DAY_MS = 86_400_000;
 export const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** The latest time that a Date can have. */
-export const MAX_TIME_MS = 8.64e15;
+export const MAX_DATE_MS = 8.64e15;

@@ -10,7 +10,7 @@ import type { CodecOptions } from "../net/wire/message-codec.ts";
 
 /** Decodes 64-bit integers as signed decimal strings, because commands print them as JSON, where a number would be rounded. */
 const CODEC_OPTIONS: CodecOptions = {
-  kinds: {
+  representationByType: {
     int64: "decimal",
     uint64: "decimal",
     uint32: "number",

@@ -4,7 +4,7 @@ import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { schema } from "../net/wire/definition.ts";
-import { codeOfReply } from "../net/wire/error-codes.ts";
+import { errorCodeFromWire } from "../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import type { ServiceRpcs, WireCode } from "../net/wire/wire.ts";
 import { RPCS } from "../client-core/rpcs.ts";
@@ -26,7 +26,7 @@ type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
 let cachedPackageDefinition: PackageDefinition | null = null;
 
 /** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
-function frontEndDefinition(): ServiceDefinition {
+function frontEndServiceDefinition(): ServiceDefinition {
   cachedPackageDefinition ??= protoLoader().fromJSON(schema.toJSON(), {
     keepCase: true,
     longs: Number,
@@ -56,7 +56,7 @@ export class FrontendClient implements Disposable {
     timeoutMs?: number,
   ): Promise<ResponseOf<"FrontEnd", M>> {
     const reply = await this.#connection.call(
-      defined(frontEndDefinition()[method], `no RPC FrontEnd.${method}`),
+      defined(frontEndServiceDefinition()[method], `no RPC FrontEnd.${method}`),
       request,
       timeoutMs,
     );
@@ -78,5 +78,5 @@ export async function fetchLoggedInUser(connection: FrontendConnection): Promise
 /** Throws a RaftKvError, with the reply as its cause, unless the reply's code is "OK". */
 export function throwIfErrorReply(reply: ReplyWithResultCode): void {
   const { code, error } = reply;
-  if (code !== "OK") throw new RaftKvError(codeOfReply(code), error, { cause: reply });
+  if (code !== "OK") throw new RaftKvError(errorCodeFromWire(code), error, { cause: reply });
 }

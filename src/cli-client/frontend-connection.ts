@@ -11,7 +11,7 @@ import type { Dialer } from "../net/dialer.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { describeSocketError } from "../net/grpc/socket-problem.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
-import { codeOfStatus } from "../net/wire/error-codes.ts";
+import { errorCodeOfStatus } from "../net/wire/error-codes.ts";
 import { userFacingErrorText } from "../net/wire/etcd-errors.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { methodPathsWhere, RPC } from "../net/methods.ts";
@@ -23,15 +23,15 @@ import { isReadOnlyTxnRequest } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
 
 /** The paths of methods that change nothing, so that a failure never leaves their outcome unknown. */
-const READ_ONLY_PATHS = methodPathsWhere(
+const READ_ONLY_RPC_PATHS = methodPathsWhere(
   ({ frontend, isSafeToRetry }) => isSafeToRetry ?? (frontend === "read" || frontend === "localRead"),
 );
 
 /** The writes that members deduplicate by their ids. Other writes, such as membership changes, must not be retried. */
-const DEDUPLICATED_WRITE_PATHS: ReadonlySet<string> = new Set(
+const DEDUPLICATED_WRITE_RPC_PATHS: ReadonlySet<string> = new Set(
   [RPC.KV.Put, RPC.KV.DeleteRange, RPC.KV.Txn, RPC.Lease.LeaseGrant].map(({ path }) => path),
 );
-const LEADER_READ_PATHS = methodPathsWhere(
+const LEADER_READ_RPC_PATHS = methodPathsWhere(
   ({ frontend }, path) => frontend === "read" || path === RPC.KV.Range.path,
 );
 
@@ -41,9 +41,9 @@ const LEADER_READ_PATHS = methodPathsWhere(
  */
 function retryModeOf(path: string, request: object): "read" | "write" | null {
   if ("serializable" in request && request.serializable === true) return null;
-  if (LEADER_READ_PATHS.has(path) || (path === RPC.KV.Txn.path && isReadOnlyTxnRequest(request)))
+  if (LEADER_READ_RPC_PATHS.has(path) || (path === RPC.KV.Txn.path && isReadOnlyTxnRequest(request)))
     return "read";
-  return DEDUPLICATED_WRITE_PATHS.has(path) ? "write" : null;
+  return DEDUPLICATED_WRITE_RPC_PATHS.has(path) ? "write" : null;
 }
 
 /** Thrown when no address could be connected to, and at least one of the attempts failed in the TLS handshake. */
@@ -95,7 +95,7 @@ export class FrontendConnection implements Disposable {
     }
     const attempt = await (await this.connect(timeoutMs, rpc.path)).send(rpc, request, budget);
     if ("response" in attempt) return attempt.response;
-    throw this.#callError(attempt.error, rpc.path, timeoutMs);
+    throw this.#explainCallError(attempt.error, rpc.path, timeoutMs);
   }
 
   /**
@@ -120,8 +120,10 @@ export class FrontendConnection implements Disposable {
   async connect(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
     this.#endpointPicker ??= new EndpointPicker(this.#dialSettings({}), this.#addresses, 0);
     return (
-      this.#endpointPicker.current ??
-      this.#endpointPicker.connectFirst(timeoutMs, (failures) => this.#dialError(failures, path))
+      this.#endpointPicker.usableEndpoint ??
+      this.#endpointPicker.connectToFirstReachable(timeoutMs, (failures) =>
+        this.#explainDialFailures(failures, path),
+      )
     );
   }
 
@@ -129,12 +131,12 @@ export class FrontendConnection implements Disposable {
    * Returns a connection that retries at the next address when a member fails. It uses `login` if the dialer's token is
    * refused.
    */
-  failoverConnection(login: FailoverSettings["login"], needsLeader = true): FailoverConnection {
+  failoverConnection(login: FailoverSettings["account"], needsLeader = true): FailoverConnection {
     return (this.#failover ??= new FailoverConnection({
       ...this.#dialSettings(needsLeader ? { hasleader: "true" } : {}),
       addresses: this.#addresses,
       firstAddressIndex: 0,
-      login,
+      account: login,
       timeoutMs: this.#timeoutMs,
     }));
   }
@@ -147,7 +149,7 @@ export class FrontendConnection implements Disposable {
     if (cause instanceof KvError) this.rethrowAsRaftKvError(cause);
     const status = cause instanceof Error && "metadata" in cause ? (cause as ServiceError) : null;
     if (status !== null && (code !== "unavailable" || errorStatusOf(status).reason !== null))
-      throw this.#callError(status, null, this.#timeoutMs);
+      throw this.#explainCallError(status, null, this.#timeoutMs);
     if (code !== "unavailable") throw new RaftKvError("failedPrecondition", message, { cause: error });
     const what = `the cluster at ${this.#addresses.join(", ")} did not answer within ${this.#timeoutMs / 1000} s`;
     throw new RaftKvError(code, `${what}: see "raftkv status"`, { cause: error });
@@ -158,7 +160,7 @@ export class FrontendConnection implements Disposable {
     this.#failover?.close();
   }
 
-  #dialError(failures: readonly DialFailure[], path: string | null): RaftKvError {
+  #explainDialFailures(failures: readonly DialFailure[], path: string | null): RaftKvError {
     const hasTlsFailed = failures.some(({ tlsError }) => tlsError !== null);
     const problems = failures.map((failure) => this.#whyNotConnected(failure, path));
     return new (hasTlsFailed ? TlsHandshakeError : RaftKvError)("unavailable", problems.join("; "));
@@ -195,7 +197,7 @@ export class FrontendConnection implements Disposable {
   }
 
   /** Converts a gRPC error to an error with a message for the user. `path` is null if the call is known to have had no effect. */
-  #callError(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
+  #explainCallError(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
     const address = this.#lastDialedAddress;
     const ending = errorStatusOf(error);
     const { reason } = ending;
@@ -208,7 +210,7 @@ export class FrontendConnection implements Disposable {
     if (reason === "invalidToken") {
       return explain("permissionDenied", `${address} does not accept the login any more: log in again`);
     }
-    const changesNothing = path === null || READ_ONLY_PATHS.has(path);
+    const changesNothing = path === null || READ_ONLY_RPC_PATHS.has(path);
     if (reason === "notProposed" && (changesNothing || !mayHaveApplied(error))) {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }
@@ -223,7 +225,7 @@ export class FrontendConnection implements Disposable {
         ? explain("unavailable", `${message}: ${diagnosisHint(path)}`)
         : explain("unknownOutcome", `${message}: a change may still take effect`);
     }
-    const code = codeOfStatus(ending.status, reason);
+    const code = errorCodeOfStatus(ending.status, reason);
     if (isCertificateRefusal(ending) && this.#dialer.tls?.credentials.hasCertificate !== true) {
       const advice = "give your certificate with --tls DIRECTORY, or with --cacert, --cert and --key";
       return explain(code, `${address}: ${details}: ${advice}`);

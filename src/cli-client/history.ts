@@ -9,13 +9,13 @@ import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../net/wire/history-codec.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
-const TOO_OLD_ERROR_SUFFIX = "to show its history";
+const UPGRADE_PURPOSE_TEXT = "to show its history";
 
 /** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
 export interface HistoryCalls {
   /** Rejects if `firstRevision` or the cursor is compacted, or a revision is in the future. */
   changes(query: ChangesQuery): Promise<ChangesPage>;
-  moment(query: RevisionTimeQuery): Promise<RevisionTime>;
+  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime>;
 }
 
 export class HistoryClient implements HistoryCalls, Disposable {
@@ -26,11 +26,11 @@ export class HistoryClient implements HistoryCalls, Disposable {
   }
 
   changes(query: ChangesQuery): Promise<ChangesPage> {
-    return this.#connection.callOrAdviseUpgrade(HISTORY_CHANGES_RPC, query, TOO_OLD_ERROR_SUFFIX);
+    return this.#connection.callOrAdviseUpgrade(HISTORY_CHANGES_RPC, query, UPGRADE_PURPOSE_TEXT);
   }
 
-  moment(query: RevisionTimeQuery): Promise<RevisionTime> {
-    return this.#connection.callOrAdviseUpgrade(REVISION_TIME_RPC, query, TOO_OLD_ERROR_SUFFIX);
+  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
+    return this.#connection.callOrAdviseUpgrade(REVISION_TIME_RPC, query, UPGRADE_PURPOSE_TEXT);
   }
 
   [Symbol.dispose](): void {

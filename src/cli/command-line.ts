@@ -149,7 +149,7 @@ export const COMMAND_GROUPS: CommandGroups = {
   ],
 };
 
-const EVERYDAY_COMMANDS: readonly CliCommand[] = [
+const MOST_USED_COMMANDS: readonly CliCommand[] = [
   putCommand,
   getCommand,
   deleteCommand,
@@ -179,7 +179,7 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
     const command = hasServerModeFlag(args) ? serverCommand : frontendCommand;
     if (!wantsHelp) return command.run(args);
     const isGeneral = args.every((arg) => ["--help", "-h", "--json"].includes(arg));
-    return helpResult(isGeneral ? programHelp(EVERYDAY_COMMANDS, COMMAND_GROUPS) : commandHelp(command));
+    return helpResult(isGeneral ? programHelp(MOST_USED_COMMANDS, COMMAND_GROUPS) : commandHelp(command));
   }
   if (first === "commands" && wantsHelp) return helpResult(commandsHelp(COMMAND_GROUPS));
   const command = ALL_COMMANDS.find(({ name }) => name === args.slice(0, name.split(" ").length).join(" "));

@@ -4,14 +4,14 @@
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";
-import { MEMBER_RUNTIME_SETTINGS, SMALL_ADDRESS_SPACE_SETTINGS } from "../base/config/runtime-settings.ts";
-import { ensureRuntimeSettings } from "./shared/execute-again.ts";
+import { MEMBER_BUN_TUNING, SMALL_ADDRESS_SPACE_TUNING } from "../base/config/runtime-settings.ts";
+import { reexecUnlessBunTuned } from "./shared/execute-again.ts";
 
 const isInvokedViaEtcdLink = basename(process.argv0) === "etcd";
 const isEtcdCommand = isInvokedViaEtcdLink || process.argv[2] === "etcd";
 const isInfoOnlyInvocation = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
-if (isEtcdCommand && !isInfoOnlyInvocation) ensureRuntimeSettings(MEMBER_RUNTIME_SETTINGS);
-else if (isMemoryOvercommitDisabled()) ensureRuntimeSettings(SMALL_ADDRESS_SPACE_SETTINGS);
+if (isEtcdCommand && !isInfoOnlyInvocation) reexecUnlessBunTuned(MEMBER_BUN_TUNING);
+else if (isMemoryOvercommitDisabled()) reexecUnlessBunTuned(SMALL_ADDRESS_SPACE_TUNING);
 if (isInvokedViaEtcdLink) setProcessNameToEtcd();
 
 function isMemoryOvercommitDisabled(): boolean {

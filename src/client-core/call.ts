@@ -14,7 +14,7 @@ interface FailedAttempt {
 }
 
 /** The transport-specific steps of one call. Each method may end the call by throwing. */
-export interface CallSteps<Response, Failure extends FailedAttempt = FailedAttempt> {
+export interface CallHooks<Response, Failure extends FailedAttempt = FailedAttempt> {
   readonly login: Login | null;
   readonly authenticate: Authenticate;
   /** Resolves when the next attempt may be sent. Returns null if it can be sent synchronously. */
@@ -33,7 +33,7 @@ export interface CallSteps<Response, Failure extends FailedAttempt = FailedAttem
 }
 
 export async function callWithRetries<Response, Failure extends FailedAttempt>(
-  steps: CallSteps<Response, Failure>,
+  steps: CallHooks<Response, Failure>,
 ): Promise<Response> {
   const { login } = steps;
   for (let logins = 0; ;) {

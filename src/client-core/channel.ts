@@ -55,7 +55,7 @@ export interface ChannelSettings {
    * How many times this address has been dialed before. If the host has several IP addresses, this number selects the
    * one to try first.
    */
-  readonly dialRound: number;
+  readonly previousDialCount: number;
   readonly options?: Grpc.ChannelOptions;
 }
 
@@ -71,7 +71,7 @@ export class SocketChannel implements Channel {
   tlsError: Error | null = null;
   readonly #settings: ChannelSettings;
   /** Controllers that cancel the pending TCP connects, one per IP address. */
-  readonly #connectAborts: AbortController[] = [];
+  readonly #connectAbortControllers: AbortController[] = [];
   /** The sockets that `close` destroys. After a handshake, the TLS socket replaces its TCP socket here. */
   readonly #sockets = new Set<Socket>();
   #mayConnect = true;
@@ -123,16 +123,16 @@ export class SocketChannel implements Channel {
     // aborted at that call, so the abort must come afterwards.
     setImmediate(() => {
       for (const socket of this.#sockets) socket.destroy();
-      for (const each of this.#connectAborts) each.abort();
+      for (const each of this.#connectAbortControllers) each.abort();
     });
   }
 
   async #resolve(address: string): Promise<ResolverResult> {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.dialRound).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.previousDialCount).map((host) => {
       const connect = new AbortController();
-      this.#connectAborts.push(connect);
+      this.#connectAbortControllers.push(connect);
       // grpc-js passes this address object to `net.connect`. Adding a signal is the only way to cancel a socket that is
       // still connecting.
       return { addresses: [{ host, port, signal: connect.signal }] };
@@ -198,12 +198,12 @@ function withByteCount(socket: Socket): Socket {
 }
 
 class ChannelResolver implements Grpc.experimental.Resolver {
-  readonly #resolve: () => Promise<ResolverResult>;
+  readonly #lookUpAddresses: () => Promise<ResolverResult>;
   readonly #listener: Grpc.experimental.ResolverListener;
   #isStarted = false;
 
   constructor(_: unknown, listener: Grpc.experimental.ResolverListener, options: Grpc.ChannelOptions) {
-    this.#resolve = options[DNS_LOOKUP_CHANNEL_OPTION];
+    this.#lookUpAddresses = options[DNS_LOOKUP_CHANNEL_OPTION];
     this.#listener = listener;
   }
 
@@ -215,7 +215,7 @@ class ChannelResolver implements Grpc.experimental.Resolver {
   updateResolution(): void {
     if (this.#isStarted) return;
     this.#isStarted = true;
-    void this.#resolve().then((result) => this.#isStarted && this.#listener(result, {}, null, ""));
+    void this.#lookUpAddresses().then((result) => this.#isStarted && this.#listener(result, {}, null, ""));
   }
 
   destroy(): void {

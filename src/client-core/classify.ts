@@ -2,7 +2,7 @@
 import type { ServiceError } from "@grpc/grpc-js";
 import { GrpcError, REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
-import type { Reason } from "../net/wire/etcd-errors.ts";
+import type { ErrorReason } from "../net/wire/etcd-errors.ts";
 import type { KvErrorCode } from "./errors.ts";
 import { errorNameOf, type ErrorName } from "./error-names.ts";
 
@@ -10,7 +10,7 @@ import { errorNameOf, type ErrorName } from "./error-names.ts";
 export interface ErrorStatus {
   /** The gRPC status code. */
   readonly status: number;
-  readonly reason: Reason | null;
+  readonly reason: ErrorReason | null;
   readonly name: ErrorName | null;
 }
 
@@ -47,7 +47,10 @@ const CLASS_BY_ERROR_NAME: ReadonlyMap<ErrorName | null, ErrorClassTuple> = new 
   ["denied", ["permissionDenied", "none", null]],
 ]);
 
-const CLASS_BY_REASON: ReadonlyMap<Reason | null, ErrorClassTuple> = new Map<Reason, ErrorClassTuple>([
+const CLASS_BY_REASON: ReadonlyMap<ErrorReason | null, ErrorClassTuple> = new Map<
+  ErrorReason,
+  ErrorClassTuple
+>([
   ["damaged", ["unavailable", "unknown", "otherMember"]],
   ["answerLost", ["unavailable", "unknownEver", "otherMember"]],
   ["noUser", ["unauthenticated", "none", "login"]],

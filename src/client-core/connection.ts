@@ -25,9 +25,9 @@ import {
   type CallOptions,
 } from "./budget.ts";
 import { Endpoint, type DialSettings, type Headers } from "./endpoint.ts";
-import { EndpointPicker, PROBE_TIMEOUT } from "./endpoint-picker.ts";
+import { EndpointPicker, PROBE_TIMEOUT_BACKOFF } from "./endpoint-picker.ts";
 import { KvError, hasCode } from "./errors.ts";
-import { toAttemptFailure, foreignClusterFailure, type AttemptFailure } from "./failure.ts";
+import { toAttemptFailure, otherClusterFailure, type AttemptFailure } from "./failure.ts";
 import { ClusterReplacementDetector } from "./replacement.ts";
 import { RPCS, responseRevision } from "./rpcs.ts";
 import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
@@ -38,17 +38,17 @@ const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
  * bounds. A server holds such a call, and refuses it only when a third of its timeout or 2 s remains. With a smaller
  * margin, that refusal could arrive after the deadline, and the client would not know whether the call took effect.
  */
-const OVERLOAD_RETRY_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 } as const;
+const OVERLOAD_RETRY_TIME_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 /** The backoff for polling whether the original cluster is back, after another cluster has replaced it. */
-const OLD_CLUSTER_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
+const OLD_CLUSTER_POLL_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
 const CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 export interface FailoverSettings extends DialSettings {
   readonly addresses: readonly string[];
   /** The index of the address to try first. The default is random. */
   readonly firstAddressIndex?: number;
-  readonly login: Account | null;
+  readonly account: Account | null;
   readonly timeoutMs: number;
 }
 
@@ -69,14 +69,14 @@ interface CallState {
   sentAtMs: number;
   lastError: KvError | null;
   /** The time that must remain before the deadline for another attempt to be sent. */
-  minTimeLeftMs: number;
+  minTimeLeftToRetryMs: number;
   /** The addresses that answered this call with an unexpected cluster id. */
-  readonly foreignAddresses: string[];
+  readonly otherClusterAddresses: string[];
 }
 
 export class FailoverConnection {
   /** Watches that are still reading their start revision. Writes wait for them, so that no watch misses a later write. */
-  readonly startingWatches = new Set<Promise<unknown>>();
+  readonly pendingWatchStarts = new Set<Promise<unknown>>();
   readonly #settings: FailoverSettings;
   /** The dial settings, with the login token added to the headers. */
   readonly #dialSettings: DialSettings;
@@ -85,7 +85,7 @@ export class FailoverConnection {
   readonly #closeController = new AbortController();
   readonly #writeIds = new WriteIdAllocator();
   readonly #picker: EndpointPicker;
-  #inFlightWrites = 0;
+  #inFlightWriteCount = 0;
   #refusesWrites = false;
   #onWritesDrained = (): void => {};
   #lastSeenRevision = 0;
@@ -94,17 +94,17 @@ export class FailoverConnection {
    * locks are not valid there. The exception is a standby that has taken over from this cluster.
    */
   #clusterId: bigint | undefined;
-  #verifiedEndpoint: Endpoint | null = null;
+  #clusterIdCheckedEndpoint: Endpoint | null = null;
   readonly #replacementDetector: ClusterReplacementDetector;
-  #replacedController = new AbortController();
-  #successor: FailoverConnection | null = null;
-  /** The head of the `#successor` chain, which gains a connection each time that the cluster is replaced. */
+  #clusterReplacedController = new AbortController();
+  #newClusterConnection: FailoverConnection | null = null;
+  /** The head of the `#newClusterConnection` chain, which gains a connection each time that the cluster is replaced. */
   #originalConnection: FailoverConnection = this;
   /** Whether to log in before the next call. Without a token, the call would run as the client certificate's user. */
   #needsLogin = false;
 
   constructor(settings: FailoverSettings) {
-    const { login: account } = settings;
+    const { account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
     this.#replacementDetector = new ClusterReplacementDetector(settings.addresses);
@@ -121,20 +121,20 @@ export class FailoverConnection {
   }
 
   /** Aborts when another cluster has replaced this connection's cluster. If the old cluster returns, a new signal is created. */
-  get clusterReplaced(): AbortSignal {
-    return this.#replacedController.signal;
+  get clusterReplacedSignal(): AbortSignal {
+    return this.#clusterReplacedController.signal;
   }
 
   /** The connection to the cluster that most recently replaced the original one, or else the original connection. */
   get latestConnection(): FailoverConnection {
     let latest = this.#originalConnection;
-    while (latest.#successor !== null) latest = latest.#successor;
+    while (latest.#newClusterConnection !== null) latest = latest.#newClusterConnection;
     return latest;
   }
 
   /** The endpoint that calls use now; null if it has failed. */
   get endpoint(): Endpoint | null {
-    return this.#picker.current;
+    return this.#picker.usableEndpoint;
   }
 
   newBudget(options: CallOptions = {}): TimeBudget {
@@ -157,8 +157,9 @@ export class FailoverConnection {
     budget: TimeBudget,
   ): Promise<Response> {
     if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
-    this.#inFlightWrites += 1;
-    if (this.startingWatches.size > 0) await withinBudget(Promise.allSettled(this.startingWatches), budget);
+    this.#inFlightWriteCount += 1;
+    if (this.pendingWatchStarts.size > 0)
+      await withinBudget(Promise.allSettled(this.pendingWatchStarts), budget);
     const write: WriteState = { id: null, mayHaveApplied: false, retryScope: undefined };
     try {
       return await this.#call(rpc, request, budget, write);
@@ -171,14 +172,14 @@ export class FailoverConnection {
       );
     } finally {
       write.id?.finish();
-      if (--this.#inFlightWrites === 0) this.#onWritesDrained();
+      if (--this.#inFlightWriteCount === 0) this.#onWritesDrained();
     }
   }
 
   /** Refuses new writes, and waits for those in flight: `close` would leave their outcome unknown. */
-  async finishWrites(budget: TimeBudget): Promise<void> {
+  async drainWrites(budget: TimeBudget): Promise<void> {
     this.#refusesWrites = true;
-    if (this.#inFlightWrites > 0)
+    if (this.#inFlightWriteCount > 0)
       await withinBudget(new Promise<void>((resolve) => (this.#onWritesDrained = resolve)), budget);
   }
 
@@ -197,7 +198,7 @@ export class FailoverConnection {
     if (addresses.length === 1) return;
     const isRaftKv = this.#picker.lastChosen?.isRaftKv === true;
     const endpoints = addresses.map(
-      (address) => new Endpoint(this.#dialSettings, address, PROBE_TIMEOUT.firstMs),
+      (address) => new Endpoint(this.#dialSettings, address, PROBE_TIMEOUT_BACKOFF.firstMs),
     );
     await Promise.allSettled(endpoints.map((each) => this.#identifyCluster(each)));
     if (!isRaftKv) return;
@@ -212,7 +213,7 @@ export class FailoverConnection {
         `${[...byScope.values()].join(" and ")} belong to different clusters`,
       );
     for (const { address, retryScope } of endpoints)
-      if (retryScope !== undefined) this.#replacementDetector.recordOwnCluster(address);
+      if (retryScope !== undefined) this.#replacementDetector.recordOwnClusterAnswer(address);
   }
 
   close(): void {
@@ -227,10 +228,10 @@ export class FailoverConnection {
       const attempt = await endpoint.send(
         RPCS.members,
         {},
-        newTimeBudget({ signal: this.closed }, PROBE_TIMEOUT.firstMs),
+        newTimeBudget({ signal: this.closed }, PROBE_TIMEOUT_BACKOFF.firstMs),
       );
       if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
-        this.#replacementDetector.recordOwnCluster(endpoint.address);
+        this.#replacementDetector.recordOwnClusterAnswer(endpoint.address);
     }
     endpoint.abandon();
   }
@@ -250,19 +251,19 @@ export class FailoverConnection {
       endpoint: this.endpoint,
       sentAtMs: 0,
       lastError: null,
-      minTimeLeftMs: 0,
-      foreignAddresses: [],
+      minTimeLeftToRetryMs: 0,
+      otherClusterAddresses: [],
     };
     try {
       return await callWithRetries<Response, AttemptFailure>({
         login,
         authenticate: this.#authenticate,
         prepare: () => {
-          const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pending;
+          const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pendingLogin;
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
-          this.#throwIfEnded(budget, call.lastError);
+          this.#throwIfAbortedOrLate(budget, call.lastError);
           call.attemptCount += 1;
           call.sentAtMs = performance.now();
           const outcome = await this.#attempt(
@@ -284,7 +285,7 @@ export class FailoverConnection {
       if (
         hasCode(error, "unauthenticated") &&
         call.endpoint !== null &&
-        this.#needsClusterCheck(call.endpoint)
+        this.#needsClusterIdCheck(call.endpoint)
       )
         call.endpoint.abandon();
       throw error;
@@ -297,13 +298,15 @@ export class FailoverConnection {
     do {
       if (call.attemptCount > 0)
         await sleep(backoffMs(RETRY_BACKOFF, call.attemptCount) * (0.5 + Math.random()), budget);
-      if (login?.token === null && login.pending !== null) await withinBudget(login.pending, budget);
-      if (call.minTimeLeftMs > 0 && timeLeftMs(budget) < call.minTimeLeftMs) await this.#failAtDeadline(call);
-      this.#throwIfEnded(budget, call.lastError);
+      if (login?.token === null && login.pendingLogin !== null)
+        await withinBudget(login.pendingLogin, budget);
+      if (call.minTimeLeftToRetryMs > 0 && timeLeftMs(budget) < call.minTimeLeftToRetryMs)
+        await this.#failAtDeadline(call);
+      this.#throwIfAbortedOrLate(budget, call.lastError);
       if (this.endpoint === null)
-        await withinBudget(this.#picker.openNext(this.closed), budget).catch((error: KvError) => {
-          this.#replacementDetector.recordFailure(error);
-          if (call.foreignAddresses.length > 0) return;
+        await withinBudget(this.#picker.openNextEndpoint(this.closed), budget).catch((error: KvError) => {
+          this.#replacementDetector.resetIfNoLeaderError(error);
+          if (call.otherClusterAddresses.length > 0) return;
           if (error.code === "unauthenticated") throw error;
           call.lastError = error;
         });
@@ -317,35 +320,36 @@ export class FailoverConnection {
     const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(timeLeftMs(budget), stop);
     stop.abort();
-    this.#throwIfEnded({ deadline: 0, signal: budget.signal }, lastError);
+    this.#throwIfAbortedOrLate({ deadline: 0, signal: budget.signal }, lastError);
   }
 
   /** Prepares a retry, and abandons the endpoint if it has failed. Throws if the call must not be sent again. */
   #prepareRetry(call: CallState, { error, remedy }: AttemptFailure, write: WriteState | null): void {
-    const { budget, foreignAddresses } = call;
+    const { budget, otherClusterAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
       // The cluster was replaced. Give up at an address's second such answer, because the others may never respond.
-      if (this.#successor !== null && foreignAddresses.includes(endpoint.address)) throw error;
-      foreignAddresses.push(endpoint.address);
+      if (this.#newClusterConnection !== null && otherClusterAddresses.includes(endpoint.address))
+        throw error;
+      otherClusterAddresses.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => foreignAddresses.includes(address))) throw error;
+    if (this.#settings.addresses.every((address) => otherClusterAddresses.includes(address))) throw error;
     // The deadline is checked first: a call that timed out or was aborted is no reason to abandon the member.
-    this.#throwIfEnded(budget, error);
+    this.#throwIfAbortedOrLate(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF.firstMs) endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined) throw error;
-    const { factor, minMs, maxMs } = OVERLOAD_RETRY_MARGIN;
+    const { factor, minMs, maxMs } = OVERLOAD_RETRY_TIME_MARGIN;
     const tookMs = performance.now() - call.sentAtMs;
-    call.minTimeLeftMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+    call.minTimeLeftToRetryMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
   }
 
   #withToken(headers: Headers): Headers {
     if (this.#login === null) return headers;
-    const { token, pending } = this.#login;
+    const { token, pendingLogin } = this.#login;
     if (token !== null) return { ...headers, token };
     // Omit any token that the CLI has supplied while logging in, because etcd refuses a login with an expired token.
     const { token: _, ...others } = headers;
-    return pending === null ? headers : others;
+    return pendingLogin === null ? headers : others;
   }
 
   async #attempt<Request, Response extends object>(
@@ -356,10 +360,10 @@ export class FailoverConnection {
     write: WriteState | null,
   ): Promise<{ readonly response: Response } | AttemptFailure> {
     const isPreliminary = rpc.path === RPCS.members.path || rpc.path === RPCS.authenticate.path;
-    if (this.#needsClusterCheck(endpoint) && !isPreliminary) {
+    if (this.#needsClusterIdCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check)) return check;
-      this.#throwIfEnded(budget, null);
+      this.#throwIfAbortedOrLate(budget, null);
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
@@ -375,25 +379,23 @@ export class FailoverConnection {
       budget,
       write === null ? {} : this.#prepareWrite(write, endpoint),
     );
-    if ("response" in attempt && this.#verifyCluster(attempt.response, endpoint)) {
+    if ("response" in attempt && this.#verifyClusterId(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
       this.#lastSeenRevision = responseRevision(attempt.response) || this.#lastSeenRevision;
       return attempt;
     }
     const failure =
-      "error" in attempt
-        ? toAttemptFailure(attempt.error, endpoint)
-        : foreignClusterFailure(endpoint.address);
-    this.#replacementDetector.recordFailure(failure.error);
+      "error" in attempt ? toAttemptFailure(attempt.error, endpoint) : otherClusterFailure(endpoint.address);
+    this.#replacementDetector.resetIfNoLeaderError(failure.error);
     if (write !== null && failure.effect !== "none") write.mayHaveApplied = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
 
-  #needsClusterCheck(endpoint: Endpoint): boolean {
-    return this.#clusterId !== undefined && endpoint !== this.#verifiedEndpoint;
+  #needsClusterIdCheck(endpoint: Endpoint): boolean {
+    return this.#clusterId !== undefined && endpoint !== this.#clusterIdCheckedEndpoint;
   }
 
-  #verifyCluster(
+  #verifyClusterId(
     { header }: { readonly header?: { readonly cluster_id: bigint | string } | null },
     endpoint: Endpoint,
   ): boolean {
@@ -402,20 +404,23 @@ export class FailoverConnection {
     const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
     if (clusterId === 0n) return true;
     this.#clusterId ??= clusterId;
-    if (endpoint !== this.#verifiedEndpoint && endpoint.sourceClusterId === this.#clusterId.toString(16))
+    if (
+      endpoint !== this.#clusterIdCheckedEndpoint &&
+      endpoint.standbySourceClusterId === this.#clusterId.toString(16)
+    )
       this.#clusterId = clusterId;
-    this.#verifiedEndpoint = clusterId === this.#clusterId ? endpoint : null;
-    this.#trackReplacement(endpoint.address, clusterId);
-    return this.#verifiedEndpoint !== null;
+    this.#clusterIdCheckedEndpoint = clusterId === this.#clusterId ? endpoint : null;
+    this.#detectClusterReplacement(endpoint.address, clusterId);
+    return this.#clusterIdCheckedEndpoint !== null;
   }
 
-  #trackReplacement(address: string, clusterId: bigint): void {
+  #detectClusterReplacement(address: string, clusterId: bigint): void {
     if (clusterId === this.#clusterId) {
-      this.#replacementDetector.recordOwnCluster(address);
-      this.#closeSuccessor();
+      this.#replacementDetector.recordOwnClusterAnswer(address);
+      this.#closeNewClusterConnection();
     } else if (
-      this.#successor === null &&
-      this.#replacementDetector.recordOtherCluster(address, performance.now())
+      this.#newClusterConnection === null &&
+      this.#replacementDetector.recordOtherClusterAnswer(address, performance.now())
     ) {
       const successor = new FailoverConnection({
         ...this.#settings,
@@ -424,11 +429,11 @@ export class FailoverConnection {
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
       successor.#originalConnection = this.#originalConnection;
-      for (const each of this.#replacementDetector.memberAddresses)
-        successor.#replacementDetector.recordOwnCluster(each);
+      for (const each of this.#replacementDetector.knownMemberAddresses)
+        successor.#replacementDetector.recordOwnClusterAnswer(each);
       onAbort(this.closed, () => successor.close());
-      this.#successor = successor;
-      this.#replacedController.abort();
+      this.#newClusterConnection = successor;
+      this.#clusterReplacedController.abort();
       void this.#pollForOldCluster(successor.closed);
     }
   }
@@ -440,27 +445,27 @@ export class FailoverConnection {
   async #pollForOldCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
       // Unlike `sleep`, this timer lets the program exit.
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_BACKOFF, polls)).unref());
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL_BACKOFF, polls)).unref());
       if (signal.aborted) return;
       await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
     }
   }
 
   /** Closes all successor connections, because this connection's cluster is back and serves the calls again. */
-  #closeSuccessor(): void {
-    const successor = this.#successor;
+  #closeNewClusterConnection(): void {
+    const successor = this.#newClusterConnection;
     if (successor === null) return;
-    this.#successor = null;
-    this.#replacedController = new AbortController();
-    successor.#closeSuccessor();
-    successor.#replacedController.abort();
+    this.#newClusterConnection = null;
+    this.#clusterReplacedController = new AbortController();
+    successor.#closeNewClusterConnection();
+    successor.#clusterReplacedController.abort();
     successor.close();
   }
 
   /** Fetches the endpoint's `retryScope`. Resolves to an error if the write cannot safely be sent there, or else to null. */
   async #awaitRetryScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
     await withinBudget(endpoint.refreshRetryScope(), budget);
-    this.#throwIfEnded(budget, null);
+    this.#throwIfAbortedOrLate(budget, null);
     if (!endpoint.isUsable) return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
     if (!write.mayHaveApplied || endpoint.retryScope !== undefined) return null;
     return new KvError("unavailable", `${endpoint.address} would not recognise the write`);
@@ -475,16 +480,16 @@ export class FailoverConnection {
       );
     write.retryScope = retryScope;
     if (retryScope === undefined) return { until: this.closed };
-    write.id ??= this.#writeIds.next(this.#settings.login?.name ?? user, this.#lastSeenRevision);
-    return { headers: { [RETRY_IDS_HEADER]: write.id.header(write.mayHaveApplied) } };
+    write.id ??= this.#writeIds.next(this.#settings.account?.name ?? user, this.#lastSeenRevision);
+    return { headers: { [RETRY_IDS_HEADER]: write.id.headerValue(write.mayHaveApplied) } };
   }
 
-  #throwIfEnded(budget: TimeBudget, last: KvError | null): void {
+  #throwIfAbortedOrLate(budget: TimeBudget, last: KvError | null): void {
     if (budget.signal?.aborted === true) throw abortError(budget.signal);
     this.closed.throwIfAborted();
     if (timeLeftMs(budget) >= 1) return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    const code = this.#successor === null ? "unavailable" : "clusterChanged";
+    const code = this.#newClusterConnection === null ? "unavailable" : "clusterChanged";
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause,
     });

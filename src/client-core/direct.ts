@@ -3,7 +3,7 @@
  * simulator.
  */
 import { defined } from "../base/assert.ts";
-import { expectedError, type RaftKvError } from "../base/errors.ts";
+import { raftKvErrorOrRethrow, type RaftKvError } from "../base/errors.ts";
 import type { CallEnd, GrpcCallOptions, ClientCall } from "../net/grpc/client/client-call.ts";
 import { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
@@ -32,7 +32,10 @@ export function callWithLoginRetry<Response>(
     send: () =>
       send().then(
         (response) => ({ response }),
-        (error: unknown) => ({ error: expectedError(error), remedy: classifyError(error)?.remedy ?? null }),
+        (error: unknown) => ({
+          error: raftKvErrorOrRethrow(error),
+          remedy: classifyError(error)?.remedy ?? null,
+        }),
       ),
   });
 }

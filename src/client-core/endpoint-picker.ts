@@ -2,8 +2,8 @@
  * Chooses the address that a client connects to, and keeps the resulting Endpoint. Concurrent calls share one
  * connection attempt.
  *
- * For example, suppose that none of three addresses responds. `openNext` waits 1 s for each address in the first round,
- * 2 s in the second, and so on up to 16 s. `connectFirst` with a timeout of 6 s waits 2 s for each address, and then
+ * For example, suppose that none of three addresses responds. `openNextEndpoint` waits 1 s for each address in the first round,
+ * 2 s in the second, and so on up to 16 s. `connectToFirstReachable` with a timeout of 6 s waits 2 s for each address, and then
  * reports three failures.
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
@@ -14,7 +14,7 @@ import { Endpoint, type DialSettings } from "./endpoint.ts";
  * The timeout of the probe that checks whether a server is alive. It grows after each round in which no address has
  * answered, so that a client on a slow link eventually connects.
  */
-export const PROBE_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 16_000 };
+export const PROBE_TIMEOUT_BACKOFF: Backoff = { firstMs: 1000, maxMs: 16_000 };
 /** Without this pause, thousands of waiting calls would each dial as soon as the previous dial has failed. */
 const MIN_DIAL_INTERVAL_MS = 50;
 
@@ -49,7 +49,7 @@ export class EndpointPicker {
   }
 
   /** The endpoint that calls use now; null if it has failed. */
-  get current(): Endpoint | null {
+  get usableEndpoint(): Endpoint | null {
     return this.#endpoint?.isUsable === true ? this.#endpoint : null;
   }
 
@@ -60,15 +60,15 @@ export class EndpointPicker {
   }
 
   /** Connects to the next address in turn. Calls that retry until their deadline use this. Rejects with KvError. */
-  openNext(closed: AbortSignal): Promise<Endpoint> {
+  openNextEndpoint(closed: AbortSignal): Promise<Endpoint> {
     return this.#joinOrStartDial(async () => {
       this.#endpoint?.abandon();
       const sinceMs = performance.now() - this.#lastDialAtMs;
-      if (sinceMs >= PROBE_TIMEOUT.firstMs) this.#unansweredDialCount += 1;
+      if (sinceMs >= PROBE_TIMEOUT_BACKOFF.firstMs) this.#unansweredDialCount += 1;
       else if (sinceMs >= 0) await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
       this.#lastDialAtMs = performance.now();
       const silentRounds = Math.floor(this.#unansweredDialCount / this.#addresses.length);
-      const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
+      const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT_BACKOFF, 1 + silentRounds));
       await endpoint.open(closed);
       if (closed.aborted) endpoint.abandon();
       return (this.#endpoint = endpoint);
@@ -79,7 +79,10 @@ export class EndpointPicker {
    * Tries each address once, and resolves to the first endpoint that connects. Calls that are never retried use this.
    * If all addresses fail, rejects with the error that `errorOf` builds.
    */
-  connectFirst(timeoutMs: number, errorOf: (failures: readonly DialFailure[]) => Error): Promise<Endpoint> {
+  connectToFirstReachable(
+    timeoutMs: number,
+    errorOf: (failures: readonly DialFailure[]) => Error,
+  ): Promise<Endpoint> {
     return this.#joinOrStartDial(async () => {
       const failures: DialFailure[] = [];
       const shareMs = Math.ceil(timeoutMs / this.#addresses.length);

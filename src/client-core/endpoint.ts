@@ -56,7 +56,7 @@ export class Endpoint {
    */
   retryScope: string | undefined;
   /** The hexadecimal id of the cluster that this endpoint's cluster has taken over from as a standby, if any. */
-  sourceClusterId: string | undefined;
+  standbySourceClusterId: string | undefined;
   /** The user that the client's certificate names. */
   user = "";
   readonly #dialSettings: DialSettings;
@@ -103,7 +103,7 @@ export class Endpoint {
       { deadline: performance.now() + this.#livenessTimeoutMs, signal },
     );
     if ("response" in attempt) {
-      this.sourceClusterId = attempt.response.continues;
+      this.standbySourceClusterId = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
         true,
         attempt.response.retryScope,
@@ -163,15 +163,15 @@ export class Endpoint {
     return new Promise((resolve) => {
       const message = rpc.requestSerialize(request);
       const requestBytes = message.length;
-      const sent = { message, metadata: this.#metadata(headers), timeoutMs: timeLeftMs(budget) };
+      const sent = { message, metadata: this.#toGrpcMetadata(headers), timeoutMs: timeLeftMs(budget) };
       const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget) each();
-        this.#silenceDetector.callEnded(requestBytes);
+        this.#silenceDetector.recordCallEnd(requestBytes);
         if ("response" in attempt) this.#recordAnswer();
         this.#removeCall(open);
         resolve(attempt);
       });
-      this.#silenceDetector.callStarted(requestBytes);
+      this.#silenceDetector.recordCallStart(requestBytes);
       // The caller passes `until` for a write that cannot be retried elsewhere. Abandoning the endpoint must not cancel
       // such a write.
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
@@ -190,7 +190,7 @@ export class Endpoint {
       path,
       requestSerialize,
       responseDeserialize,
-      this.#metadata({}),
+      this.#toGrpcMetadata({}),
     );
     const open = { sentAtMs: Infinity, cancel: (): void => stream.cancel() };
     this.#inFlightCalls.add(open);
@@ -245,7 +245,7 @@ export class Endpoint {
   async #probe(): Promise<void> {
     const sentMs = performance.now();
     this.#isProbing = true;
-    this.#silenceDetector.probeStarted();
+    this.#silenceDetector.recordProbeStart();
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
     if ("response" in attempt || toAttemptFailure(attempt.error, this).remedy !== "otherMember")
@@ -277,7 +277,7 @@ export class Endpoint {
     return error;
   }
 
-  #metadata(headers: Headers): Grpc.Metadata {
+  #toGrpcMetadata(headers: Headers): Grpc.Metadata {
     const metadata = new this.#dialSettings.grpc.Metadata();
     for (const each of [this.#dialSettings.metadataFor(this.address), headers])
       for (const [name, value] of Object.entries(each)) metadata.set(name, value);

@@ -25,7 +25,7 @@ export function toAttemptFailure(
  * Returns the failure for a response with an unexpected cluster id. Writes rarely get it, because an endpoint's cluster
  * id is checked before a write is sent. It happens only if a frontend replaces its cluster after that check.
  */
-export function foreignClusterFailure(address: string): AttemptFailure {
+export function otherClusterFailure(address: string): AttemptFailure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
   return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
 }

@@ -40,7 +40,7 @@ export class Login {
   }
 
   /** The login in flight. */
-  get pending(): Promise<unknown> | null {
+  get pendingLogin(): Promise<unknown> | null {
     return this.#pendingLogin;
   }
 

@@ -11,12 +11,12 @@ import { hasErrorName } from "./classify.ts";
  * When one address reports another cluster and the rest are unreachable, the client waits this long before it treats
  * its cluster as replaced.
  */
-const REPLACEMENT_WAIT_MS = 5000;
+const ASSUME_REPLACED_AFTER_MS = 5000;
 
 export class ClusterReplacementDetector {
   readonly #addresses: readonly string[];
   /** The addresses that have ever served the client's current cluster, or an earlier cluster that it replaced. */
-  readonly memberAddresses = new Set<string>();
+  readonly knownMemberAddresses = new Set<string>();
   /** For each address, when it first answered with another cluster's id. Cleared whenever the client's own cluster answers. */
   readonly #otherClusterSinceMs = new Map<string, number>();
 
@@ -24,8 +24,8 @@ export class ClusterReplacementDetector {
     this.#addresses = addresses;
   }
 
-  recordOwnCluster(address: string): void {
-    this.memberAddresses.add(address);
+  recordOwnClusterAnswer(address: string): void {
+    this.knownMemberAddresses.add(address);
     if (this.#otherClusterSinceMs.size > 0) this.#otherClusterSinceMs.clear();
   }
 
@@ -33,17 +33,17 @@ export class ClusterReplacementDetector {
    * Forgets all answers from other clusters if `error` is "no leader". That error has no cluster id, so it may mean
    * that the client's own cluster still exists.
    */
-  recordFailure(error: Error): void {
+  resetIfNoLeaderError(error: Error): void {
     if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#otherClusterSinceMs.clear();
   }
 
   /** Records that `address` has answered for another cluster. Returns whether the client's cluster now counts as replaced. */
-  recordOtherCluster(address: string, nowMs: number): boolean {
+  recordOtherClusterAnswer(address: string, nowMs: number): boolean {
     const sinceMs = this.#otherClusterSinceMs.get(address) ?? nowMs;
     this.#otherClusterSinceMs.set(address, sinceMs);
-    if (!this.memberAddresses.has(address)) return false;
+    if (!this.knownMemberAddresses.has(address)) return false;
     return (
-      nowMs - sinceMs >= REPLACEMENT_WAIT_MS ||
+      nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS ||
       this.#addresses.every((each) => this.#otherClusterSinceMs.has(each))
     );
   }

@@ -15,11 +15,11 @@ const SCALAR_FIELD_KINDS = {
   bytes: "bytes",
 } as const;
 const ETCD_CODEC_OPTIONS: CodecOptions = {
-  kinds: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
+  representationByType: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
   maxFields: Infinity,
 };
 const NATIVE_CODEC_OPTIONS: CodecOptions = {
-  kinds: { ...SCALAR_FIELD_KINDS, int64: "number" },
+  representationByType: { ...SCALAR_FIELD_KINDS, int64: "number" },
   maxFields: Infinity,
 };
 

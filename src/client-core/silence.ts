@@ -34,7 +34,7 @@ export class SilenceDetector {
    * The total size of the large requests that have ended since the server last answered. They still count as in
    * transit, because a cancelled request's bytes may remain queued in the network.
    */
-  #endedUploadBytes = 0;
+  #unansweredEndedUploadBytes = 0;
   /** How many bytes have arrived for responses that are not yet complete. */
   #partialResponseBytes = 0;
   #receivedBytes = 0;
@@ -47,7 +47,8 @@ export class SilenceDetector {
 
   /** Whether the server has been silent for so long that the pending liveness check has failed. */
   get hasTimedOut(): boolean {
-    const transitBytes = this.#inFlightUploadBytes + this.#endedUploadBytes + this.#partialResponseBytes;
+    const transitBytes =
+      this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes + this.#partialResponseBytes;
     const timeouts = Math.min(
       MAX_TIMEOUT_MULTIPLIER,
       1 + Math.floor(transitBytes / TRANSIT_BYTES_PER_EXTRA_TIMEOUT),
@@ -55,31 +56,31 @@ export class SilenceDetector {
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
 
-  callStarted(requestBytes: number): void {
+  recordCallStart(requestBytes: number): void {
     this.#callsSinceCheck += 1;
     if (requestBytes > MAX_SMALL_REQUEST_BYTES) this.#inFlightUploadBytes += requestBytes;
   }
 
-  callEnded(requestBytes: number): void {
+  recordCallEnd(requestBytes: number): void {
     const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
     this.#inFlightUploadBytes -= largeBytes;
-    this.#endedUploadBytes += largeBytes;
+    this.#unansweredEndedUploadBytes += largeBytes;
   }
 
   recordAnswer(): void {
     this.#hasAnswerSinceCheck = true;
-    this.#endedUploadBytes = 0;
+    this.#unansweredEndedUploadBytes = 0;
     this.#partialResponseBytes = 0;
   }
 
-  probeStarted(): void {
+  recordProbeStart(): void {
     this.#silentMs = 0;
   }
 
   /** Updates the length of the silence. Call it every LIVENESS_CHECK_INTERVAL_MS, with the total bytes that the socket has received. */
   updateSilentTime(receivedBytes: number): void {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#endedUploadBytes > 0;
+    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes > 0;
     const isDownloading =
       newBytes > CONTROL_FRAME_BYTES_PER_CHECK + CONTROL_FRAME_BYTES_PER_CALL * this.#callsSinceCheck;
     if (isDownloading && !this.#hasAnswerSinceCheck) this.#partialResponseBytes += newBytes;

@@ -3,7 +3,7 @@ import { formatRetryIdsHeader } from "../net/wire/client-call.ts";
 
 export interface WriteId {
   /** Returns the header value that identifies the write. `isRepeated` means that an earlier attempt may have taken effect. */
-  header(isRepeated: boolean): string;
+  headerValue(isRepeated: boolean): string;
   /** Records that the write will not be sent again. */
   finish(): void;
 }
@@ -21,12 +21,13 @@ export class WriteIdAllocator {
     const ids = {
       secret: this.#sessionSecret,
       user: user && Buffer.from(user).toString("hex"),
-      call,
-      pending: this.#oldestPendingWriteNumber,
+      callNumber: call,
+      oldestPendingCall: this.#oldestPendingWriteNumber,
     };
     this.#pendingWriteNumbers.add(call);
     return {
-      header: (isRepeated) => formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
+      headerValue: (isRepeated) =>
+        formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
         this.#pendingWriteNumbers.delete(call);
         while (

@@ -12,7 +12,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import { restoredInitialState } from "../engine/storage/recovery/restored-state.ts";
 import type { InitialServerState } from "../engine/storage/server-storage.ts";
 import { notConvertedError, type EtcdDirectory } from "./data-directory.ts";
-import type { LongIds } from "../engine/storage/member-ids.ts";
+import type { InheritedEtcdIds } from "../engine/storage/member-ids.ts";
 import { NO_LINEAGE } from "../engine/kv/state/lineage.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 
@@ -27,12 +27,12 @@ export interface ConvertedMembers {
   readonly members: Configuration;
   readonly attributes: ReadonlyMap<MemberId, MemberAttributes>;
   /** The ids that etcd gave the cluster and its members. */
-  readonly longIds: LongIds;
+  readonly longIds: InheritedEtcdIds;
 }
 
 export interface ConvertedCluster {
   /** Describes the etcd data that was converted: its revision, state hash, cluster id and member addresses. */
-  readonly origin: string;
+  readonly sourceDescription: string;
   readonly identity: ServerIdentity;
   /** The imported state. Its password hashes come from this member's database, and may differ on other members. */
   readonly state: KvState;
@@ -89,18 +89,18 @@ export function convertedCluster(
   // Give each lease its full TTL again. The remaining TTL in etcd's database may predate a renewal that this member
   // missed. The members would not notice such a difference, because their state hash omits remaining TTLs.
   const { leases } = imported.store;
-  for (const { id } of leases.all()) leases.setRemaining(id, null);
+  for (const { id } of leases.all()) leases.setRemainingSeconds(id, null);
   const state = {
     ...imported,
     appliedIndex: CONVERTED_LOG_POSITION.index,
     lineage: NO_LINEAGE,
     clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version, imported.clusterInfo.limits),
-    retries: new RetryWindow(imported.retries.capacity),
+    retryWindow: new RetryWindow(imported.retryWindow.capacity),
   };
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
   const origin = `revision ${state.store.revision}, hash ${hashWithoutPasswords(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
   const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
-  return { origin, identity: { clusterId, serverId, members, longIds }, state };
+  return { sourceDescription: origin, identity: { clusterId, serverId, members, longIds }, state };
 }
 
 /** Returns the initial hard state and snapshot. `auth` holds the users and roles that all members start with. */
@@ -123,7 +123,7 @@ export function convertedInitialState(
  * differ between members.
  */
 function hashWithoutPasswords(
-  { store, auth: own, clusterInfo, retries }: KvState,
+  { store, auth: own, clusterInfo, retryWindow }: KvState,
   onStep: () => void,
 ): string {
   const users = new Map(
@@ -139,7 +139,7 @@ function hashWithoutPasswords(
     store: new FrozenStore(store, "keys"),
     auth,
     clusterInfo,
-    ...retries.freeze(),
+    ...retryWindow.freeze(),
   });
   let result = hash.step();
   for (; result === null; result = hash.step()) onStep();

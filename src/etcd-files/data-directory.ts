@@ -11,14 +11,14 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
-import { LIMITS_VERSION } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LIMITS } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
 import { readCorruptAlarmMemberIds, possiblyUnappliedChanges } from "./fence.ts";
 import { importMembers, isMemberIdInDatabase } from "./import-members.ts";
 import { isAuthEnabledIn } from "./import-users.ts";
-import { importDatabase, type ImportProgress } from "./import.ts";
+import { importDatabase, type ImportProgressCallback } from "./import.ts";
 import { compactedRevisionIn, readBucketUint64, type EtcdId } from "./items.ts";
 import { ETCD_MEMBER_DIRECTORY } from "./member-directory.ts";
 import { readRaftSnapshot, type RaftSnapshot } from "./raft-snapshot.ts";
@@ -63,7 +63,7 @@ export interface EtcdDirectory extends AsyncDisposable {
    * Imports etcd's state. Values are read from the database on demand, so they are available only until this object is
    * disposed. Rejects with RaftKvError.
    */
-  readState(progress: ImportProgress): Promise<KvState>;
+  readState(progress: ImportProgressCallback): Promise<KvState>;
   /** Rejects if etcd has written anything since the directory was opened. */
   requireUnchanged(): Promise<void>;
 }
@@ -166,7 +166,7 @@ export async function inspectEtcdDirectory(
           return {
             ...imported.state,
             auth,
-            clusterInfo: new ClusterInfo(new Map(), [], LIMITS_VERSION, limits),
+            clusterInfo: new ClusterInfo(new Map(), [], MIN_VERSION_FOR_LIMITS, limits),
           };
         } catch (error) {
           return refuse(error);
@@ -174,7 +174,8 @@ export async function inspectEtcdDirectory(
       },
       async requireUnchanged() {
         const isSame =
-          !bolt.hasChanged() && (await listWalFiles(fs, logDirectory)).at(-1) === log.endPosition.path;
+          !bolt.hasChangedSinceOpen() &&
+          (await listWalFiles(fs, logDirectory)).at(-1) === log.endPosition.path;
         if (!isSame || (await hasWalGrown(fs, log)))
           throw notConvertedError(path, "etcd is still writing to them");
       },

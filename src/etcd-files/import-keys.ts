@@ -10,12 +10,12 @@ import type { RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../engine/kv/store/segment-loader.ts";
 import { Spool, type SpoolFile } from "../engine/kv/store/spool.ts";
 import {
-  RECORD_HEAD_BYTES,
-  writeRecordHead,
+  RECORD_HEADER_BYTES,
+  writeRecordHeader,
   type KeyRecordHeader,
 } from "../engine/kv/store/value-segment.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
-import { compactedRevisionIn, decodeItem, decodeRevision, type RevisionKey } from "./items.ts";
+import { compactedRevisionIn, decodeItem, decodeRevisionKey, type RevisionKey } from "./items.ts";
 import { BUCKETS } from "./schema.ts";
 
 /** Values at most this far apart in the file are fetched with one read. */
@@ -51,7 +51,7 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
   let segment = new ImportedSegment(bolt, progress.onCopied);
   for (const [version, item] of readKeyVersions(bolt)) {
     last = version.modRevision;
-    segment.add(version, item.offset + version.valueOffset);
+    segment.add(version, item.valueFileOffset + version.valueOffset);
     if (segment.size < segmentBytes) continue;
     segment.loadInto(store, last);
     progress.onIndexed(segment.size);
@@ -68,15 +68,18 @@ export function* readKeyVersions(bolt: BoltReader): Generator<readonly [KeyValue
   const compacted = compactedRevisionIn(bolt);
   let last: RevisionKey = { revision: 1, subRevision: -1, isDeletion: false };
   for (const item of bolt.items(BUCKETS.key)) {
-    const place = decodeRevision(bolt, item.key, item.offset);
+    const place = decodeRevisionKey(bolt, item.key, item.valueFileOffset);
     if (place.revision > Math.max(1, compacted) && !isNextRevisionKey(place, last, compacted))
-      throw bolt.corruptionError(item.offset, `changes before revision ${place.revision} are missing`);
+      throw bolt.corruptionError(
+        item.valueFileOffset,
+        `changes before revision ${place.revision} are missing`,
+      );
     last = place;
     // "etcdutl snapshot restore --bump-revision" leaves a revision without a key.
     if (item.value.length === 0 && place.revision <= compacted) continue;
     const version = decodeItem(bolt, item, (cursor) => decodeKeyValue(cursor, place));
     if (version === null)
-      throw bolt.corruptionError(item.offset, `this is not a key of revision ${place.revision}`);
+      throw bolt.corruptionError(item.valueFileOffset, `this is not a key of revision ${place.revision}`);
     yield [version, item];
   }
 }
@@ -96,12 +99,12 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
   let [keyAt, keyEnd, valueAt, valueEnd] = [0, 0, 0, 0];
   let [createRevision, modRevision, version, lease] = [0, 0, 0, NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) ({ at: keyAt, end: keyEnd } = cursor.message());
-    else if (tag === integerTag(2)) createRevision = cursor.integer();
-    else if (tag === integerTag(3)) modRevision = cursor.integer();
-    else if (tag === integerTag(4)) version = cursor.integer();
-    else if (tag === bytesTag(5)) ({ at: valueAt, end: valueEnd } = cursor.message());
-    else if (tag === integerTag(6)) lease = cursor.bigInteger();
+    if (tag === bytesTag(1)) ({ offset: keyAt, end: keyEnd } = cursor.readMessage());
+    else if (tag === integerTag(2)) createRevision = cursor.readInteger();
+    else if (tag === integerTag(3)) modRevision = cursor.readInteger();
+    else if (tag === integerTag(4)) version = cursor.readInteger();
+    else if (tag === bytesTag(5)) ({ offset: valueAt, end: valueEnd } = cursor.readMessage());
+    else if (tag === integerTag(6)) lease = cursor.readBigInt();
     else return null;
   }
   const fits = isDeletion
@@ -130,7 +133,7 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
 class ImportedSegment implements SpoolFile {
   readonly #bolt: BoltReader;
   readonly #onCopied: (bytes: number) => void;
-  readonly #keys = new Spool();
+  readonly #keyRecords = new Spool();
   /** For each record: where its value is in etcd's file, and where it ends in the segment. */
   readonly #valueFileOffsets: number[] = [];
   readonly #valueEndOffsets: number[] = [];
@@ -142,13 +145,13 @@ class ImportedSegment implements SpoolFile {
   }
 
   get size(): number {
-    return this.#keys.size + this.#valuesSizeAndChecksum.size;
+    return this.#keyRecords.size + this.#valuesSizeAndChecksum.size;
   }
 
   add(version: KeyValue, offset: number): void {
-    const at = this.#keys.reserve(RECORD_HEAD_BYTES + version.keyLength, MAX_BATCH_BYTES);
-    writeRecordHead(this.#keys.tail, at, version);
-    this.#keys.tail.set(version.key, at + RECORD_HEAD_BYTES);
+    const at = this.#keyRecords.reserve(RECORD_HEADER_BYTES + version.keyLength, MAX_BATCH_BYTES);
+    writeRecordHeader(this.#keyRecords.lastChunkBuffer, at, version);
+    this.#keyRecords.lastChunkBuffer.set(version.key, at + RECORD_HEADER_BYTES);
     this.#valuesSizeAndChecksum.size += version.valueLength;
     if (version.valueLength > 0)
       this.#valuesSizeAndChecksum.checksum = crc32(version.value, this.#valuesSizeAndChecksum.checksum);
@@ -158,10 +161,10 @@ class ImportedSegment implements SpoolFile {
 
   /** Adds this segment to the store. `revision` is the revision of its last record. */
   loadInto(store: RevisionStore, revision: Revision): void {
-    const keys = this.#keys;
+    const keys = this.#keyRecords;
     const info = {
-      isBase: false,
-      records: this.#valueEndOffsets.length,
+      predatesHistory: false,
+      recordCount: this.#valueEndOffsets.length,
       keys: { size: keys.size, checksum: keys.checksum },
       values: this.#valuesSizeAndChecksum,
       deadBitmap: Buffer.alloc(0),
@@ -170,7 +173,7 @@ class ImportedSegment implements SpoolFile {
     keys.readInto(records, 0, keys.size, 0);
     store.restoreRevisions(revision, 0);
     const loader = new SegmentLoader(store, info, FIRST_WRITE_REVISION);
-    if (loader.add(records) === null)
+    if (loader.loadRecords(records) === null)
       throw this.#bolt.corruptionError(null, `a key up to revision ${revision} is damaged`);
     loader.segment.keys.file = {
       readInto: (target, at, length, offset) => {

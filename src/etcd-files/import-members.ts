@@ -23,7 +23,7 @@ export function importMembers(
 ): ReadonlyMap<EtcdId, MemberAttributes> {
   const members = new Map<EtcdId, MemberAttributes>();
   for (const [id, isLearner] of snapshot.isLearnerById)
-    members.set(id, { ...memberInSnapshot(bolt, log, snapshot, id), isLearner });
+    members.set(id, { ...findMemberNameAndUrls(bolt, log, snapshot, id), isLearner });
   const removed = new Set(snapshot.removedMemberIds);
   for (const change of log.changes) {
     if (change.index <= snapshot.index || change.index > log.commitIndex) continue;
@@ -57,7 +57,7 @@ export function isMemberIdInDatabase(bolt: BoltReader, id: EtcdId): boolean {
  * Returns the name and URLs of a member that the Raft snapshot lists. After a restore, the snapshot lacks the name. It
  * is then read from the database or, for etcd 3.4, from the WAL.
  */
-function memberInSnapshot(
+function findMemberNameAndUrls(
   bolt: BoltReader,
   { changes }: EtcdLog,
   snapshot: RaftSnapshot,

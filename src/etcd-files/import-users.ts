@@ -3,11 +3,11 @@ import { createHash } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { AuthLoader, authSectionItems } from "../engine/kv/auth/auth-sections.ts";
-import { AuthState, NO_TOKEN_KEY, type User } from "../engine/kv/auth/auth-state.ts";
+import { AuthState, PLACEHOLDER_TOKEN_KEY, type User } from "../engine/kv/auth/auth-state.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
 import { ACCESS_TYPES, comparePermissionRanges, type Permission } from "../engine/kv/auth/permission.ts";
 import { singleKey } from "../engine/kv/key-range.ts";
-import { ROOT } from "../engine/kv/log-rules.ts";
+import { ROOT_NAME } from "../engine/kv/log-rules.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
 import { decodeItem, readBucketUint64 } from "./items.ts";
 import { AUTH_KEYS, BUCKETS } from "./schema.ts";
@@ -23,7 +23,7 @@ export function importUsers(bolt: BoltReader): AuthState {
   const revision = Math.max(counted, initial.revision + 1);
   const users = new Map<ByteString, User>();
   for (const [name, { passwordHash, granted }] of found) {
-    const known = [...new Set(granted)].filter((role) => role === ROOT || roles.has(role));
+    const known = [...new Set(granted)].filter((role) => role === ROOT_NAME || roles.has(role));
     users.set(name, { passwordHash, passwordRevision: revision, roles: known.toSorted() });
   }
   const tokenKey = isEnabled ? deriveTokenSigningKey(users) : null;
@@ -39,12 +39,12 @@ export function importUsers(bolt: BoltReader): AuthState {
 export function isAuthEnabledIn(bolt: BoltReader): boolean {
   const known: readonly string[] = Object.values(AUTH_KEYS);
   let isEnabled = false;
-  for (const { key, value, offset } of bolt.items(BUCKETS.auth)) {
+  for (const { key, value, valueFileOffset } of bolt.items(BUCKETS.auth)) {
     // Reject unknown keys and invalid flags, because corruption must not be read as "authentication is disabled".
     const name = key.toString("latin1");
     const isFlag = name === AUTH_KEYS.isEnabled;
     if (!known.includes(name) || (isFlag && (value.length !== 1 || value.readUInt8() > 1)))
-      throw bolt.corruptionError(offset, "it is not clear whether authentication is enabled");
+      throw bolt.corruptionError(valueFileOffset, "it is not clear whether authentication is enabled");
     isEnabled ||= isFlag && value.readUInt8() === 1;
   }
   return isEnabled;
@@ -56,7 +56,7 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
  */
 function deriveTokenSigningKey(users: ReadonlyMap<ByteString, User>): string {
   const hashes = Array.from(users.values(), ({ passwordHash }) => passwordHash);
-  if (hashes.every((hash) => hash === null)) return NO_TOKEN_KEY;
+  if (hashes.every((hash) => hash === null)) return PLACEHOLDER_TOKEN_KEY;
   return createHash("sha256").update(JSON.stringify(hashes)).digest("base64url");
 }
 
@@ -72,7 +72,7 @@ function decodeNamedItems<T>(
   return Array.from(bolt.items(bucket), (item) => {
     const decoded = decodeItem(bolt, item, decode);
     if (decoded?.[0] === item.key.toString("latin1")) return decoded;
-    throw bolt.corruptionError(item.offset, `this item of ${bucket} is damaged`);
+    throw bolt.corruptionError(item.valueFileOffset, `this item of ${bucket} is damaged`);
   });
 }
 
@@ -82,12 +82,12 @@ function decodeUser(
   let [name, hash, hasPassword] = ["", "", true];
   const granted: ByteString[] = [];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) name = cursor.byteString();
-    else if (tag === bytesTag(2)) hash = cursor.byteString();
-    else if (tag === bytesTag(3)) granted.push(cursor.byteString());
+    if (tag === bytesTag(1)) name = cursor.readByteString();
+    else if (tag === bytesTag(2)) hash = cursor.readByteString();
+    else if (tag === bytesTag(3)) granted.push(cursor.readByteString());
     else if (tag === bytesTag(4)) {
-      const options = cursor.message();
-      hasPassword = !options.find(integerTag(1)) || options.integer() === 0;
+      const options = cursor.readMessage();
+      hasPassword = !options.seekToTag(integerTag(1)) || options.readInteger() === 0;
     } else cursor.skip(tag & 7);
   }
   // If the hash is not bcrypt, import the user without a password. etcd could not have verified that hash either.
@@ -98,9 +98,9 @@ function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permi
   let name = "";
   const granted: Permission[] = [];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) name = cursor.byteString();
+    if (tag === bytesTag(1)) name = cursor.readByteString();
     else if (tag === bytesTag(2)) {
-      const permission = decodePermission(cursor.message());
+      const permission = decodePermission(cursor.readMessage());
       if (permission === null) return null;
       granted.push(permission);
     } else cursor.skip(tag & 7);
@@ -118,9 +118,9 @@ function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permi
 function decodePermission(cursor: MessageCursor): Permission | null {
   let [type, start, end] = [0, "", ""];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) type = cursor.integer();
-    else if (tag === bytesTag(2)) start = cursor.byteString();
-    else if (tag === bytesTag(3)) end = cursor.byteString();
+    if (tag === integerTag(1)) type = cursor.readInteger();
+    else if (tag === bytesTag(2)) start = cursor.readByteString();
+    else if (tag === bytesTag(3)) end = cursor.readByteString();
     else cursor.skip(tag & 7);
   }
   const access = ACCESS_TYPES[type];

@@ -3,12 +3,12 @@ import { createHash } from "node:crypto";
 import { crc32 } from "node:zlib";
 import { integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { ClusterInfo } from "../engine/kv/cluster-info.ts";
-import { SEGMENTS_VERSION } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_SEGMENTS } from "../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import { encodeStateSections, type KvState } from "../engine/kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../engine/kv/log-rules.ts";
 import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
-import { isCount } from "../engine/kv/state/sections.ts";
+import { isNonNegativeInteger } from "../engine/kv/state/sections.ts";
 import { RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { unusableFileError } from "../engine/storage/refusal.ts";
 import { SEGMENT_CHUNK_BYTES } from "../engine/storage/values/segment-reading.ts";
@@ -24,7 +24,7 @@ import { BUCKETS, META_KEYS, SNAPSHOT_HASH_BYTES } from "./schema.ts";
 const PLACEHOLDER_CLUSTER_ID = "etcd";
 
 /** Receives frequent progress reports during an import. */
-export type ImportProgress = (
+export type ImportProgressCallback = (
   step: "checking" | "reading" | "copying",
   bytes: number,
   totalBytes: number,
@@ -36,7 +36,7 @@ const MAX_ETCD_MINOR_VERSION = 7;
 const NEEDED_BUCKETS = [BUCKETS.key, BUCKETS.meta, BUCKETS.lease, BUCKETS.auth, BUCKETS.users, BUCKETS.roles];
 
 /** Verifies the SHA-256 at the end of a snapshot, if there is one. Rejects with RaftKvError. */
-export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgress): Promise<void> {
+export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgressCallback): Promise<void> {
   const { file } = bolt;
   const rest = file.size % DATABASE_ALIGNMENT_BYTES;
   if (rest === 0) return;
@@ -51,7 +51,7 @@ export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgre
 }
 
 /** Imports an etcd database. The file must stay open, because the store reads its values from it. Throws RaftKvError. */
-export function importDatabase(bolt: BoltReader, progress: ImportProgress): SnapshotContent {
+export function importDatabase(bolt: BoltReader, progress: ImportProgressCallback): SnapshotContent {
   checkSchema(bolt);
   // The index and the term are at least 1. A new etcd member has stored no index, and a restore by etcd 3.4 stores no
   // term.
@@ -62,23 +62,23 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
   const [auth, store] = [importUsers(bolt), new RevisionStore()];
   for (const { id, ttlSeconds, remainingSeconds } of readEtcdLeases(bolt)) {
     store.leases.grant(id, ttlSeconds);
-    store.leases.setRemaining(id, remainingSeconds);
+    store.leases.setRemainingSeconds(id, remainingSeconds);
   }
   let [indexedBytes, copiedBytes] = [0, 0];
   importKeys(bolt, store, {
     onIndexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
     onCopied: (bytes) => {
       // The progress wraps around, because the segments are copied once for each restored server.
-      copiedBytes = (copiedBytes + bytes) % store.segments.size;
-      progress("copying", copiedBytes, store.segments.size);
+      copiedBytes = (copiedBytes + bytes) % store.segments.totalBytes;
+      progress("copying", copiedBytes, store.segments.totalBytes);
     },
   });
   const state: KvState = {
     appliedIndex: position.index,
     store,
-    retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY),
     auth,
-    clusterInfo: new ClusterInfo(new Map(), [], SEGMENTS_VERSION),
+    clusterInfo: new ClusterInfo(new Map(), [], MIN_VERSION_FOR_SEGMENTS),
   };
   // The snapshot sections of the state include the checksums of all segments, so a checksum over the sections covers
   // every key and value.
@@ -94,7 +94,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
       segments: store.segments.all().map((each) => each.info()),
       historyStart: store.historyStart,
     },
-    file: { size, checksum },
+    fileSizeAndChecksum: { size, checksum },
   };
 }
 
@@ -122,7 +122,8 @@ export function* readEtcdLeases(bolt: BoltReader): Generator<EtcdLease, void, vo
   for (const item of bolt.items(BUCKETS.lease)) {
     const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
     const fits = item.key.length === 8 && item.key.readBigInt64BE() === id && id !== NO_LEASE;
-    if (!fits || !isCount(ttlSeconds)) throw bolt.corruptionError(item.offset, "this lease is damaged");
+    if (!fits || !isNonNegativeInteger(ttlSeconds))
+      throw bolt.corruptionError(item.valueFileOffset, "this lease is damaged");
     yield { id, ttlSeconds, remainingSeconds };
   }
 }
@@ -137,9 +138,9 @@ interface EtcdLease {
 function decodeLease(cursor: MessageCursor): EtcdLease {
   let [id, ttlSeconds, remainingSeconds] = [NO_LEASE, 0, 0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) id = cursor.bigInteger();
-    else if (tag === integerTag(2)) ttlSeconds = cursor.integer();
-    else if (tag === integerTag(3)) remainingSeconds = cursor.integer();
+    if (tag === integerTag(1)) id = cursor.readBigInt();
+    else if (tag === integerTag(2)) ttlSeconds = cursor.readInteger();
+    else if (tag === integerTag(3)) remainingSeconds = cursor.readInteger();
     else cursor.skip(tag & 7);
   }
   return { id, ttlSeconds, remainingSeconds };

@@ -3,7 +3,13 @@ import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
-import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE_SUFFIX_BYTE } from "./schema.ts";
+import {
+  BUCKETS,
+  META_KEYS,
+  REVISION_KEY_BYTES,
+  REVISION_SEPARATOR,
+  TOMBSTONE_SUFFIX_BYTE,
+} from "./schema.ts";
 
 export interface RevisionKey {
   readonly revision: Revision;
@@ -18,7 +24,7 @@ export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor:
     return decode(new MessageCursor(item.value));
   } catch (error) {
     const isMalformed = error instanceof RaftKvError && error.code === "invalidArgument";
-    throw isMalformed ? bolt.corruptionError(item.offset, error.message) : error;
+    throw isMalformed ? bolt.corruptionError(item.valueFileOffset, error.message) : error;
   }
 }
 
@@ -27,7 +33,7 @@ export function readBucketUint64(bolt: BoltReader, bucket: string, key: string):
   const item = bolt.get(bucket, key);
   if (item === null) return 0;
   const number = item.value.length === 8 ? readSafeUint64(item.value, 0) : null;
-  if (number === null) throw bolt.corruptionError(item.offset, `${key} is not a number below 2^53`);
+  if (number === null) throw bolt.corruptionError(item.valueFileOffset, `${key} is not a number below 2^53`);
   return number;
 }
 
@@ -37,14 +43,17 @@ export function compactedRevisionIn(bolt: BoltReader): Revision {
     bolt.get(BUCKETS.meta, key),
   );
   return Math.max(
-    ...items.map((item) => (item === null ? 0 : decodeRevision(bolt, item.value, item.offset).revision)),
+    ...items.map((item) =>
+      item === null ? 0 : decodeRevisionKey(bolt, item.value, item.valueFileOffset).revision,
+    ),
   );
 }
 
 /** Decodes a revision in etcd's format. `offset` is its position in the file, for error messages. */
-export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): RevisionKey {
-  const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE_SUFFIX_BYTE;
-  const isWellFormed = (isDeletion || bytes.length === REVISION_BYTES) && bytes[8] === REVISION_SEPARATOR;
+export function decodeRevisionKey(bolt: BoltReader, bytes: Buffer, offset: number): RevisionKey {
+  const isDeletion =
+    bytes.length === REVISION_KEY_BYTES + 1 && bytes[REVISION_KEY_BYTES] === TOMBSTONE_SUFFIX_BYTE;
+  const isWellFormed = (isDeletion || bytes.length === REVISION_KEY_BYTES) && bytes[8] === REVISION_SEPARATOR;
   const revision = isWellFormed ? readSafeUint64(bytes, 0) : null;
   const number = isWellFormed ? readSafeUint64(bytes, 9) : null;
   if (revision === null || number === null)
@@ -63,17 +72,17 @@ export type EtcdId = string;
 /** Returns a cursor at a field's value, or null if the field is absent. Throws if the message is malformed. */
 export function findProtoField(message: Buffer, tag: number): MessageCursor | null {
   const cursor = new MessageCursor(message);
-  return cursor.find(tag) ? cursor : null;
+  return cursor.seekToTag(tag) ? cursor : null;
 }
 
 /** Returns an integer field, or 0 if it is absent. Throws if the message is malformed. */
 export function protoIntegerField(message: Buffer, field: number): number {
-  return findProtoField(message, integerTag(field))?.integer() ?? 0;
+  return findProtoField(message, integerTag(field))?.readInteger() ?? 0;
 }
 
 /** Returns a field as a member or cluster id. Throws if the message is malformed. */
 export function protoIdField(message: Buffer, field: number): EtcdId {
-  return formatEtcdId(findProtoField(message, integerTag(field))?.bigInteger() ?? 0n);
+  return formatEtcdId(findProtoField(message, integerTag(field))?.readBigInt() ?? 0n);
 }
 
 export function formatEtcdId(id: bigint): EtcdId {

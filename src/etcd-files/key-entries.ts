@@ -10,7 +10,7 @@ import { keyValueBytes, writeKeyValue } from "../engine/kv/txn/result-codec.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { VersionId, VersionView } from "../engine/kv/store/store-reader.ts";
 import type { BoltEntry } from "./bbolt/tree-layout.ts";
-import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE_SUFFIX_BYTE } from "./schema.ts";
+import { REVISION_KEY_BYTES, REVISION_SEPARATOR, TOMBSTONE_SUFFIX_BYTE } from "./schema.ts";
 
 const VERSIONS_PER_PREFETCH = 32;
 
@@ -19,7 +19,7 @@ const sharedMessageWriter = new MessageWriter(0);
 export interface KeyEntry extends BoltEntry {
   readonly revision: Revision;
   /** The version's id in the store, or null for a tombstone. */
-  readonly id: VersionId | null;
+  readonly versionId: VersionId | null;
 }
 
 /**
@@ -48,7 +48,7 @@ export function* keyBucketEntries(store: FrozenStore, base: Uint32Array): Genera
   if (store.revision > Math.max(1, revision)) yield deletionEntry("", store.revision, 0);
 }
 
-export function writeRevision(target: Buffer, at: number, revision: Revision, sub: number): void {
+export function writeRevisionKey(target: Buffer, at: number, revision: Revision, sub: number): void {
   target.writeUInt32BE(Math.floor(revision / 2 ** 32), at);
   target.writeUInt32BE(revision % 2 ** 32, at + 4);
   target[at + 8] = REVISION_SEPARATOR;
@@ -57,10 +57,10 @@ export function writeRevision(target: Buffer, at: number, revision: Revision, su
 }
 
 class PutEntry implements KeyEntry {
-  readonly keyBytes = REVISION_BYTES;
+  readonly keyBytes = REVISION_KEY_BYTES;
   readonly valueBytes: number;
   readonly revision: Revision;
-  readonly id: VersionId;
+  readonly versionId: VersionId;
   readonly #view: VersionView;
   readonly #subRevision: number;
 
@@ -71,20 +71,20 @@ class PutEntry implements KeyEntry {
   constructor(view: VersionView, sub: number) {
     this.valueBytes = keyValueBytes(view);
     this.revision = view.modRevision;
-    this.id = view.id;
+    this.versionId = view.id;
     this.#view = view;
     this.#subRevision = sub;
   }
 
   writeKey(target: Buffer, at: number): void {
-    writeRevision(target, at, this.revision, this.#subRevision);
+    writeRevisionKey(target, at, this.revision, this.#subRevision);
   }
 
   /** Throws RaftKvError if the value is damaged. */
   writeValue(target: Buffer, at: number): void {
-    const version = this.#view.moveTo(this.id);
+    const version = this.#view.moveTo(this.versionId);
     assert(version.modRevision === this.revision, "a version is read before it is freed");
-    sharedMessageWriter.moveTo(target, at + this.valueBytes);
+    sharedMessageWriter.redirectInto(target, at + this.valueBytes);
     writeKeyValue(sharedMessageWriter, version, "all", false);
   }
 }
@@ -93,12 +93,12 @@ function deletionEntry(key: ByteString, revision: Revision, sub: number): KeyEnt
   const value = encodeMessage([[1, key]]);
   return {
     revision,
-    id: null,
-    keyBytes: REVISION_BYTES + 1,
+    versionId: null,
+    keyBytes: REVISION_KEY_BYTES + 1,
     valueBytes: value.length,
     writeKey(target, at) {
-      writeRevision(target, at, revision, sub);
-      target[at + REVISION_BYTES] = TOMBSTONE_SUFFIX_BYTE;
+      writeRevisionKey(target, at, revision, sub);
+      target[at + REVISION_KEY_BYTES] = TOMBSTONE_SUFFIX_BYTE;
     },
     writeValue: (target, at) => target.set(value, at),
   };

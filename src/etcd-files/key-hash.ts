@@ -1,5 +1,5 @@
 /** Computes etcd's HashKV: the CRC-32C of the bucket "key", as it would appear in a snapshot of this store. */
-import { crc32c, crc32cInPlace } from "../base/crc/crc32c.ts";
+import { crc32c, crc32cOverwritingInput } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../engine/kv/steps.ts";
@@ -33,13 +33,14 @@ export function* computeEtcdHashKv(
     // compaction.
     yield;
     const { compactedRevision } = frozen;
-    const hasKeys = compactedRevision > 0 && (yield* store.countAt(FULL_KEY_RANGE, revision, pace)) > 0;
+    const hasKeys = compactedRevision > 0 && (yield* store.countKeysAt(FULL_KEY_RANGE, revision, pace)) > 0;
     const isReplaced = yield* findSupersededVersions(store, frozen, hasKeys ? revision : 0, pace);
     const entries = keyBucketEntries(frozen, yield* frozen.versionsBeforeHistory(pace));
     const hash = new BufferedEntryHasher();
     for (const entry of entries) {
       if (entry.revision > revision) break;
-      const isKept = entry.revision > compactedRevision || (entry.id !== null && !isReplaced(entry.id));
+      const isKept =
+        entry.revision > compactedRevision || (entry.versionId !== null && !isReplaced(entry.versionId));
       for (let isAdded = !isKept; !isAdded;) {
         try {
           hash.add(entry);
@@ -50,7 +51,7 @@ export function* computeEtcdHashKv(
       }
       if (pace.spend((1 + entry.valueBytes / BYTES_PER_WORK_UNIT) / 8)) yield;
     }
-    return hash.sum();
+    return hash.digest();
   } finally {
     frozen.release();
   }
@@ -66,7 +67,7 @@ class BufferedEntryHasher {
   add(entry: BoltEntry): void {
     const length = entry.keyBytes + entry.valueBytes;
     if (this.#usedBytes + length > this.#bytes.length) {
-      this.sum();
+      this.digest();
       const wanted = Math.max(length, Math.min(MAX_BUFFER_BYTES, 8 * this.#bytes.length));
       if (wanted > this.#bytes.length) this.#bytes = Buffer.allocUnsafeSlow(wanted);
     }
@@ -75,8 +76,8 @@ class BufferedEntryHasher {
     this.#usedBytes += length;
   }
 
-  sum(): number {
-    this.#hash = crc32cInPlace(this.#bytes.subarray(0, this.#usedBytes), this.#hash);
+  digest(): number {
+    this.#hash = crc32cOverwritingInput(this.#bytes.subarray(0, this.#usedBytes), this.#hash);
     this.#usedBytes = 0;
     return this.#hash;
   }

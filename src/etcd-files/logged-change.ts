@@ -62,11 +62,11 @@ const ENTRY_TYPES = { normal: 0, configuration: 1 } as const;
 /** Classifies a WAL entry. Returns null if it changes nothing, and throws if it is malformed. */
 export function classifyWalEntry(entry: Buffer): LoggedChange | null {
   const type = protoIntegerField(entry, 1);
-  const data = findProtoField(entry, bytesTag(4))?.view() ?? Buffer.alloc(0);
+  const data = findProtoField(entry, bytesTag(4))?.readBytes() ?? Buffer.alloc(0);
   if (type === ENTRY_TYPES.normal) return classifyRaftRequest(data);
   const how = type === ENTRY_TYPES.configuration ? CONF_CHANGE_TYPES[protoIntegerField(data, 2)] : undefined;
   if (how === undefined) return { kind: "write" };
-  const json = findProtoField(data, bytesTag(4))?.view().toString() ?? "";
+  const json = findProtoField(data, bytesTag(4))?.readBytes().toString() ?? "";
   return {
     kind: "member",
     changeType: isPromotion(json) ? "promote" : how,
@@ -83,7 +83,7 @@ function classifyRaftRequest(data: Buffer): LoggedChange | null {
       cursor.skip(tag & 7);
       continue;
     }
-    const request = cursor.view();
+    const request = cursor.readBytes();
     switch (field) {
       case REQUEST_FIELD_NUMBERS.v2:
         // A v2 request is either nested in field 2, or is the entry itself. In the latter case, field 2 is its method
@@ -103,7 +103,7 @@ function classifyRaftRequest(data: Buffer): LoggedChange | null {
         return {
           kind: "lease",
           isGrant,
-          id: findProtoField(request, integerTag(isGrant ? 2 : 1))?.bigInteger() ?? 0n,
+          id: findProtoField(request, integerTag(isGrant ? 2 : 1))?.readBigInt() ?? 0n,
         };
       }
       case REQUEST_FIELD_NUMBERS.enableAuth:
@@ -125,12 +125,12 @@ function classifyAlarmRequest(request: Buffer): LoggedChange | null {
 }
 
 function decodePublishRequest(request: Buffer): LoggedChange {
-  const cursor = new MessageCursor(findProtoField(request, bytesTag(2))?.view() ?? Buffer.alloc(0));
+  const cursor = new MessageCursor(findProtoField(request, bytesTag(2))?.readBytes() ?? Buffer.alloc(0));
   const clientUrls: string[] = [];
   let name = "";
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(1)) name = cursor.byteString();
-    else if (tag === bytesTag(2)) clientUrls.push(cursor.byteString());
+    if (tag === bytesTag(1)) name = cursor.readByteString();
+    else if (tag === bytesTag(2)) clientUrls.push(cursor.readByteString());
     else cursor.skip(tag & 7);
   }
   return { kind: "published", id: protoIdField(request, 1), name, clientUrls };
@@ -138,11 +138,13 @@ function decodePublishRequest(request: Buffer): LoggedChange {
 
 /** Classifies a v2 request. Client keys are under /1. Up to etcd 3.5, members publish their attributes under /0. */
 function classifyV2Request(request: Buffer): LoggedChange | null {
-  const [method, path] = [2, 3].map((field) => findProtoField(request, bytesTag(field))?.byteString() ?? "");
+  const [method, path] = [2, 3].map(
+    (field) => findProtoField(request, bytesTag(field))?.readByteString() ?? "",
+  );
   const id = /^\/0\/members\/(\w+)\/attributes$/.exec(path ?? "")?.[1];
   if (method === "PUT" && id !== undefined) {
     const { name, clientUrls } =
-      parseMember(`${findProtoField(request, bytesTag(4))?.view()}`) ?? EMPTY_MEMBER_ATTRIBUTES;
+      parseMember(`${findProtoField(request, bytesTag(4))?.readBytes()}`) ?? EMPTY_MEMBER_ATTRIBUTES;
     return { kind: "published", id, name, clientUrls };
   }
   return (method === "PUT" || method === "POST") && path?.startsWith("/1/") === true ? { kind: "v2" } : null;

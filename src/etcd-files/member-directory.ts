@@ -21,7 +21,7 @@ import { dirname } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem, FileLock } from "../engine/storage/fs/file-system.ts";
 import { unusableFileError } from "../engine/storage/refusal.ts";
-import { serverFiles, listServers } from "../engine/storage/server-files.ts";
+import { serverPaths, listServers } from "../engine/storage/server-files.ts";
 import { takeLock } from "../engine/storage/server-storage.ts";
 import { readIdentities } from "../engine/storage/state-file.ts";
 import { removeFile, renameOver } from "../engine/storage/fs/removal.ts";
@@ -29,7 +29,7 @@ import { removeFile, renameOver } from "../engine/storage/fs/removal.ts";
 export const ETCD_MEMBER_DIRECTORY = "member";
 
 const PLACEHOLDER_PATH = `${ETCD_MEMBER_DIRECTORY}/snap/db`;
-const ID_FILE = "raftkv-id";
+const DATA_FILES_ID_FILE = "raftkv-id";
 const SET_ASIDE_PREFIX = "raftkv-set-aside-";
 const DATA_FILE_PATTERN = /^(?:server_[0-9]+(?:\.json|\.json\.tmp|\.forced)?|users_[0-9]+\.jsonl|secret)$/;
 
@@ -41,12 +41,12 @@ id: `;
  * The size limit of the placeholder file that RaftKV writes at the path of etcd's database. Every real etcd database is
  * larger.
  */
-const MAX_PLACEHOLDER_BYTES = 1024;
+const MAX_PLACEHOLDER_DB_BYTES = 1024;
 
 /** The directories that data files were moved to and restored from. Each is null if there was no such move. */
 export interface DataFileMoves {
-  readonly setAside: string | null;
-  readonly broughtBack: string | null;
+  readonly setAsideDirectory: string | null;
+  readonly restoredFromDirectory: string | null;
 }
 
 /** Resolves to whether "member" holds real etcd data, rather than a placeholder, a conversion marker or empty directories. */
@@ -63,7 +63,7 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
  * path of etcd's database.
  */
 export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string): Promise<void> {
-  const path = `${directory}/${ID_FILE}`;
+  const path = `${directory}/${DATA_FILES_ID_FILE}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
 }
 
@@ -76,7 +76,7 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
-  if (!names.includes(ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
+  if (!names.includes(DATA_FILES_ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
   if (await hasEtcdFiles(fs, directory)) return;
   const [own, idInPlaceholder] = [
     await readDataFilesId(fs, directory),
@@ -91,7 +91,7 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
     await makeDirectoryDurably(fs, dirname(`${directory}/${PLACEHOLDER_PATH}`));
     await replaceFile(fs, `${directory}/${PLACEHOLDER_PATH}`, Buffer.from(`${PLACEHOLDER_TEXT}${newId}\n`));
   }
-  await replaceFile(fs, `${directory}/${ID_FILE}`, Buffer.from(`${idInPlaceholder || newId}\n`));
+  await replaceFile(fs, `${directory}/${DATA_FILES_ID_FILE}`, Buffer.from(`${idInPlaceholder || newId}\n`));
 }
 
 /**
@@ -117,30 +117,35 @@ export async function reconcileWithPlaceholderDb(
   const former = `${directory}/${SET_ASIDE_PREFIX}${idInPlaceholder}`;
   const formerNames = idInPlaceholder ? await fs.listDirectory(former) : null;
   if (formerNames !== null) {
-    if (own !== idInPlaceholder) await refuseOlderCopy(fs, directory, former);
+    if (own !== idInPlaceholder) await refuseOlderMemberFiles(fs, directory, former);
     const setAside = own === idInPlaceholder ? null : await setFilesAside(fs, directory, own ?? newId);
-    const idFirst = formerNames.toSorted((a, b) => Number(b === ID_FILE) - Number(a === ID_FILE));
+    const idFirst = formerNames.toSorted(
+      (a, b) => Number(b === DATA_FILES_ID_FILE) - Number(a === DATA_FILES_ID_FILE),
+    );
     await moveFilesDurably(fs, idFirst, former, directory);
     await fs.removeDirectory(former);
     await fs.syncDirectory(directory);
-    return { setAside, broughtBack: former };
+    return { setAsideDirectory: setAside, restoredFromDirectory: former };
   }
   if (idInPlaceholder === null && own !== null && needsData && !(await hasEtcdFiles(fs, directory))) {
-    const how = `To go on with the data that is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${ID_FILE}"`;
+    const how = `To go on with the data that is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${DATA_FILES_ID_FILE}"`;
     throw unusableFileError(
       `${directory}/${PLACEHOLDER_PATH}`,
       `it is missing, so the data would be set aside. ${how}`,
     );
   }
   if (idInPlaceholder === null)
-    return { setAside: own === null ? null : await setFilesAside(fs, directory, own), broughtBack: null };
+    return {
+      setAsideDirectory: own === null ? null : await setFilesAside(fs, directory, own),
+      restoredFromDirectory: null,
+    };
   const isOfOtherFiles =
     own === null
       ? idInPlaceholder !== "" && (await listServers(fs, directory)).length === 0
       : own !== idInPlaceholder;
-  if (!isOfOtherFiles) return { setAside: null, broughtBack: null };
+  if (!isOfOtherFiles) return { setAsideDirectory: null, restoredFromDirectory: null };
   const why = "it is damaged, or stands for files of RaftKV that are not here, and has no data itself";
-  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${ID_FILE}"`;
+  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${DATA_FILES_ID_FILE}"`;
   throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
@@ -148,7 +153,7 @@ export async function reconcileWithPlaceholderDb(
  * Throws if `former` holds older files of the member that is now in `directory`. Restoring them would lose the member's
  * later writes and votes.
  */
-async function refuseOlderCopy(fs: FileSystem, directory: string, former: string): Promise<void> {
+async function refuseOlderMemberFiles(fs: FileSystem, directory: string, former: string): Promise<void> {
   const [present, older] = [await readIdentities(fs, directory), await readIdentities(fs, former)];
   const isSame = older.some(({ clusterId, serverId }) =>
     present.some((each) => each.clusterId === clusterId && each.serverId === serverId),
@@ -156,7 +161,7 @@ async function refuseOlderCopy(fs: FileSystem, directory: string, former: string
   if (!isSame) return;
   const why =
     "it stands for older files of the member that has run here since, and writes could be lost with them";
-  const how = `To go on with the present files, delete "${ETCD_MEMBER_DIRECTORY}" and "${ID_FILE}"`;
+  const how = `To go on with the present files, delete "${ETCD_MEMBER_DIRECTORY}" and "${DATA_FILES_ID_FILE}"`;
   throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
@@ -165,14 +170,14 @@ async function setFilesAside(fs: FileSystem, directory: string, id: string): Pro
   const present = (await fs.listDirectory(directory)) ?? [];
   const names = [
     ...present.filter((name) => DATA_FILE_PATTERN.test(name)),
-    ...present.filter((name) => name === ID_FILE),
+    ...present.filter((name) => name === DATA_FILES_ID_FILE),
   ];
   if (names.length === 0) return null;
   const aside = `${directory}/${SET_ASIDE_PREFIX}${id}`;
   const locks: FileLock[] = [];
   try {
     for (const serverId of await listServers(fs, directory)) {
-      const files = serverFiles(directory, serverId);
+      const files = serverPaths(directory, serverId);
       if ((await fs.listDirectory(files.directory)) !== null) locks.push(await takeLock(fs, files, serverId));
     }
     await makeDirectoryDurably(fs, aside);
@@ -204,7 +209,7 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
 
 /** Resolves to the id that links the data files to their placeholder for etcd's database, or to null if they never had one. */
 export async function readDataFilesId(fs: FileSystem, directory: string): Promise<string | null> {
-  const bytes = await fs.readFile(`${directory}/${ID_FILE}`);
+  const bytes = await fs.readFile(`${directory}/${DATA_FILES_ID_FILE}`);
   return (
     Buffer.from(bytes ?? [])
       .toString("latin1")
@@ -221,7 +226,7 @@ async function readPlaceholderId(fs: FileSystem, directory: string): Promise<str
     ? await fs.openRead(`${directory}/${PLACEHOLDER_PATH}`)
     : null;
   if (file === null) return null;
-  const bytes = await file.read(0, MAX_PLACEHOLDER_BYTES).finally(() => file.close());
-  if (file.size > MAX_PLACEHOLDER_BYTES) return null;
+  const bytes = await file.read(0, MAX_PLACEHOLDER_DB_BYTES).finally(() => file.close());
+  if (file.size > MAX_PLACEHOLDER_DB_BYTES) return null;
   return /^id: (\w+)\n/m.exec(Buffer.from(bytes).toString("latin1"))?.[1] ?? "";
 }

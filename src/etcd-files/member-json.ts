@@ -18,9 +18,9 @@ export function parseMember(json: string): MemberAttributes | null {
   const member = memberJsonSchema().safeParse(jsonOrNull(json)).data;
   if (member === undefined) return null;
   return {
-    name: asBytes(member.name),
-    peerUrls: member.peerURLs?.map(asBytes) ?? [],
-    clientUrls: member.clientURLs?.map(asBytes) ?? [],
+    name: toUtf8ByteString(member.name),
+    peerUrls: member.peerURLs?.map(toUtf8ByteString) ?? [],
+    clientUrls: member.clientURLs?.map(toUtf8ByteString) ?? [],
     isLearner: member.isLearner,
   };
 }
@@ -32,6 +32,6 @@ export function isPromotion(json: string): boolean {
     .safeParse(jsonOrNull(json)).success;
 }
 
-function asBytes(text: string): ByteString {
+function toUtf8ByteString(text: string): ByteString {
   return Buffer.from(text).toString("latin1");
 }

@@ -40,17 +40,21 @@ const v2StoreNodeSchema = lazyShape((z) =>
 export async function readRaftSnapshot(
   fs: FileSystem,
   directory: string,
-  { snapshot }: EtcdLog,
+  { latestSnapshotRecord }: EtcdLog,
   needsFile: boolean,
 ): Promise<RaftSnapshot> {
-  const [index, term] = [protoIntegerField(snapshot, 1), protoIntegerField(snapshot, 2)];
+  const [index, term] = [
+    protoIntegerField(latestSnapshotRecord, 1),
+    protoIntegerField(latestSnapshotRecord, 2),
+  ];
   if (index === 0)
     return { index, isLearnerById: new Map(), members: new Map(), removedMemberIds: [], hasV2Keys: false };
   const path = `${directory}/${[term, index].map((number) => number.toString(16).padStart(16, "0")).join("-")}.snap`;
   const content = payloadIfChecksumValid(Buffer.from((await fs.readFile(path)) ?? []));
   // From etcd 3.5 on, the WAL's snapshot record also has the ConfState, so it can stand in for a missing snapshot file.
   const configuration =
-    nestedMessage(nestedMessage(content, 2), 1) ?? (needsFile ? null : nestedMessage(snapshot, 3));
+    nestedMessage(nestedMessage(content, 2), 1) ??
+    (needsFile ? null : nestedMessage(latestSnapshotRecord, 3));
   if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);
   const root = zod()
     .object({ Root: zod().unknown() })
@@ -82,7 +86,7 @@ function decodeConfState(confState: Buffer): RaftSnapshot["isLearnerById"] {
   const [voter, learner] = [integerTag(1), integerTag(2)];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === voter || tag === learner)
-      configuration.set(formatEtcdId(cursor.bigInteger()), tag === learner);
+      configuration.set(formatEtcdId(cursor.readBigInt()), tag === learner);
     else cursor.skip(tag & 7);
   }
   return configuration;
@@ -105,5 +109,5 @@ function childrenOf(node: unknown): Readonly<Record<string, unknown>> {
 }
 
 function nestedMessage(message: Buffer | null, field: number): Buffer | null {
-  return message === null ? null : (findProtoField(message, bytesTag(field))?.view() ?? null);
+  return message === null ? null : (findProtoField(message, bytesTag(field))?.readBytes() ?? null);
 }

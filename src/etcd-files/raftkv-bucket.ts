@@ -12,7 +12,7 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
 import { restoreStamps, stampFields } from "../engine/kv/state/sections.ts";
 import type { Stamps } from "../engine/kv/store/stamps.ts";
-import { sectionsWithoutStore, type StateParts } from "../engine/kv/state/kv-state.ts";
+import { sectionsWithEmptyStore, type FrozenStateParts } from "../engine/kv/state/kv-state.ts";
 import {
   encodeSnapshotTrailer,
   encodeSection,
@@ -30,14 +30,14 @@ import { BUCKETS, CLUSTER_KEYS } from "./schema.ts";
 export const RAFTKV_BUCKET = "raftkv";
 
 const SNAPSHOT_LINE_KEY_PREFIX = "line-";
-const REVISION_KEY = "revision";
+const STORE_REVISION_KEY = "revision";
 const STAMPS_KEY = "stamps";
 const STAMP_BLOCK_KEY_PREFIX = "stamps-";
 
 /** Yields the bucket's entries, with a null after each section so that the caller can yield to the event loop. */
 export function* raftkvBucketEntries(
   header: SnapshotHeader,
-  state: StateParts,
+  state: FrozenStateParts,
   stampBlocks: Iterable<Buffer>,
 ): Generator<BoltEntry | null, void, void> {
   let [count, checksum] = [0, 0];
@@ -46,10 +46,10 @@ export function* raftkvBucketEntries(
     return boltEntryOf(SNAPSHOT_LINE_KEY_PREFIX + `${count++}`.padStart(8, "0"), line);
   };
   yield lineEntry(encodeSnapshotHeader({ ...header, version: state.clusterInfo.version }));
-  for (const section of sectionsWithoutStore(state)) yield* [lineEntry(encodeSection(section)), null];
+  for (const section of sectionsWithEmptyStore(state)) yield* [lineEntry(encodeSection(section)), null];
   yield lineEntry(encodeSnapshotTrailer(count - 1, checksum));
-  yield boltEntryOf(REVISION_KEY, Buffer.from(`${state.store.revision}`));
-  if (state.store.stamps.timeMs === 0) return;
+  yield boltEntryOf(STORE_REVISION_KEY, Buffer.from(`${state.store.revision}`));
+  if (state.store.stamps.clusterTimeMs === 0) return;
   yield boltEntryOf(STAMPS_KEY, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
   let number = 0;
   for (const block of stampBlocks)
@@ -86,7 +86,7 @@ export async function mergeRaftkvBucket(
   const { store, auth } = imported.state;
   const own = await readRaftkvBucket(bolt);
   if (own === null) return imported;
-  const written = Number(bolt.get(RAFTKV_BUCKET, REVISION_KEY)?.value.toString("latin1"));
+  const written = Number(bolt.get(RAFTKV_BUCKET, STORE_REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
   // The bucket is stale if etcd has applied writes since the export. `readRaftkvBucket` can miss that, because it looks

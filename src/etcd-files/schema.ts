@@ -53,7 +53,7 @@ export const AUTH_KEYS = {
 
 export const CLUSTER_KEYS = { version: "clusterVersion" } as const;
 
-export const REVISION_BYTES = 17;
+export const REVISION_KEY_BYTES = 17;
 /** The "_" between the main revision and the sub-revision. */
 export const REVISION_SEPARATOR = 0x5f;
 /** The "t" that etcd appends to the revision key of a deletion. */

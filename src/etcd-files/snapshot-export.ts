@@ -11,29 +11,29 @@ import type { AuthState, User } from "../engine/kv/auth/auth-state.ts";
 import { encodePermission } from "../engine/kv/auth/permission-message.ts";
 import { type Permission } from "../engine/kv/auth/permission.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import type { StateParts } from "../engine/kv/state/kv-state.ts";
+import type { FrozenStateParts } from "../engine/kv/state/kv-state.ts";
 import { sortedInSteps } from "../engine/kv/sorting.ts";
 import { WorkBudget, type Steps } from "../engine/kv/steps.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
-import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import type { SnapshotHeader } from "../engine/storage/snapshot/snapshot-file.ts";
 import { streamBboltFile, boltEntryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
 import type { BoltEntry } from "./bbolt/tree-layout.ts";
-import { keyBucketEntries, writeRevision } from "./key-entries.ts";
+import { keyBucketEntries, writeRevisionKey } from "./key-entries.ts";
 import { RAFTKV_BUCKET, raftkvBucketEntries } from "./raftkv-bucket.ts";
-import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_BYTES } from "./schema.ts";
+import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_KEY_BYTES } from "./schema.ts";
 
 /** The number of entries to write before yielding to the event loop. Writing them takes a few milliseconds. */
 const ENTRIES_PER_YIELD = 1024;
 
 /**
- * Yields the chunks of an etcd snapshot file, and then its SHA-256, which `remainingBytes` does not count. A yielded
+ * Yields the chunks of an etcd snapshot file, and then its SHA-256, which `remainingFileBytes` does not count. A yielded
  * null lets the caller return to the event loop. `state.store` must be a frozen view that includes the history. Throws
  * RaftKvError if a value is damaged.
  */
-export function* etcdSnapshot(
+export function* streamEtcdSnapshot(
   header: SnapshotHeader,
-  state: StateParts,
+  state: FrozenStateParts,
   nowMs?: () => number,
 ): Generator<FileChunk | null, void, void> {
   const preparing = buildEtcdBuckets(header, state);
@@ -44,15 +44,15 @@ export function* etcdSnapshot(
     if (chunk !== null) hash.update(chunk.bytes);
     yield chunk;
   }
-  yield { bytes: hash.digest(), remainingBytes: 0 };
+  yield { bytes: hash.digest(), remainingFileBytes: 0 };
 }
 
-function* buildEtcdBuckets(header: SnapshotHeader, state: StateParts): Steps<Buckets> {
+function* buildEtcdBuckets(header: SnapshotHeader, state: FrozenStateParts): Steps<Buckets> {
   const { store, auth } = state;
   const pace = new WorkBudget(4 * ENTRIES_PER_YIELD);
   const base = yield* store.versionsBeforeHistory(pace);
   const stampBlocks = yield* store.stampBlocks(base, pace);
-  const idAt = (at: number): bigint => unsigned(store.leases[at]?.id ?? 0);
+  const idAt = (at: number): bigint => toUint64(store.leases[at]?.id ?? 0);
   const leases = yield* sortedInSteps([...store.leases.keys()], (a, b) => (idAt(a) < idAt(b) ? -1 : 1), pace);
   return {
     ...Object.fromEntries(Object.values(BUCKETS).map((name) => [name, () => []])),
@@ -66,19 +66,19 @@ function* buildEtcdBuckets(header: SnapshotHeader, state: StateParts): Steps<Buc
   };
 }
 
-function leaseEntry({ leases, remainingSeconds }: FrozenStore, at: number): BoltEntry {
+function leaseEntry({ leases, leaseRemainingSeconds }: FrozenStore, at: number): BoltEntry {
   const { id, ttlSeconds } = defined(leases[at], "the lease was frozen");
   const lease = encodeMessage([
     [1, id],
     [2, ttlSeconds],
-    [3, remainingSeconds[at] ?? 0],
+    [3, leaseRemainingSeconds[at] ?? 0],
   ]);
   return boltEntryOf(encodeUint64(id).toString("latin1"), lease);
 }
 
-function metaEntries({ index, term }: SnapshotPosition, compactedRevision: Revision): readonly BoltEntry[] {
-  const compacted = Buffer.alloc(REVISION_BYTES);
-  writeRevision(compacted, 0, compactedRevision, 0);
+function metaEntries({ index, term }: LogPosition, compactedRevision: Revision): readonly BoltEntry[] {
+  const compacted = Buffer.alloc(REVISION_KEY_BYTES);
+  writeRevisionKey(compacted, 0, compactedRevision, 0);
   const compactions =
     compactedRevision > 0 ? [META_KEYS.finishedCompaction, META_KEYS.scheduledCompaction] : [];
   return [
@@ -117,12 +117,12 @@ function roleFields(permissions: readonly Permission[]): readonly Field[] {
   return permissions.map((permission) => [2, encodePermission(permission)]);
 }
 
-function unsigned(value: number | bigint): bigint {
+function toUint64(value: number | bigint): bigint {
   return BigInt.asUintN(64, BigInt(value));
 }
 
 function encodeUint64(value: number | bigint): Buffer {
   const bytes = Buffer.alloc(8);
-  bytes.writeBigUInt64BE(unsigned(value));
+  bytes.writeBigUInt64BE(toUint64(value));
   return bytes;
 }

@@ -18,13 +18,17 @@ import { classifyWalEntry, type LoggedChange } from "./logged-change.ts";
 const WAL_FILE_PATTERN = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
 const FRAME_HEADER_BYTES = 8;
 const WAL_RECORD_TYPES = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 } as const;
-const KINDS_KEPT_AFTER_APPLY: ReadonlySet<LoggedChange["kind"]> = new Set(["member", "published", "alarm"]);
+const KINDS_KEPT_EVEN_IF_APPLIED: ReadonlySet<LoggedChange["kind"]> = new Set([
+  "member",
+  "published",
+  "alarm",
+]);
 
 export interface EtcdLog {
   readonly memberId: EtcdId;
   readonly clusterId: EtcdId;
   /** The newest walpb.Snapshot: index, term, and from 3.5 on the members. */
-  readonly snapshot: Buffer;
+  readonly latestSnapshotRecord: Buffer;
   /** The highest log index that is known to be committed. */
   readonly commitIndex: number;
   /** The changes after the database's consistent index, plus all earlier changes of members, their names, and alarms. */
@@ -69,12 +73,13 @@ export async function readEtcdWal(
       await file?.close();
     }
   }
-  const { metadata, snapshot, commitIndex, changes, hasV2Keys } = reader;
-  if (metadata === null || snapshot === null) throw corruptionError(end.path, 0, "the log has no beginning");
+  const { metadataRecord, latestSnapshotRecord, commitIndex, changes, hasV2Keys } = reader;
+  if (metadataRecord === null || latestSnapshotRecord === null)
+    throw corruptionError(end.path, 0, "the log has no beginning");
   return {
-    memberId: protoIdField(metadata, 1),
-    clusterId: protoIdField(metadata, 2),
-    snapshot,
+    memberId: protoIdField(metadataRecord, 1),
+    clusterId: protoIdField(metadataRecord, 2),
+    latestSnapshotRecord,
     commitIndex,
     changes,
     hasV2Keys,
@@ -87,8 +92,8 @@ function corruptionError(path: string, offset: number, what: string): RaftKvErro
 }
 
 class EtcdWalReader {
-  metadata: Buffer | null = null;
-  snapshot: Buffer | null = null;
+  metadataRecord: Buffer | null = null;
+  latestSnapshotRecord: Buffer | null = null;
   readonly changes: (LoggedChange & { readonly index: number })[] = [];
   hasV2Keys = false;
   commitIndex: number;
@@ -127,15 +132,15 @@ class EtcdWalReader {
   /** Processes one WAL record. Returns false if it is damaged. */
   #addRecord(record: Buffer, checks: boolean): boolean {
     try {
-      const type = findProtoField(record, integerTag(1))?.integer();
-      const checksum = findProtoField(record, integerTag(2))?.integer() ?? 0;
-      const data = findProtoField(record, bytesTag(3))?.view() ?? Buffer.alloc(0);
+      const type = findProtoField(record, integerTag(1))?.readInteger();
+      const checksum = findProtoField(record, integerTag(2))?.readInteger() ?? 0;
+      const data = findProtoField(record, bytesTag(3))?.readBytes() ?? Buffer.alloc(0);
       if (checks) {
         this.#checksum = crc32c(data, this.#checksum ?? checksum);
         if (this.#checksum !== checksum) return false;
       }
-      if (type === WAL_RECORD_TYPES.metadata) this.metadata = Buffer.from(data);
-      else if (type === WAL_RECORD_TYPES.snapshot) this.#addSnapshot(data);
+      if (type === WAL_RECORD_TYPES.metadata) this.metadataRecord = Buffer.from(data);
+      else if (type === WAL_RECORD_TYPES.snapshot) this.#keepSnapshotIfLatest(data);
       else if (type === WAL_RECORD_TYPES.entry) this.#addEntry(data);
       else if (type === WAL_RECORD_TYPES.hardState)
         this.commitIndex = Math.max(this.commitIndex, protoIntegerField(data, 3));
@@ -148,9 +153,12 @@ class EtcdWalReader {
   }
 
   /** Keeps the snapshot with the highest index: a local snapshot can be logged after a newer one from the leader. */
-  #addSnapshot(snapshot: Buffer): void {
-    if (this.snapshot === null || protoIntegerField(snapshot, 1) >= protoIntegerField(this.snapshot, 1))
-      this.snapshot = Buffer.from(snapshot);
+  #keepSnapshotIfLatest(snapshot: Buffer): void {
+    if (
+      this.latestSnapshotRecord === null ||
+      protoIntegerField(snapshot, 1) >= protoIntegerField(this.latestSnapshotRecord, 1)
+    )
+      this.latestSnapshotRecord = Buffer.from(snapshot);
   }
 
   #addEntry(entry: Buffer): void {
@@ -159,7 +167,7 @@ class EtcdWalReader {
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
     const change = classifyWalEntry(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;
-    else if (change !== null && (KINDS_KEPT_AFTER_APPLY.has(change.kind) || index > this.#appliedIndex))
+    else if (change !== null && (KINDS_KEPT_EVEN_IF_APPLIED.has(change.kind) || index > this.#appliedIndex))
       this.changes.push({ ...change, index });
   }
 }

@@ -14,16 +14,16 @@
  */
 import { crc32 } from "node:zlib";
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
-import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
+import { HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { lengthPrefixOf, sendMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, isDataLoss } from "../net/grpc/status.ts";
-import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
 import { encodedResponseRevision } from "../api/etcd/header.ts";
-import type { ReadRewriter } from "../api/etcd/kv/repeated-read.ts";
+import type { ReadRevisionRewriter } from "../api/etcd/kv/repeated-read.ts";
 import type { StreamedResponse } from "./streamed-response.ts";
-import { DEDICATED_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
+import { LARGE_RESPONSE_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
 
 const MAX_BUFFERED_BYTES = 4 * 1024 * 1024;
 const MAX_BUFFERED_NON_RESUMABLE_BYTES = 64 * 1024 * 1024;
@@ -41,7 +41,7 @@ export interface RelayedCall {
   /** Returns whether the call is read-only. Called only for large responses. */
   readonly isRead: () => boolean;
   /** Rewrites the request to resume at another member. null if the method cannot resume. */
-  readonly rewriteForResume: ReadRewriter | null;
+  readonly rewriteForResume: ReadRevisionRewriter | null;
 }
 
 /**
@@ -71,12 +71,12 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
       // its response buffer is charged to the memory budget as part of the request.
       if (isLong)
         call.memory.reserveProxiedResponse(
-          DEDICATED_WINDOW_BYTES,
-          request.length + (isRead() ? 0 : DEDICATED_WINDOW_BYTES),
+          LARGE_RESPONSE_WINDOW_BYTES,
+          request.length + (isRead() ? 0 : LARGE_RESPONSE_WINDOW_BYTES),
         );
       if (isLong && (hasOwnConnection || !isRead())) {
         await streamResponseToClient(relayed, answer).catch((error: unknown) => {
-          if (error instanceof GrpcError && isDataLoss(error)) call.abort(error, isRead());
+          if (error instanceof GrpcError && isDataLoss(error)) call.abortMidMessage(error, isRead());
           throw error;
         });
         break;
@@ -95,7 +95,7 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
 
 /** The length and checksum of the response bytes sent so far, excluding the header, which differs between members. */
 interface RelayProgress {
-  bytes: number;
+  relayedBytes: number;
   checksum: number;
 }
 
@@ -104,7 +104,7 @@ async function streamResponseToClient(
   first: StreamedResponse,
 ): Promise<void> {
   const header = encodedHeaderField(first);
-  const sent: RelayProgress = { bytes: 0, checksum: 0 };
+  const sent: RelayProgress = { relayedBytes: 0, checksum: 0 };
   call.send(Buffer.concat([lengthPrefixOf(first.byteLength), header]));
   for (
     let answer = first, continuations = 0;
@@ -112,20 +112,20 @@ async function streamResponseToClient(
     continuations++
   ) {
     if (call.isOver || rewriteForResume === null || !isRead() || continuations === MAX_RESUME_ATTEMPTS)
-      throw ANSWER_LOST;
+      throw ANSWER_LOST_ERROR;
     const again = rewriteForResume(request, encodedResponseRevision(header));
     const next = await sendUpstream(again, {
       shouldBuffer: () => false,
       usesDedicatedConnection: true,
     }).catch((error: unknown) => {
       // Hide errors such as "compacted": the frontend chose this revision, not the client.
-      throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST : error;
+      throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST_ERROR : error;
     });
-    if (next instanceof Uint8Array) throw ANSWER_LOST;
+    if (next instanceof Uint8Array) throw ANSWER_LOST_ERROR;
     answer = next;
     if (next.byteLength - encodedHeaderField(next).length === first.byteLength - header.length) continue;
     next.call.cancel();
-    throw ANSWER_LOST;
+    throw ANSWER_LOST_ERROR;
   }
 }
 
@@ -139,17 +139,17 @@ async function relayRemainingBytes(
   sent: RelayProgress,
 ): Promise<boolean> {
   let headerBytes = encodedHeaderField(answer).length;
-  const skipped: RelayProgress = { bytes: 0, checksum: 0 };
-  const knownBytes = sent.bytes;
+  const skipped: RelayProgress = { relayedBytes: 0, checksum: 0 };
+  const knownBytes = sent.relayedBytes;
   const knownChecksum = sent.checksum;
   try {
     for await (const chunk of answer.chunks()) {
       const body = chunk.subarray(headerBytes);
       headerBytes -= chunk.length - body.length;
-      const known = body.subarray(0, knownBytes - skipped.bytes);
+      const known = body.subarray(0, knownBytes - skipped.relayedBytes);
       advanceProgress(skipped, known);
       if (known.length === body.length) continue;
-      if (skipped.checksum !== knownChecksum || call.isOver) throw ANSWER_LOST;
+      if (skipped.checksum !== knownChecksum || call.isOver) throw ANSWER_LOST_ERROR;
       const rest = body.subarray(known.length);
       advanceProgress(sent, rest);
       call.send(rest);
@@ -157,7 +157,7 @@ async function relayRemainingBytes(
     }
     return true;
   } catch (error) {
-    if (error instanceof GrpcError && error !== ANSWER_LOST && !isDataLoss(error)) return false;
+    if (error instanceof GrpcError && error !== ANSWER_LOST_ERROR && !isDataLoss(error)) return false;
     throw error;
   } finally {
     answer.call.cancel();
@@ -166,14 +166,14 @@ async function relayRemainingBytes(
 
 function advanceProgress(progress: RelayProgress, bytes: Buffer): void {
   if (bytes.length === 0) return;
-  progress.bytes += bytes.length;
+  progress.relayedBytes += bytes.length;
   progress.checksum = crc32(bytes, progress.checksum);
 }
 
 /** Returns the response's encoded `header` field, including its protobuf tag. The result is empty if there is no header. */
 function encodedHeaderField({ leadingBytes }: StreamedResponse): Buffer {
   const cursor = new MessageCursor(leadingBytes);
-  if (cursor.nextTag() !== bytesTag(HEADER)) return leadingBytes.subarray(0, 0);
-  cursor.message();
-  return leadingBytes.subarray(0, cursor.at);
+  if (cursor.nextTag() !== bytesTag(HEADER_FIELD)) return leadingBytes.subarray(0, 0);
+  cursor.readMessage();
+  return leadingBytes.subarray(0, cursor.offset);
 }

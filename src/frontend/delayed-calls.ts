@@ -15,7 +15,7 @@ export class DelayedCalls {
   readonly #maxBytes: number;
   /** The delayed calls, each with the size of its request. */
   readonly #requestBytesByCall = new Map<DelayedCaller, number>();
-  #bytes = 0;
+  #totalRequestBytes = 0;
 
   /**
    * Each delayed call occupies one of the frontend's slots for in-flight calls. Once the delayed calls reach `maxCalls`
@@ -27,19 +27,24 @@ export class DelayedCalls {
   }
 
   /** Returns `metadata`, with `BACKLOG_FULL_HEADER` added if too many calls are delayed. */
-  withBacklogFlag(metadata: Metadata): Metadata {
-    const isCrowded = this.#requestBytesByCall.size >= this.#maxCalls || this.#bytes >= this.#maxBytes;
+  withBacklogHeaderIfFull(metadata: Metadata): Metadata {
+    const isCrowded =
+      this.#requestBytesByCall.size >= this.#maxCalls || this.#totalRequestBytes >= this.#maxBytes;
     return isCrowded ? [...metadata, [BACKLOG_FULL_HEADER, "1"]] : metadata;
   }
 
   add(caller: DelayedCaller, bytes: number): void {
     if (this.#requestBytesByCall.has(caller)) return;
     this.#requestBytesByCall.set(caller, bytes);
-    this.#bytes += bytes;
+    this.#totalRequestBytes += bytes;
 
     // Members of release 0.3 ignore BACKLOG_FULL_HEADER and keep delaying calls. To bound memory, calls far beyond the
     // limits keep their memory reservation.
-    if (this.#requestBytesByCall.size > 1.5 * this.#maxCalls || this.#bytes > 1.5 * this.#maxBytes) return;
+    if (
+      this.#requestBytesByCall.size > 1.5 * this.#maxCalls ||
+      this.#totalRequestBytes > 1.5 * this.#maxBytes
+    )
+      return;
     caller.memory.releaseHandlerMemory();
     announceDelay(caller);
   }
@@ -48,7 +53,7 @@ export class DelayedCalls {
   remove(caller: DelayedCaller): boolean {
     const bytes = this.#requestBytesByCall.size === 0 ? undefined : this.#requestBytesByCall.get(caller);
     if (bytes === undefined) return false;
-    this.#bytes -= bytes;
+    this.#totalRequestBytes -= bytes;
     return this.#requestBytesByCall.delete(caller);
   }
 }
@@ -57,7 +62,7 @@ export class DelayedCalls {
  * Returns whether to resend a rate-limited call. The member rejects such a call when the frontend's timeout runs out,
  * but the client's deadline may allow a longer wait.
  */
-export function shouldRetryDelayed(
+export function shouldRetryRateLimited(
   { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,
   { status }: FrontendReply,
 ): boolean {

@@ -18,26 +18,26 @@ import { unary } from "../net/grpc/server/unary-method.ts";
 import { METHODS, RPC } from "../net/methods.ts";
 import { fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
-import { ANSWER_LOST, etcdError, NOT_PROPOSED } from "../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR, etcdError, NOT_PROPOSED_ERROR } from "../net/wire/etcd-errors.ts";
 import { isServing } from "../api/http/probes.ts";
-import { healthWatch } from "../api/etcd/cluster/health-service.ts";
+import { healthWatchMethod } from "../api/etcd/cluster/health-service.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
 import {
   rangeRequestAtRevision,
   txnRequestAtRevision,
-  type ReadRewriter,
+  type ReadRevisionRewriter,
 } from "../api/etcd/kv/repeated-read.ts";
 import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
-import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
-import { pagedRange } from "./paged-range.ts";
+import { ignoreGrpcError, LeaderStreamRelay, type RelayAttempt } from "./leader-streams.ts";
+import { pagedRangeMethod } from "./paged-range.ts";
 import { RelayedRenewals } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
 import { isWrite, BUFFER_WHOLE_RESPONSE, type ForwardedCallKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
 import { relayLockOrCampaign, relayBlockingCall } from "./waiting-calls.ts";
 import { CALL_OVERHEAD_BYTES } from "../net/grpc/server/call-memory.ts";
-import type { Declaration } from "../net/declaration.ts";
+import type { MethodDeclaration } from "../net/declaration.ts";
 import type { ServedMethod } from "../api/calls/pipeline.ts";
 import { responseSizeEstimator } from "../api/etcd/kv/answer-size.ts";
 import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
@@ -49,10 +49,10 @@ function isReadOnlyTxn(request: MessageCursor): boolean {
       request.skip(tag & 7);
       continue;
     }
-    const operation = request.message();
+    const operation = request.readMessage();
     for (let kind = operation.nextTag(); kind !== null; kind = operation.nextTag()) {
       if (kind === bytesTag(REQUEST_OP_FIELDS.range)) operation.skip(kind & 7);
-      else if (kind !== bytesTag(REQUEST_OP_FIELDS.transaction) || !isReadOnlyTxn(operation.message()))
+      else if (kind !== bytesTag(REQUEST_OP_FIELDS.transaction) || !isReadOnlyTxn(operation.readMessage()))
         return false;
     }
   }
@@ -61,7 +61,7 @@ function isReadOnlyTxn(request: MessageCursor): boolean {
 
 /** Returns the field `serializable` of a RangeRequest. */
 const isSerializable = (request: MessageCursor): boolean =>
-  request.find(integerTag(RANGE_REQUEST.serializable)) && request.integer() !== 0;
+  request.seekToTag(integerTag(RANGE_REQUEST.serializable)) && request.readInteger() !== 0;
 
 type RequestClassifier = (request: MessageCursor) => ForwardedCallKind;
 
@@ -78,7 +78,7 @@ const REQUEST_CLASSIFIERS: Readonly<Record<string, RequestClassifier>> = {
   [RPC.Maintenance.Alarm.path]: (request) => (decodeAlarmAction(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
-const RESUME_REWRITERS: ReadonlyMap<string, ReadRewriter> = new Map([
+const READ_REWRITERS_BY_PATH: ReadonlyMap<string, ReadRevisionRewriter> = new Map([
   [RPC.KV.Range.path, rangeRequestAtRevision],
   [RPC.KV.Txn.path, txnRequestAtRevision],
 ]);
@@ -88,7 +88,7 @@ export function etcdRoutes(
   current: CurrentCluster,
   queue: TurnQueue,
 ): readonly ServedMethod[] {
-  const leaders = new LeaderStreams(current);
+  const leaders = new LeaderStreamRelay(current);
   const pass = async (
     path: string,
     request: Buffer,
@@ -119,12 +119,12 @@ export function etcdRoutes(
         request,
         sendUpstream: ask,
         isRead,
-        rewriteForResume: RESUME_REWRITERS.get(path) ?? null,
+        rewriteForResume: READ_REWRITERS_BY_PATH.get(path) ?? null,
       });
     };
     return [path, unary(serve, queue, answerSize)];
   };
-  const routed = ([path, { frontend }]: readonly [string, Declaration]): readonly ServedMethod[] => {
+  const routed = ([path, { frontend }]: readonly [string, MethodDeclaration]): readonly ServedMethod[] => {
     if (frontend === undefined || frontend === "own") return [];
     if (frontend === "queued") {
       return [
@@ -144,11 +144,11 @@ export function etcdRoutes(
     ...[...METHODS].flatMap(routed),
     [
       RPC.KV.RangeStream.path,
-      pagedRange((request, call) =>
+      pagedRangeMethod((request, call) =>
         pass(RPC.KV.Range.path, request, call, decodeWithinLimits(request, classifyRange)),
       ),
     ],
-    healthWatch(() => isServing(current), queue),
+    healthWatchMethod(() => isServing(current), queue),
     [RPC.Election.Observe.path, relayBlockingCall(leaders, RPC.Election.Observe.path)],
     [RPC.Maintenance.Snapshot.path, streaming((stream) => relaySnapshot(leaders, stream))],
     [
@@ -163,10 +163,10 @@ export function etcdRoutes(
  * Relays a snapshot from any member, or fails with the last member's error. Never retries once a chunk has been sent,
  * because a second snapshot would have different bytes.
  */
-async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Promise<void> {
+async function relaySnapshot(leaders: LeaderStreamRelay, stream: ServerStream): Promise<void> {
   let relayed = Promise.resolve();
   let hasBegun = false;
-  const relay: Relay = async (upstream) => {
+  const relay: RelayAttempt = async (upstream) => {
     upstream.call.send(frameMessage(Buffer.alloc(0)), true);
     for await (const response of upstream) {
       hasBegun = true;
@@ -188,7 +188,7 @@ function unservedCallError({ code }: FrontendReply, kind: ForwardedCallKind, cal
   if (code === "NO_CLUSTER") return etcdError("no leader");
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");
-  if (code !== "UNKNOWN_OUTCOME") return NOT_PROPOSED;
+  if (code !== "UNKNOWN_OUTCOME") return NOT_PROPOSED_ERROR;
   // A client that sends retry ids gets a timeout, because it can safely retry to learn the outcome.
-  return call.header(RETRY_IDS_HEADER) === null ? ANSWER_LOST : etcdError("request timed out");
+  return call.header(RETRY_IDS_HEADER) === null ? ANSWER_LOST_ERROR : etcdError("request timed out");
 }

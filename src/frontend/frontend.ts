@@ -25,7 +25,7 @@ import { CallMetrics } from "../api/metrics/call-metrics.ts";
 import { httpService, type WebPageHandler } from "../api/http/http-service.ts";
 import { createUserAuthView } from "../auth/rights.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
-import { latestUsers } from "../engine/storage/users-file.ts";
+import { loadLatestUsers } from "../engine/storage/users-file.ts";
 import { BackupAgentProcess } from "./supervisor/agent-process.ts";
 import { Supervisor, type SupervisorTimings, type SupervisorOptions } from "./supervisor/supervisor.ts";
 import { CurrentCluster } from "../leader-proxy/current-cluster.ts";
@@ -36,7 +36,7 @@ import {
   refusingServerManager,
   type ServerManager,
 } from "../api/native/frontend-service.ts";
-import { Membership } from "../leader-proxy/membership.ts";
+import { MembershipProxy } from "../leader-proxy/membership.ts";
 import { routerKeyHandlers, Router } from "./router.ts";
 import { comparisonHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";
@@ -135,7 +135,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
       if (stop?.aborted === true) await supervisor.stopAll();
     } finally {
       await Promise.all([serving.close(), agent?.stop()]);
-      await supervisor.release();
+      await supervisor.releaseLock();
     }
     throw error;
   } finally {
@@ -149,7 +149,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
         await agent?.stop();
         await Promise.all([serving.close(), supervisor.stopAll()]);
       } finally {
-        await supervisor.release();
+        await supervisor.releaseLock();
       }
     },
   };
@@ -202,7 +202,7 @@ async function startFrontendServices(
   servers: ServerManager,
 ): Promise<Pick<RpcServer, "drain" | "close">> {
   const router = new Router({ currentCluster: current, limits: config.limits, ...config.frontEnd });
-  const membership = new Membership(current);
+  const membership = new MembershipProxy(current);
   const calls = new CallMetrics();
   const log = createLogger("frontend");
   const certificates = new CertificateExpiryMonitor([{ tls }, authenticator.dialer], log);
@@ -210,11 +210,11 @@ async function startFrontendServices(
   const isEncrypted = acceptsOnlyTls({ tls });
   const http = httpService({
     version,
-    hosts,
+    listenHosts: hosts,
     isEncrypted,
     problems: (isUrgent) => current.problems(isUrgent),
     metrics: () => [...calls.read(), ...certificates.metrics()],
-    serve: (connection) => rpcServer.serve(connection),
+    serveGrpc: (connection) => rpcServer.serve(connection),
     pages,
   });
   // A request to start servers may arrive while none is running. Its permissions are therefore checked against the
@@ -230,11 +230,11 @@ async function startFrontendServices(
     onRefused: throttledConnectionLogger(log, "call refused"),
   });
   const authorizeStart = async (call: CallContext): Promise<void> => {
-    users.auth = await latestUsers(new OsFileSystem(), config.stateDirectory);
+    users.auth = await loadLatestUsers(new OsFileSystem(), config.stateDirectory);
     guard.authorize(call);
   };
   const savedRightsOf = async (call: CallContext): Promise<CallerRights> => {
-    users.auth = await latestUsers(new OsFileSystem(), config.stateDirectory);
+    users.auth = await loadLatestUsers(new OsFileSystem(), config.stateDirectory);
     return callerRights(call, guard, users.auth);
   };
   const rpcServer = new RpcServer({
@@ -244,7 +244,7 @@ async function startFrontendServices(
     observe: (path, call) => calls.begin(path, call),
     onRefused: throttledConnectionLogger(log, "connection refused"),
     onDropped: throttledConnectionLogger(log, "connection closed"),
-    guard: config.tls.clients?.ca === config.tls.servers?.ca ? guard : withoutPeerPrivileges(guard),
+    guard: config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca ? guard : withoutPeerPrivileges(guard),
   });
   const service = frontEndService({
     timeline: journalService(current, null).Timeline,
@@ -252,16 +252,16 @@ async function startFrontendServices(
     keyHandlers: routerKeyHandlers(router),
     compareMembers: comparisonHandler(current, systemClock, null),
     membership,
-    servers,
+    serverManager: servers,
     version,
     certificates,
-    authorizeStart,
+    authorizeServerControl: authorizeStart,
     rightsFromUserFiles: savedRightsOf,
   });
-  rpcServer.add("FrontEnd", service);
-  rpcServer.add("Journal", journalService(current, null));
-  rpcServer.add("Load", loadService(current, null));
-  rpcServer.add("Backup", backupRelayService(current));
+  rpcServer.addService("FrontEnd", service);
+  rpcServer.addService("Journal", journalService(current, null));
+  rpcServer.addService("Load", loadService(current, null));
+  rpcServer.addService("Backup", backupRelayService(current));
   rpcServer.addMethods(etcdRoutes(router, current, rpcServer.queue));
   await rpcServer.listen(hosts, config.frontEnd.port);
   const unwatchCertificates = certificates.start();

@@ -14,16 +14,16 @@ import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { ServerClient } from "../leader-proxy/server-clients.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { Upstream } from "./upstream.ts";
+import { UpstreamStream } from "./upstream.ts";
 
 /** How long a stream waits for a leader. After that, a client that sent "hasleader" gets a "no leader" error. */
 const LEADER_WAIT_MS = 5000;
 /** How long to wait for a leader before falling back to another member, for calls that any member can serve. */
-const OPTIONAL_LEADER_WAIT_MS = 1000;
-const MAX_ATTEMPTS = 3;
+const LEADER_WAIT_BEFORE_FALLBACK_MS = 1000;
+const MAX_RELAY_ATTEMPTS = 3;
 /** An upstream call that lasts this long resets the reconnect backoff. One that fails sooner increases it. */
 const BACKOFF_RESET_AFTER_MS = 1000;
-const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
+const RELAY_RETRY_BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
 /**
  * The maximum number of streams per connection. It is half the server's limit, because the server keeps counting a
  * cancelled call for a short time.
@@ -32,7 +32,7 @@ const MAX_STREAMS_PER_CONNECTION = GUARANTEED_CALLS_PER_CONNECTION / 2;
 /** After this long without data, the frontend sends the server a PING. It then waits equally long for the reply. */
 const PING_AFTER_IDLE_MS = 1000;
 /** The flow-control window, which bounds the unread response bytes that the frontend buffers per stream. */
-const WINDOW_BYTES = 64 * 1024;
+const STREAM_WINDOW_BYTES = 64 * 1024;
 /**
  * Beyond this many streams, a client gets a dedicated upstream connection, so that its unread messages do not block
  * other clients.
@@ -40,8 +40,8 @@ const WINDOW_BYTES = 64 * 1024;
 const MAX_SHARED_STREAMS_PER_CLIENT = 16;
 
 interface UpstreamConnection {
-  readonly member: ServerClient;
-  readonly client: GrpcClient;
+  readonly memberClient: ServerClient;
+  readonly streamClient: GrpcClient;
   /** The client connection to which this upstream connection is dedicated, or null if it is shared. */
   readonly dedicatedToClient: ByteStream | null;
   openStreamCount: number;
@@ -50,7 +50,7 @@ interface UpstreamConnection {
 type DownstreamCall = Pick<ServerStream, "call" | "signal">;
 
 /** Relays a client's call over one upstream call. Rejects with GrpcError, for example if `upstream` fails. */
-export type Relay = (upstream: ClientStream) => Promise<void>;
+export type RelayAttempt = (upstream: ClientStream) => Promise<void>;
 
 /**
  * Relays long-lived calls, such as watches and locks, to the leader. Any member could serve them, but a follower may
@@ -58,11 +58,11 @@ export type Relay = (upstream: ClientStream) => Promise<void>;
  *
  * These calls use separate connections, so that watches cannot use up the HTTP/2 streams that puts need.
  */
-export class LeaderStreams {
+export class LeaderStreamRelay {
   readonly #currentCluster: CurrentCluster;
   readonly #connections = new Set<UpstreamConnection>();
   /** For each client connection, the number of its streams on shared upstream connections. */
-  readonly #sharedStreamCounts = new WeakMap<ByteStream, number>();
+  readonly #sharedStreamCountByClient = new WeakMap<ByteStream, number>();
 
   constructor(current: CurrentCluster) {
     this.#currentCluster = current;
@@ -72,8 +72,8 @@ export class LeaderStreams {
    * Relays a client's call to the leader until `relay` resolves, and retries at the next leader if the upstream call
    * breaks. Rejects with GrpcError, but resolves if the client cancels while there is no leader.
    */
-  async relayToLeader({ call, signal }: DownstreamCall, path: string, relay: Relay): Promise<void> {
-    const cluster = await this.#currentCluster.connect(deadlineIn(LEADER_WAIT_MS));
+  async relayToLeader({ call, signal }: DownstreamCall, path: string, relay: RelayAttempt): Promise<void> {
+    const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = call.header("hasleader") === "true";
     let shortCalls = 0;
@@ -90,7 +90,7 @@ export class LeaderStreams {
       if (await this.#relayOnce({ call, signal }, client, path, relay)) return;
       cluster.forgetLeader(leader);
       shortCalls = performance.now() - begunAtMs > BACKOFF_RESET_AFTER_MS ? 0 : shortCalls + 1;
-      await Bun.sleep(backoffMs(BACKOFF, shortCalls + 1));
+      await Bun.sleep(backoffMs(RELAY_RETRY_BACKOFF, shortCalls + 1));
     }
   }
 
@@ -98,12 +98,12 @@ export class LeaderStreams {
    * Relays a call that any member can serve. Prefers the leader, but after a short wait falls back to the member with
    * the highest applied index. Rejects with GrpcError if a few attempts all fail.
    */
-  async relayToAnyMember(client: DownstreamCall, path: string, relay: Relay): Promise<void> {
-    const cluster = await this.#currentCluster.connect(deadlineIn(LEADER_WAIT_MS));
+  async relayToAnyMember(client: DownstreamCall, path: string, relay: RelayAttempt): Promise<void> {
+    const cluster = await this.#currentCluster.waitForConnection(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = client.call.header("hasleader") === "true";
-    for (let attempt = 0; attempt < MAX_ATTEMPTS && !client.signal.aborted; attempt++) {
-      const leader = await cluster.waitForLeader(deadlineIn(OPTIONAL_LEADER_WAIT_MS));
+    for (let attempt = 0; attempt < MAX_RELAY_ATTEMPTS && !client.signal.aborted; attempt++) {
+      const leader = await cluster.waitForLeader(deadlineIn(LEADER_WAIT_BEFORE_FALLBACK_MS));
       const id = leader?.id ?? (await findMostUpToDateMember(cluster));
       const member = id === null ? null : cluster.client(id);
       if (member !== null && (await this.#relayOnce(client, member, path, relay, needsLeader))) return;
@@ -117,10 +117,11 @@ export class LeaderStreams {
     { call, signal }: DownstreamCall,
     member: ServerClient,
     path: string,
-    relay: Relay,
+    relay: RelayAttempt,
     needsLeader = true,
   ): Promise<boolean> {
-    const isShared = (this.#sharedStreamCounts.get(call.connection) ?? 0) < MAX_SHARED_STREAMS_PER_CLIENT;
+    const isShared =
+      (this.#sharedStreamCountByClient.get(call.connection) ?? 0) < MAX_SHARED_STREAMS_PER_CLIENT;
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
     if (isShared) this.#adjustSharedStreamCount(call.connection, 1);
     connection.openStreamCount += 1;
@@ -129,10 +130,10 @@ export class LeaderStreams {
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [WILL_RETRY_HEADER, "1"],
-      ...this.#currentCluster.authenticator.credentialsOf(call)(member.address),
+      ...this.#currentCluster.authenticator.forwardingCredentialsOf(call)(member.address),
     ];
     const options = { timeoutMs: Infinity, metadata };
-    const upstream = new Upstream(connection.client, path, options, call);
+    const upstream = new UpstreamStream(connection.streamClient, path, options, call);
     const cancel = (): void => upstream.call.cancel();
     signal.addEventListener("abort", cancel);
     try {
@@ -151,20 +152,25 @@ export class LeaderStreams {
   }
 
   #adjustSharedStreamCount(client: ByteStream, streams: number): void {
-    this.#sharedStreamCounts.set(client, (this.#sharedStreamCounts.get(client) ?? 0) + streams);
+    this.#sharedStreamCountByClient.set(client, (this.#sharedStreamCountByClient.get(client) ?? 0) + streams);
   }
 
   #connectionTo(member: ServerClient, owner: ByteStream | null): UpstreamConnection {
     for (const connection of this.#connections) {
-      const isSuitable = connection.dedicatedToClient === owner && connection.member === member;
+      const isSuitable = connection.dedicatedToClient === owner && connection.memberClient === member;
       if (isSuitable && connection.openStreamCount < MAX_STREAMS_PER_CONNECTION) return connection;
     }
     const client = member.dialer.newClient(member.address, {
       maxMessageBytes: Infinity,
       silenceMs: PING_AFTER_IDLE_MS,
-      streamWindowBytes: WINDOW_BYTES,
+      streamWindowBytes: STREAM_WINDOW_BYTES,
     });
-    const connection = { member, client, dedicatedToClient: owner, openStreamCount: 0 };
+    const connection = {
+      memberClient: member,
+      streamClient: client,
+      dedicatedToClient: owner,
+      openStreamCount: 0,
+    };
     this.#connections.add(connection);
     return connection;
   }
@@ -176,16 +182,21 @@ export class LeaderStreams {
   #release(connection: UpstreamConnection): void {
     connection.openStreamCount -= 1;
     if (connection.openStreamCount > 0) return;
-    if (connection.dedicatedToClient === null && this.#connectionTo(connection.member, null) === connection)
+    if (
+      connection.dedicatedToClient === null &&
+      this.#connectionTo(connection.memberClient, null) === connection
+    )
       return;
     this.#connections.delete(connection);
-    connection.client.close();
+    connection.streamClient.close();
   }
 }
 
 /** Resolves to the member with the highest applied index, or to null if none responds. */
 async function findMostUpToDateMember(cluster: ClusterConnection): Promise<MemberId | null> {
-  const answers = (await cluster.statuses(OPTIONAL_LEADER_WAIT_MS)).flatMap(({ status }) => status ?? []);
+  const answers = (await cluster.statuses(LEADER_WAIT_BEFORE_FALLBACK_MS)).flatMap(
+    ({ status }) => status ?? [],
+  );
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }
 

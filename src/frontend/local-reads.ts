@@ -26,12 +26,12 @@ interface CachedHealth {
  */
 export class LocalReads {
   #roundRobinIndex = 0;
-  readonly #health = new WeakMap<ServerClient, CachedHealth>();
+  readonly #healthByServer = new WeakMap<ServerClient, CachedHealth>();
 
   async read(
     cluster: ClusterConnection,
     send: SendAttempt,
-    { ms, deadline }: CallBudget,
+    { timeoutMs, deadline }: CallBudget,
   ): Promise<CallResult> {
     while (remainingMs(deadline) > 0 && !cluster.closed) {
       for (const id of this.#serversInAttemptOrder(cluster)) {
@@ -44,8 +44,8 @@ export class LocalReads {
     }
     const why = cluster.closed
       ? "the cluster was replaced or stopped"
-      : `no server answered within ${Math.round(ms)} ms`;
-    return { kind: "unserved", mayHaveTakenEffect: false, why };
+      : `no server answered within ${Math.round(timeoutMs)} ms`;
+    return { kind: "unserved", mayHaveTakenEffect: false, reason: why };
   }
 
   /** Returns the member ids in round-robin order, with unhealthy members last. */
@@ -77,12 +77,12 @@ export class LocalReads {
   }
 
   #setHealth(client: ServerClient, isHealthy: boolean): void {
-    this.#health.set(client, { isHealthy, expiresAt: performance.now() + HEALTH_TTL_MS });
+    this.#healthByServer.set(client, { isHealthy, expiresAt: performance.now() + HEALTH_TTL_MS });
   }
 
   /** Returns whether a server was recently healthy, or null if there is no recent result. */
   #wasRecentlyHealthy(client: ServerClient | null): boolean | null {
-    const health = client === null ? undefined : this.#health.get(client);
+    const health = client === null ? undefined : this.#healthByServer.get(client);
     return health === undefined || remainingMs(health.expiresAt) === 0 ? null : health.isHealthy;
   }
 }

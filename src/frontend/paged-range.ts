@@ -6,7 +6,7 @@
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import {
-  HEADER,
+  HEADER_FIELD,
   KEY_VALUE,
   RANGE_REQUEST,
   RANGE_RESPONSE,
@@ -27,18 +27,18 @@ import { decodeRange } from "../engine/kv/txn/transaction-codec.ts";
 import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
 /** Sends a RangeRequest. */
-type ReadRange = (request: Buffer, call: ServerCall) => Promise<Buffer>;
+type RangeRequestSender = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
-export function pagedRange(read: ReadRange): Method {
+export function pagedRangeMethod(read: RangeRequestSender): Method {
   return streaming(async (stream) => {
     for await (const request of stream) return sendPages(read, stream, request);
     throw new GrpcError(STATUS.internal, "no request message");
   });
 }
 
-async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
+async function sendPages(read: RangeRequestSender, stream: ServerStream, request: Buffer): Promise<void> {
   const operation = requireStreamable(decodeWithinLimits(request, decodeRange));
-  if (operation.sortBy !== "key") return sendFromSingleRead(read, stream, request);
+  if (operation.sortBy !== "key") return readOnceAndSendChunks(read, stream, request);
   let left = operation.limit > 0 ? operation.limit : Infinity;
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
@@ -69,7 +69,11 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
   }
 }
 
-async function sendFromSingleRead(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
+async function readOnceAndSendChunks(
+  read: RangeRequestSender,
+  stream: ServerStream,
+  request: Buffer,
+): Promise<void> {
   await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
   const page = parseRangePage(await read(request, stream.call));
   const fields: Buffer[] = [];
@@ -90,7 +94,7 @@ async function sendFromSingleRead(read: ReadRange, stream: ServerStream, request
 function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page | null): void {
   const end = encodeMessage([
     [RANGE_RESPONSE.more, Number(last?.more ?? false)],
-    [RANGE_RESPONSE.count, last?.count ?? 0],
+    [RANGE_RESPONSE.count, last?.totalKeysInRange ?? 0],
   ]);
   const chunk = Buffer.concat(last === null ? fields : [last.header, ...fields, end]);
   call.send(frameMessage(encodeMessage([[RANGE_STREAM_RESPONSE.range_response, chunk]])));
@@ -103,7 +107,7 @@ interface Page {
   readonly keyCount: number;
   readonly lastKey: string;
   readonly more: boolean;
-  readonly count: number;
+  readonly totalKeysInRange: number;
 }
 
 function parseRangePage(response: Buffer): Page {
@@ -112,17 +116,24 @@ function parseRangePage(response: Buffer): Page {
   let header: Buffer = Buffer.alloc(0);
   let last: MessageCursor | null = null;
   let [more, count] = [false, 0];
-  for (let at = 0, tag = cursor.nextTag(); tag !== null; at = cursor.at, tag = cursor.nextTag()) {
-    if (tag === integerTag(RANGE_RESPONSE.more)) more = cursor.integer() !== 0;
-    else if (tag === integerTag(RANGE_RESPONSE.count)) count = cursor.integer();
+  for (let at = 0, tag = cursor.nextTag(); tag !== null; at = cursor.offset, tag = cursor.nextTag()) {
+    if (tag === integerTag(RANGE_RESPONSE.more)) more = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_RESPONSE.count)) count = cursor.readInteger();
     else if (tag === bytesTag(RANGE_RESPONSE.kvs)) {
-      last = cursor.message();
-      fields.push(response.subarray(at, cursor.at));
+      last = cursor.readMessage();
+      fields.push(response.subarray(at, cursor.offset));
     } else {
       cursor.skip(tag & 7);
-      if (tag === bytesTag(HEADER)) header = response.subarray(at, cursor.at);
+      if (tag === bytesTag(HEADER_FIELD)) header = response.subarray(at, cursor.offset);
     }
   }
-  const lastKey = last?.find(bytesTag(KEY_VALUE.key)) === true ? last.byteString() : "";
-  return { header, encodedKeyValues: fields, keyCount: fields.length, lastKey, more, count };
+  const lastKey = last?.seekToTag(bytesTag(KEY_VALUE.key)) === true ? last.readByteString() : "";
+  return {
+    header,
+    encodedKeyValues: fields,
+    keyCount: fields.length,
+    lastKey,
+    more,
+    totalKeysInRange: count,
+  };
 }

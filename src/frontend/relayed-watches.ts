@@ -5,7 +5,7 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import { decodeWatchRequest, type WatchId, type WatchRequest } from "../api/etcd/watch/watch-messages.ts";
 import {
   EVENT,
-  HEADER,
+  HEADER_FIELD,
   RESPONSE_HEADER,
   WATCH_CREATE_REQUEST,
   WATCH_REQUEST,
@@ -52,7 +52,7 @@ export class RelayedWatches implements RelayedStream {
   readonly #activeWatches = new Map<WatchId, RelayedWatch>();
   /** The ids of resumed watches that the new server has not confirmed yet. */
   #resumingIds: WatchId[] = [];
-  #isProgressWanted = false;
+  #hasClientRequestedProgress = false;
 
   trackClientRequest(request: Buffer): void {
     const content = tryDecodeWatchRequest(request);
@@ -81,7 +81,7 @@ export class RelayedWatches implements RelayedStream {
         return;
       }
       case "progress":
-        this.#isProgressWanted = true;
+        this.#hasClientRequestedProgress = true;
         return;
       case undefined:
     }
@@ -94,20 +94,20 @@ export class RelayedWatches implements RelayedStream {
     for (const [id, watch] of this.#activeWatches) {
       watch.duplicateEventsToSkip += watch.eventsDeliveredInRevision;
       watch.eventsDeliveredInRevision = 0;
-      requests.push(resumeRequest(id, watch));
+      requests.push(encodeResumeRequest(id, watch));
     }
     for (const { createRequest } of this.#pendingCreates) requests.push(createRequest);
     for (const { cancelRequest } of [...this.#activeWatches.values(), ...this.#pendingCreates]) {
       if (cancelRequest !== null) requests.push(cancelRequest);
     }
-    if (this.#isProgressWanted) requests.push(PROGRESS_REQUEST);
+    if (this.#hasClientRequestedProgress) requests.push(PROGRESS_REQUEST);
     return requests;
   }
 
   /** Records a server response. Returns the part to forward to the client, or null for none. */
   filterServerResponse(response: Buffer): Buffer | null {
     const summary = summarizeWatchResponse(response);
-    const { id, isCreated, isCanceled, revision, eventCount } = summary;
+    const { id, isCreated, isCanceled, headerRevision, eventCount } = summary;
     if (isCreated) {
       const resumed = this.#resumingIds.shift();
       if (resumed !== undefined) {
@@ -118,7 +118,7 @@ export class RelayedWatches implements RelayedStream {
       }
       const watch = this.#pendingCreates.shift();
       if (watch === undefined || isCanceled) return response;
-      watch.resumeRevision = watch.startRevision === 0 ? revision + 1 : watch.startRevision;
+      watch.resumeRevision = watch.startRevision === 0 ? headerRevision + 1 : watch.startRevision;
       this.#activeWatches.set(id, watch);
       return response;
     }
@@ -126,8 +126,8 @@ export class RelayedWatches implements RelayedStream {
     if (isCanceled) this.#activeWatches.delete(id);
     else if (eventCount > 0)
       return watch === undefined ? response : advanceAndDropDuplicates(watch, response, summary);
-    else if (watch !== undefined) watch.resumeRevision = Math.max(watch.resumeRevision, revision + 1);
-    else return this.#handleProgress(response, revision);
+    else if (watch !== undefined) watch.resumeRevision = Math.max(watch.resumeRevision, headerRevision + 1);
+    else return this.#handleProgress(response, headerRevision);
     return response;
   }
 
@@ -138,8 +138,8 @@ export class RelayedWatches implements RelayedStream {
   #handleProgress(response: Buffer, revision: Revision): Buffer | null {
     for (const watch of this.#activeWatches.values())
       watch.resumeRevision = Math.max(watch.resumeRevision, revision + 1);
-    const isWanted = this.#isProgressWanted;
-    this.#isProgressWanted = false;
+    const isWanted = this.#hasClientRequestedProgress;
+    this.#hasClientRequestedProgress = false;
     return isWanted ? response : null;
   }
 }
@@ -155,15 +155,15 @@ function tryDecodeWatchRequest(request: Buffer): WatchRequest | null {
 }
 
 /** Returns the request with which another server continues a watch. */
-function resumeRequest(id: WatchId, { createRequest, resumeRevision }: RelayedWatch): Buffer {
+function encodeResumeRequest(id: WatchId, { createRequest, resumeRevision }: RelayedWatch): Buffer {
   const cursor = new MessageCursor(createRequest);
-  cursor.find(bytesTag(WATCH_REQUEST.create_request));
+  cursor.seekToTag(bytesTag(WATCH_REQUEST.create_request));
   // Appended fields override the original ones, because protobuf uses a field's last occurrence.
   const changes = encodeMessage([
     [WATCH_CREATE_REQUEST.start_revision, resumeRevision],
     [WATCH_CREATE_REQUEST.watch_id, id],
   ]);
-  return encodeMessage([[WATCH_REQUEST.create_request, Buffer.concat([cursor.view(), changes])]]);
+  return encodeMessage([[WATCH_REQUEST.create_request, Buffer.concat([cursor.readBytes(), changes])]]);
 }
 
 /** Turns a refusal to resume a watch into a cancellation of the watch id that the client knows. */
@@ -185,12 +185,13 @@ function advanceAndDropDuplicates(
   response: Buffer,
   summary: WatchResponseSummary,
 ): Buffer | null {
-  const { eventCount, isFragment, lastRevision, eventCountInLastRevision } = summary;
-  const isSameRevision = eventCountInLastRevision === eventCount && lastRevision === watch.resumeRevision;
+  const { eventCount, isFragment, lastEventRevision, eventCountInLastRevision } = summary;
+  const isSameRevision =
+    eventCountInLastRevision === eventCount && lastEventRevision === watch.resumeRevision;
   watch.eventsDeliveredInRevision = isFragment
     ? eventCountInLastRevision + (isSameRevision ? watch.eventsDeliveredInRevision : 0)
     : 0;
-  watch.resumeRevision = isFragment ? lastRevision : lastRevision + 1;
+  watch.resumeRevision = isFragment ? lastEventRevision : lastEventRevision + 1;
   if (watch.duplicateEventsToSkip === 0) return response;
   const repeated = Math.min(watch.duplicateEventsToSkip, eventCount);
   watch.duplicateEventsToSkip -= repeated;
@@ -204,10 +205,10 @@ interface WatchResponseSummary {
   /** Whether this is a fragment that further fragments will complete. */
   readonly isFragment: boolean;
   /** The store revision in the response header. */
-  readonly revision: Revision;
+  readonly headerRevision: Revision;
   readonly eventCount: number;
   /** The revision of the response's last event. */
-  readonly lastRevision: Revision;
+  readonly lastEventRevision: Revision;
   readonly eventCountInLastRevision: number;
 }
 
@@ -217,13 +218,13 @@ function summarizeWatchResponse(response: Buffer): WatchResponseSummary {
   let [events, lastRevision, eventsOfLast] = [0, 0, 0];
   const cursor = new MessageCursor(response);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(HEADER)) revision = readRevisionField(cursor.message());
-    else if (tag === integerTag(WATCH_RESPONSE.watch_id)) id = cursor.exactInteger();
-    else if (tag === integerTag(WATCH_RESPONSE.created)) isCreated = cursor.integer() !== 0;
-    else if (tag === integerTag(WATCH_RESPONSE.canceled)) isCanceled = cursor.integer() !== 0;
-    else if (tag === integerTag(WATCH_RESPONSE.fragment)) isPart = cursor.integer() !== 0;
+    if (tag === bytesTag(HEADER_FIELD)) revision = readRevisionField(cursor.readMessage());
+    else if (tag === integerTag(WATCH_RESPONSE.watch_id)) id = cursor.readNumberOrBigInt();
+    else if (tag === integerTag(WATCH_RESPONSE.created)) isCreated = cursor.readInteger() !== 0;
+    else if (tag === integerTag(WATCH_RESPONSE.canceled)) isCanceled = cursor.readInteger() !== 0;
+    else if (tag === integerTag(WATCH_RESPONSE.fragment)) isPart = cursor.readInteger() !== 0;
     else if (tag === EVENTS_FIELD_TAG) {
-      const eventRevision = eventModRevision(cursor.message());
+      const eventRevision = eventModRevision(cursor.readMessage());
       events += 1;
       eventsOfLast = eventRevision === lastRevision ? eventsOfLast + 1 : 1;
       lastRevision = eventRevision;
@@ -234,21 +235,21 @@ function summarizeWatchResponse(response: Buffer): WatchResponseSummary {
     isCreated,
     isCanceled,
     isFragment: isPart,
-    revision,
+    headerRevision: revision,
     eventCount: events,
-    lastRevision,
+    lastEventRevision: lastRevision,
     eventCountInLastRevision: eventsOfLast,
   };
 }
 
 /** Returns the field `mod_revision` of an event's `kv`. */
 function eventModRevision(event: MessageCursor): Revision {
-  return event.find(bytesTag(EVENT.kv)) ? readRevisionField(event.message()) : 0;
+  return event.seekToTag(bytesTag(EVENT.kv)) ? readRevisionField(event.readMessage()) : 0;
 }
 
 /** Reads `revision` from a ResponseHeader or `mod_revision` from a KeyValue. Both have the same field number. */
 function readRevisionField(message: MessageCursor): Revision {
-  return message.find(integerTag(RESPONSE_HEADER.revision)) ? message.integer() : 0;
+  return message.seekToTag(integerTag(RESPONSE_HEADER.revision)) ? message.readInteger() : 0;
 }
 
 /** Returns the response without its first `count` events. */
@@ -259,8 +260,8 @@ function dropLeadingEvents(response: Buffer, count: number): Buffer {
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     cursor.skip(tag & 7);
     if (tag === EVENTS_FIELD_TAG && left > 0) left -= 1;
-    else kept.push(response.subarray(start, cursor.at));
-    start = cursor.at;
+    else kept.push(response.subarray(start, cursor.offset));
+    start = cursor.offset;
   }
   return Buffer.concat(kept);
 }

@@ -33,7 +33,7 @@ import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/native/frontend-service.ts";
 import { StreamedResponse, type ShouldBuffer } from "./streamed-response.ts";
-import { DelayedCalls, shouldRetryDelayed, type DelayedCaller } from "./delayed-calls.ts";
+import { DelayedCalls, shouldRetryRateLimited, type DelayedCaller } from "./delayed-calls.ts";
 import { LocalReads } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
@@ -53,7 +53,7 @@ export interface RouterOptions {
 }
 
 /** The maximum number of in-flight calls. Further calls are rejected with OVERLOADED at once. */
-export const MAX_CALLS = 10_000;
+export const MAX_IN_FLIGHT_CALLS = 10_000;
 
 /** How long a serializable read waits for a leader before it is sent to another server. */
 const SERIALIZABLE_LEADER_WAIT_MS = 500;
@@ -78,17 +78,17 @@ type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "heade
  * The flow-control window of a connection that is opened for one large response. It limits how much of that response
  * the frontend buffers.
  */
-export const DEDICATED_WINDOW_BYTES = 1024 * 1024;
+export const LARGE_RESPONSE_WINDOW_BYTES = 1024 * 1024;
 /**
  * After this long without data on a dedicated connection, the frontend sends a PING. It then waits equally long for the
  * reply.
  */
-const DEDICATED_PING_AFTER_IDLE_MS = 2000;
+const LARGE_RESPONSE_KEEPALIVE_MS = 2000;
 
 const DEDICATED_CONNECTION_OPTIONS = {
   maxMessageBytes: Infinity,
-  silenceMs: DEDICATED_PING_AFTER_IDLE_MS,
-  streamWindowBytes: DEDICATED_WINDOW_BYTES,
+  silenceMs: LARGE_RESPONSE_KEEPALIVE_MS,
+  streamWindowBytes: LARGE_RESPONSE_WINDOW_BYTES,
 };
 
 /** Decides whether a member's response is buffered or streamed, and whether it uses a dedicated connection. */
@@ -105,16 +105,16 @@ export const BUFFER_WHOLE_RESPONSE: BufferingPolicy = {
 /** A reply to a forwarded call. `arriving` is a response that is still streaming in, and must be read or cancelled. */
 export type ForwardedCallReply = FrontendReply & { readonly arriving?: StreamedResponse };
 
-interface ClientCall {
+interface RoutedCall {
   /** The approximate memory used by the call's keys and values. */
-  readonly bytes: number;
+  readonly payloadBytes: number;
   readonly run: (cluster: ClusterConnection, budget: CallBudget) => Promise<CallResult>;
 }
 
-interface RaftProtoCall {
+interface NativeCallContext {
   readonly credentials: typeof NO_CREDENTIALS;
   readonly caller: CallContext | undefined;
-  readonly bytes: number;
+  readonly payloadBytes: number;
 }
 
 /** The deduplication ids of a write, which stay the same across retries. */
@@ -125,9 +125,9 @@ export function routerKeyHandlers(router: Router): KeyHandlers {
   return {
     Get: (request, call) => getWithinMemoryBudget(router, request, call),
     Put: (request, call) =>
-      router.put(request, call.remainingMs, router.authenticator.credentialsOf(call), call),
+      router.put(request, call.remainingMs, router.authenticator.forwardingCredentialsOf(call), call),
     PutMany: (request, call) =>
-      router.putMany(request, call.remainingMs, router.authenticator.credentialsOf(call), call),
+      router.putMany(request, call.remainingMs, router.authenticator.forwardingCredentialsOf(call), call),
   };
 }
 
@@ -143,7 +143,12 @@ async function getWithinMemoryBudget(
   call: CallContext,
 ): Promise<FrontendReply> {
   const tryGet = async (): Promise<FrontendReply | ServerCall> => {
-    const reply = await router.get(request, call.remainingMs, router.authenticator.credentialsOf(call), call);
+    const reply = await router.get(
+      request,
+      call.remainingMs,
+      router.authenticator.forwardingCredentialsOf(call),
+      call,
+    );
     const bytes = reply.value?.length ?? 0;
     if (bytes <= SMALL_RESPONSE_BYTES || !(call instanceof ServerCall)) return reply;
     return call.memory.reserveProxiedResponse(bytes, request.key.length) ? reply : call;
@@ -158,7 +163,7 @@ async function getWithinMemoryBudget(
 export class Router {
   readonly authenticator: Authenticator;
   readonly #options: RouterOptions;
-  readonly #retryIds = new CallIdAllocator(newRouterId());
+  readonly #callIdAllocator = new CallIdAllocator(newRouterId());
   readonly #localReads = new LocalReads();
   readonly #delayedCalls: DelayedCalls;
   #inFlightCount = 0;
@@ -168,7 +173,7 @@ export class Router {
   constructor(options: RouterOptions) {
     this.authenticator = options.currentCluster.authenticator;
     this.#options = options;
-    this.#delayedCalls = new DelayedCalls(MAX_CALLS / 2, options.limits.maxPendingBytes / 2);
+    this.#delayedCalls = new DelayedCalls(MAX_IN_FLIGHT_CALLS / 2, options.limits.maxPendingBytes / 2);
   }
 
   /**
@@ -189,9 +194,9 @@ export class Router {
       throw error;
     }
     const request = { key, value, clientId, requestId };
-    const call = { credentials, caller, bytes: key.length + value.length };
-    return this.#write(call.bytes, callerMs, (ids) =>
-      this.#createRaftProtoSender("Put", { ...request, ...ids }, call, classifyPutReply),
+    const call = { credentials, caller, payloadBytes: key.length + value.length };
+    return this.#write(call.payloadBytes, callerMs, (ids) =>
+      this.#createNativeCallSender("Put", { ...request, ...ids }, call, classifyPutReply),
     );
   }
 
@@ -211,9 +216,9 @@ export class Router {
       throw error;
     }
     const request = { writes, clientId, requestId };
-    const call = { credentials, caller, bytes };
+    const call = { credentials, caller, payloadBytes: bytes };
     return this.#write(bytes, callerMs, (ids) =>
-      this.#createRaftProtoSender("PutMany", { ...request, ...ids }, call, classifyPutReply),
+      this.#createNativeCallSender("PutMany", { ...request, ...ids }, call, classifyPutReply),
     );
   }
 
@@ -233,15 +238,15 @@ export class Router {
       throw error;
     }
     const request = { arg: key, consistency: consistency === "LOCAL" ? "LOCAL" : "LINEARIZABLE" } as const;
-    const send = this.#createRaftProtoSender(
+    const send = this.#createNativeCallSender(
       "Get",
       request,
-      { credentials, caller, bytes: key.length },
+      { credentials, caller, payloadBytes: key.length },
       classifyGetReply,
     );
     if (consistency !== "LOCAL") return this.#read(key.length, callerMs, send);
-    const run: ClientCall["run"] = (cluster, budget) => this.#localReads.read(cluster, send, budget);
-    return this.#runUnlessOverloaded(callerMs, { bytes: key.length, run });
+    const run: RoutedCall["run"] = (cluster, budget) => this.#localReads.read(cluster, send, budget);
+    return this.#runUnlessOverloaded(callerMs, { payloadBytes: key.length, run });
   }
 
   /**
@@ -269,10 +274,10 @@ export class Router {
         if (caller.isOver) return done(CLIENT_CANCELLED);
         const options = {
           timeoutMs,
-          metadata: this.#delayedCalls.withBacklogFlag([
+          metadata: this.#delayedCalls.withBacklogHeaderIfFull([
             ...metadata,
             ...(clientIds === null ? [] : [[RETRY_IDS_HEADER, clientIds] as const]),
-            ...this.authenticator.credentialsOf(caller)(client.address),
+            ...this.authenticator.forwardingCredentialsOf(caller)(client.address),
           ]),
         };
         const own = buffering.usesDedicatedConnection
@@ -290,13 +295,13 @@ export class Router {
           },
         );
         if (own !== null) attempt.onEnded = () => own.close();
-        attempt.onDelayed = () => this.#delayedCalls.add(caller, request.length);
+        attempt.onRateLimitDelay = () => this.#delayedCalls.add(caller, request.length);
         attempts.push(attempt);
         attempt.call.send(message, true);
       };
     const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_TIMEOUT_MS : null);
     let reply: ForwardedCallReply = await this.#route(kind, request.length, callerMs, sendWith);
-    while (this.#delayedCalls.remove(caller) && shouldRetryDelayed(caller, reply)) {
+    while (this.#delayedCalls.remove(caller) && shouldRetryRateLimited(caller, reply)) {
       // Clear the list before retrying, so that finished attempts do not accumulate.
       for (const { call } of attempts.splice(0)) if (!call.isOver) call.cancel();
       reply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
@@ -315,10 +320,10 @@ export class Router {
   }
 
   /** Returns a function that makes one attempt at a Get, Put or PutMany of raft.proto. */
-  #createRaftProtoSender<M extends "Get" | "Put" | "PutMany">(
+  #createNativeCallSender<M extends "Get" | "Put" | "PutMany">(
     method: M,
     request: RequestOf<"KeyValueStore", M>,
-    { credentials, caller, bytes }: RaftProtoCall,
+    { credentials, caller, payloadBytes }: NativeCallContext,
     outcomeOf: (result: ResponseOf<"KeyValueStore", M> | RaftKvError) => AttemptOutcome,
   ): SendAttempt {
     const delayed = this.#delayedCalls;
@@ -332,9 +337,9 @@ export class Router {
         request,
         timeoutMs,
         settle,
-        delayed.withBacklogFlag(credentials(client.address)),
+        delayed.withBacklogHeaderIfFull(credentials(client.address)),
         (headers) => {
-          if (caller instanceof ServerCall && hasDelayHeader(headers)) delayed.add(caller, bytes);
+          if (caller instanceof ServerCall && hasDelayHeader(headers)) delayed.add(caller, payloadBytes);
         },
       );
     };
@@ -360,7 +365,7 @@ export class Router {
   #read(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
     const call = { send, outcomeIfAbandoned: ATTEMPT_HAD_NO_EFFECT, isSafeToRetry: true };
     return this.#runUnlessOverloaded(callerMs, {
-      bytes,
+      payloadBytes: bytes,
       run: (cluster, budget) => callLeader(cluster, call, budget),
     });
   }
@@ -373,14 +378,14 @@ export class Router {
       );
     };
     const call = { send: sendOnce, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
-    const run: ClientCall["run"] = async (cluster, budget) => {
+    const run: RoutedCall["run"] = async (cluster, budget) => {
       const leader = await cluster.waitForLeader(
         Math.min(budget.deadline, deadlineIn(SERIALIZABLE_LEADER_WAIT_MS)),
       );
       const result = leader === null ? null : await callLeader(cluster, call, budget);
       return result?.kind === "answered" ? result : this.#localReads.read(cluster, send, budget);
     };
-    return this.#runUnlessOverloaded(callerMs, { bytes, run });
+    return this.#runUnlessOverloaded(callerMs, { payloadBytes: bytes, run });
   }
 
   #write(
@@ -388,8 +393,8 @@ export class Router {
     callerMs: number | null,
     sendWith: (ids: WireRetryIds) => SendAttempt,
   ): Promise<FrontendReply> {
-    const run: ClientCall["run"] = async (cluster, budget) => {
-      const ids = this.#retryIds.next();
+    const run: RoutedCall["run"] = async (cluster, budget) => {
+      const ids = this.#callIdAllocator.next();
       const send = sendWith({
         routerId: ids.routerId,
         routerCall: ids.routerCall,
@@ -402,30 +407,33 @@ export class Router {
           budget,
         );
       } finally {
-        this.#retryIds.markFinished(ids);
+        this.#callIdAllocator.markFinished(ids);
       }
     };
-    return this.#runUnlessOverloaded(callerMs, { bytes, run });
+    return this.#runUnlessOverloaded(callerMs, { payloadBytes: bytes, run });
   }
 
-  async #runUnlessOverloaded(callerMs: number | null, { bytes, run }: ClientCall): Promise<FrontendReply> {
+  async #runUnlessOverloaded(
+    callerMs: number | null,
+    { payloadBytes, run }: RoutedCall,
+  ): Promise<FrontendReply> {
     const { currentCluster, limits, requestTimeoutMs } = this.#options;
-    const isFull = this.#inFlightCount > 0 && this.#inFlightBytes + bytes > limits.maxPendingBytes;
-    if (isFull || this.#inFlightCount >= MAX_CALLS) {
+    const isFull = this.#inFlightCount > 0 && this.#inFlightBytes + payloadBytes > limits.maxPendingBytes;
+    if (isFull || this.#inFlightCount >= MAX_IN_FLIGHT_CALLS) {
       return failedReply("OVERLOADED", "the frontend is overloaded: nothing was done, try again later");
     }
     this.#inFlightCount += 1;
-    this.#inFlightBytes += bytes;
+    this.#inFlightBytes += payloadBytes;
     try {
       const budget = budgetFromNow(callerMs, requestTimeoutMs);
-      const cluster = currentCluster.connection ?? (await currentCluster.connect(budget.deadline));
-      if (cluster === null) return currentCluster.noClusterReply(budget.ms);
+      const cluster = currentCluster.connection ?? (await currentCluster.waitForConnection(budget.deadline));
+      if (cluster === null) return currentCluster.noClusterReply(budget.timeoutMs);
       const result = await run(cluster, budget);
       if (result.kind === "unserved" && result.isUnsent === true) this.#noLeaderFailureCount += 1;
       return result.kind === "answered" ? result.reply : unservedReply(result);
     } finally {
       this.#inFlightCount -= 1;
-      this.#inFlightBytes -= bytes;
+      this.#inFlightBytes -= payloadBytes;
     }
   }
 }

@@ -2,7 +2,7 @@ import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import { frameMessage, sendMessage } from "../net/grpc/message.ts";
 import type { Method } from "../net/grpc/server/server-call.ts";
 import { streaming } from "../net/grpc/server/streaming-method.ts";
-import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
+import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
 export interface RelayedStream {
@@ -18,7 +18,7 @@ export interface RelayedStream {
 
 const PERIODIC_REQUEST_INTERVAL_MS = 10_000;
 
-export function relayStream(leaders: LeaderStreams, path: string, begin: () => RelayedStream): Method {
+export function relayStream(leaders: LeaderStreamRelay, path: string, begin: () => RelayedStream): Method {
   return streaming(async (stream) => {
     const relayed = begin();
     let server: ClientStream | null = null;
@@ -35,7 +35,7 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
         await (server?.waitUntilDrained().catch(() => hasServer.promise) ?? hasServer.promise);
       }
       hasEnded = true;
-      server?.call.finish();
+      server?.call.halfClose();
     };
     passRequests().catch(ignoreGrpcError);
     await leaders.relayToLeader(stream, path, async (next) => {
@@ -43,7 +43,7 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
       hasServer.resolve();
       hasServer = Promise.withResolvers();
       for (const request of relayed.requestsForResume()) next.call.send(frameMessage(request));
-      if (hasEnded) next.call.finish();
+      if (hasEnded) next.call.halfClose();
       const timer = setInterval(() => {
         if (relayed.periodicRequest !== undefined && !hasEnded)
           next.call.send(frameMessage(relayed.periodicRequest));

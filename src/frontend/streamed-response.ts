@@ -7,7 +7,7 @@ import type {
 import type { GrpcClient } from "../net/grpc/client/client.ts";
 import type { HeaderField } from "../net/grpc/http2/hpack/header-table.ts";
 import { hasDelayHeader } from "../api/limits/delay-notice.ts";
-import { PREFIX_BYTES } from "../net/grpc/message.ts";
+import { LENGTH_PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
 /** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */
@@ -35,7 +35,7 @@ export class StreamedResponse implements ResponseHandler {
   /** Called when the call has ended for any reason. */
   onEnded: (() => void) | null = null;
   /** Called when a rate limit at the member starts to delay the call. */
-  onDelayed: (() => void) | null = null;
+  onRateLimitDelay: (() => void) | null = null;
   /** The size of the response message, or 0 until it is known. */
   byteLength = 0;
   readonly #shouldBuffer: ShouldBuffer;
@@ -76,37 +76,37 @@ export class StreamedResponse implements ResponseHandler {
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
       clearTimeout(timer);
     }
-    if (this.#receivedBytes !== PREFIX_BYTES + this.byteLength)
+    if (this.#receivedBytes !== LENGTH_PREFIX_BYTES + this.byteLength)
       throw this.#callEnd.error ?? MESSAGE_LENGTH_ERROR;
   }
 
   began(headers: readonly HeaderField[]): void {
-    if (hasDelayHeader(headers)) this.onDelayed?.();
+    if (hasDelayHeader(headers)) this.onRateLimitDelay?.();
   }
 
   bytes(bytes: Buffer): void {
     this.#chunks.push(bytes);
     this.#receivedBytes += bytes.length;
-    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES + PEEK_BYTES)
+    if (this.#state === "beginning" && this.#receivedBytes >= LENGTH_PREFIX_BYTES + PEEK_BYTES)
       this.#chooseBuffering();
     if (this.#state === "passing") this.#wakeReader?.();
     else this.call.replenishWindow();
   }
 
-  ended(end: CallEnd): void {
+  onCallEnded(end: CallEnd): void {
     this.#callEnd = end;
     this.onEnded?.();
     if (this.#state === "passing") return this.#wakeReader?.();
     if (end.error !== null) return this.#onResponse(null, end);
-    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES) this.#readLengthPrefix();
-    if (this.#receivedBytes === PREFIX_BYTES + this.byteLength)
+    if (this.#state === "beginning" && this.#receivedBytes >= LENGTH_PREFIX_BYTES) this.#readLengthPrefix();
+    if (this.#receivedBytes === LENGTH_PREFIX_BYTES + this.byteLength)
       this.#onResponse(concatChunks(this.#chunks.splice(0)), end);
     else this.#onResponse(null, { ...end, error: MESSAGE_LENGTH_ERROR });
   }
 
-  message(): void {}
+  onMessage(): void {}
 
-  drained(): void {}
+  onDrained(): void {}
 
   #chooseBuffering(): void {
     this.#readLengthPrefix();
@@ -120,7 +120,7 @@ export class StreamedResponse implements ResponseHandler {
   #readLengthPrefix(): void {
     const bytes = concatChunks(this.#chunks);
     this.byteLength = bytes.readUInt32BE(1);
-    this.#chunks = [bytes.subarray(PREFIX_BYTES)];
+    this.#chunks = [bytes.subarray(LENGTH_PREFIX_BYTES)];
   }
 }
 

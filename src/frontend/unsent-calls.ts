@@ -1,9 +1,9 @@
-import { expectedError } from "../base/errors.ts";
+import { raftKvErrorOrRethrow } from "../base/errors.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { callMemberOnce } from "../net/probe.ts";
 import type { Router } from "./router.ts";
 
-const REPORT_TIMEOUT_MS = 1000;
+const NO_LEADER_REPORT_TIMEOUT_MS = 1000;
 
 /**
  * Reports to a member how many calls failed at this frontend for lack of a leader. Otherwise the dashboard's charts
@@ -23,6 +23,6 @@ export async function reportNoLeaderFailures(
     address,
     "CountErrors",
     { arg: count },
-    REPORT_TIMEOUT_MS,
-  ).catch(expectedError);
+    NO_LEADER_REPORT_TIMEOUT_MS,
+  ).catch(raftKvErrorOrRethrow);
 }

@@ -5,14 +5,14 @@ import type { MemoryReservation } from "../net/grpc/http2/memory-semaphore.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 
 /** A message of at least this size reserves memory first. Smaller ones are bounded by the stream's flow-control window. */
-const RESERVATION_THRESHOLD_BYTES = 64 * 1024;
+const MIN_BYTES_TO_RESERVE_MEMORY = 64 * 1024;
 
 /**
  * A member's response stream that is relayed to a client. A large message is received only after space has been
  * reserved in the client's memory budget. The space is released when the next message is requested. Otherwise a single
  * put of 1 MB could make the frontend buffer 1 GB for 1,000 watch streams.
  */
-export class Upstream extends ClientStream {
+export class UpstreamStream extends ClientStream {
   readonly #downstream: ServerCall;
   /** The memory reservation for the message that is being received. */
   #incomingReservation: MemoryReservation | null = null;
@@ -32,18 +32,18 @@ export class Upstream extends ClientStream {
   }
 
   admits(byteLength: number): boolean {
-    if (byteLength < RESERVATION_THRESHOLD_BYTES) return true;
+    if (byteLength < MIN_BYTES_TO_RESERVE_MEMORY) return true;
     this.#incomingReservation ??= this.#downstream.memory.reserveProxiedMessage(byteLength, () =>
       this.call.openWindowForMessage(),
     );
     return this.#incomingReservation.isGranted || this.#incomingReservation.isReleased;
   }
 
-  override message(message: Buffer): void {
+  override onMessage(message: Buffer): void {
     if (this.#incomingReservation !== null)
       this.#reservationsByMessage.set(message, this.#incomingReservation);
     this.#incomingReservation = null;
-    super.message(message);
+    super.onMessage(message);
   }
 
   /** Releases all memory reservations. Must be called after the call has ended. */

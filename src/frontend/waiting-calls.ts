@@ -8,21 +8,21 @@ import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 import { streaming } from "../net/grpc/server/streaming-method.ts";
 import { NO_LEASE } from "../engine/kv/key-version.ts";
-import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
+import { HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
-import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
 import { DEFAULT_LOCK_TTL_SECONDS } from "../api/etcd/locks/queue.ts";
 import { isStateMachineError, shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
-import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
+import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
 /** Sends a LeaseGrantRequest. */
-export type GrantLease = (request: Buffer, call: ServerCall) => Promise<Buffer>;
+export type LeaseGrantSender = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
 /** How long to wait for a leader that can remove a cancelled client from the lock queue. */
-const DEQUEUE_TIMEOUT_MS = 60_000;
+const LEAVE_LOCK_QUEUE_TIMEOUT_MS = 60_000;
 /** The tag of the payload field, which follows the header in Lock, Campaign and Observe responses. */
-const PAYLOAD_TAG = bytesTag(HEADER + 1);
+const RESPONSE_PAYLOAD_TAG = bytesTag(HEADER_FIELD + 1);
 
 /** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
 const decodeLeaseId = fieldDecoder("LockRequest", "lease");
@@ -31,7 +31,11 @@ const decodeLeaseId = fieldDecoder("LockRequest", "lease");
  * Relays Lock or Campaign. If the request has no lease, the frontend grants one first. Otherwise the server would grant
  * a new lease on each retry.
  */
-export function relayLockOrCampaign(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
+export function relayLockOrCampaign(
+  leaders: LeaderStreamRelay,
+  path: string,
+  grant: LeaseGrantSender,
+): Method {
   return relayBlockingCall(leaders, path, async (request, call) => {
     if (decodeWithinLimits(request, decodeLeaseId) !== NO_LEASE) return request;
     const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: DEFAULT_LOCK_TTL_SECONDS }), call);
@@ -45,7 +49,7 @@ export function relayLockOrCampaign(leaders: LeaderStreams, path: string, grant:
  * first attempt. Passing it also marks the call as a write.
  */
 export function relayBlockingCall(
-  leaders: LeaderStreams,
+  leaders: LeaderStreamRelay,
   path: string,
   prepare?: (request: Buffer, call: ServerCall) => Promise<Buffer>,
 ): Method {
@@ -60,7 +64,7 @@ export function relayBlockingCall(
         for await (const response of upstream) {
           // Drop a duplicate: after a failover, Observe starts by repeating the value that the client already has.
           const cursor = new MessageCursor(response);
-          const content = cursor.find(PAYLOAD_TAG) ? cursor.view() : response;
+          const content = cursor.seekToTag(RESPONSE_PAYLOAD_TAG) ? cursor.readBytes() : response;
           if (last?.equals(content) !== true) await stream.send(frameMessage(response));
           last = content;
         }
@@ -70,12 +74,12 @@ export function relayBlockingCall(
         // unknown.
         const isDoubtful = prepare !== undefined && attempts > 1;
         const isRefusal = error instanceof GrpcError && !shouldRetryForwardedCall(error);
-        throw isDoubtful && isRefusal && !isStateMachineError(error) ? ANSWER_LOST : error;
+        throw isDoubtful && isRefusal && !isStateMachineError(error) ? ANSWER_LOST_ERROR : error;
       });
       if (!stream.signal.aborted) return;
       // The client cancelled while there was no leader, so its key may still be in the lock's queue. Resend the request
       // and cancel it, which makes the next leader delete that key.
-      const signal = AbortSignal.timeout(DEQUEUE_TIMEOUT_MS);
+      const signal = AbortSignal.timeout(LEAVE_LOCK_QUEUE_TIMEOUT_MS);
       leaders
         .relayToLeader({ call: stream.call, signal }, path, (upstream) => upstream.send(request))
         .catch(ignoreGrpcError);

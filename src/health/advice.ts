@@ -2,17 +2,17 @@
  * Builds recovery advice for operators: which command to run, and which data it would lose. `raftkv check`, the
  * dashboard and members that refuse to start all use it. Text in double quotes can be pasted into a shell.
  */
-import { INCARNATIONS_VERSION, reportedVersion } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_INCARNATIONS, reportedVersion } from "../engine/kv/cluster-version.ts";
 import { majority } from "../engine/raft/quorum.ts";
 import { quotedCommand, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
 import { connectFailureSentence, connectFailureAdvice, hasDnsTlsOrAddressFault } from "./connections.ts";
-import { labelerById, nameSuffix, type MemberLabeler } from "./naming.ts";
+import { labelerById, parenthesizedMemberName, type MemberLabeler } from "./naming.ts";
 import type { MemberStatus, ServerStatus } from "../../proto/raft.ts";
-import { rankSurvivors, rankingFromStatus } from "../engine/storage/recovery/survivor-ranking.ts";
+import { rankSurvivors, rankCriteriaFromStatus } from "../engine/storage/recovery/survivor-ranking.ts";
 import {
   type ArchiveRestoreInstructions,
   archiveLocationFromName,
-  forceOrRestoreText,
+  survivorOrArchiveAdvice,
 } from "./archive-choice.ts";
 
 /**
@@ -33,7 +33,7 @@ const REVISION_BUMP_FLAGS: readonly string[] = [
   "--mark-compacted",
 ];
 const FORCE_NEW_CLUSTER_FLAGS = `--force-new-cluster ${REVISION_BUMP_FLAGS.join(" ")}`;
-const RECOVERY_ADVICE_PENDING_TEXT =
+const INTERIM_RECOVERY_ADVICE =
   "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
 
 /** The input for advice: the members' current statuses, and the connection flags for suggested commands. */
@@ -88,8 +88,8 @@ export function replacementAdvice({ members, flags }: AdviceContext, member: Mem
   const others = voters.filter((each) => each.id !== id);
   const latest = mostUpToDateStatus(others);
   if (latest === undefined || others.filter(canVote).length < majority(voters.length)) return null;
-  const needsAll = supervised || reportedVersion(latest.clusterVersion) < INCARNATIONS_VERSION;
-  const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? nameSuffix(members, id) !== "";
+  const needsAll = supervised || reportedVersion(latest.clusterVersion) < MIN_VERSION_FOR_INCARNATIONS;
+  const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? parenthesizedMemberName(members, id) !== "";
   const loss = "It gets the data from the others, and the cluster loses nothing.";
   if (voters.length >= MIN_VOTERS_FOR_REJOIN && (!needsAll || others.every(canVote))) {
     if (supervised) return `run ${raftkvCommandText(flags, "replace", id)}. ${loss}`;
@@ -128,26 +128,26 @@ export function lostQuorumAdvice(
 ): string {
   const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
   const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
-  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? RECOVERY_ADVICE_PENDING_TEXT;
+  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? INTERIM_RECOVERY_ADVICE;
   const chosen =
     survivor === null
       ? "the member with the most complete log"
-      : `${naming.asActionTarget(survivor.id)}, whose log is the most complete of those that answer,`;
+      : `${naming.labelInInstruction(survivor.id)}, whose log is the most complete of those that answer,`;
   const isSupervised = members.every(({ supervised }) => supervised);
   // A member ignores --force-new-cluster while a marker file shows that its previous start also had the flag. If that
   // file exists, advise deleting it first.
   const mark = survivor?.vitals?.forceMark;
   const unmark = mark
-    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.asActionTarget(survivor.id)}, `
+    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.labelInInstruction(survivor.id)}, `
     : "";
   const force = isSupervised
     ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_NEW_CLUSTER_FLAGS}"`
     : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_NEW_CLUSTER_FLAGS}"`;
   const choice =
     survivor &&
-    forceOrRestoreText(
+    survivorOrArchiveAdvice(
       {
-        name: naming.asActionTarget(survivor.id),
+        memberLabel: naming.labelInInstruction(survivor.id),
         lastIndex: survivor.lastLogIndex,
         commitIndex: survivor.commitIndex,
       },
@@ -159,7 +159,7 @@ export function lostQuorumAdvice(
     (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
-    inspectDamagedMembersAdvice(members, survivor, naming) +
+    damagedMembersAdvice(members, survivor, naming) +
     `${choice ?? "An archive may have more."} A stopped member may have a longer log: see "A lost majority" in the manual first.`
   );
 }
@@ -186,7 +186,7 @@ export function manualRestoreInstructions(
 function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
   const candidates = statuses.filter(({ lastLogIndex }) => lastLogIndex > 0).toSorted((a, b) => a.id - b.id);
   return (
-    rankSurvivors(Array.from(candidates, (status) => ({ ...rankingFromStatus(status), status })))[0]
+    rankSurvivors(Array.from(candidates, (status) => ({ ...rankCriteriaFromStatus(status), status })))[0]
       ?.status ?? null
   );
 }
@@ -195,7 +195,7 @@ function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
  * Returns advice to inspect the members that cannot start because of damaged files. They report no log position, but
  * one of them may have the longest log.
  */
-function inspectDamagedMembersAdvice(
+function damagedMembersAdvice(
   members: readonly MemberStatus[],
   survivor: ServerStatus | null,
   naming: MemberLabeler,
@@ -203,7 +203,7 @@ function inspectDamagedMembersAdvice(
   const waiting = members.filter(({ waitsFor, supervised }) => waitsFor && !supervised).map(({ id }) => id);
   if (waiting.length === 0 || survivor?.lastLogTerm === undefined) return "";
   const end = `term ${survivor.lastLogTerm}, index ${survivor.lastLogIndex}`;
-  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.briefList(waiting, " or ")}, force that one instead. `;
+  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.shortLabelFor(waiting, " or ")}, force that one instead. `;
 }
 
 /** Returns advice for a member with damaged files, in case no other member can supply the data. */

@@ -1,11 +1,11 @@
 /** Compares how much data --force-new-cluster and a restore from an archive would keep after a loss of quorum. */
-import { ACCEPTED_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_DATA_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 
 /** A backup agent counts as absent after this long without a report. It normally reports four times a second. */
 const AGENT_REPORT_TIMEOUT_MS = 5000;
 
 export interface SurvivingLog {
-  readonly name: string;
+  readonly memberLabel: string;
   readonly lastIndex: number;
   readonly commitIndex: number;
 }
@@ -34,12 +34,12 @@ export function archiveLocationFromName(name: string): string {
 }
 
 /** Explains whether the surviving log or an archive has more data. `reports` holds each member's view of each archive. */
-export function forceOrRestoreText(
+export function survivorOrArchiveAdvice(
   survivor: SurvivingLog,
   reports: readonly ArchiveProgressReport[],
   stepsFor: (location: string) => ArchiveRestoreInstructions,
 ): string {
-  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS_PREFIX));
+  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_DATA_LOSS_PREFIX));
   const texts = Array.from(
     Map.groupBy(real, ({ name }) => name),
     ([name, all]) => {
@@ -50,11 +50,11 @@ export function forceOrRestoreText(
     },
   );
   const archives = texts.join(" ") || "No archive is known that could have more.";
-  return `A force keeps the log of ${survivor.name} up to entry ${survivor.lastIndex}. ${archives}`;
+  return `A force keeps the log of ${survivor.memberLabel} up to entry ${survivor.lastIndex}. ${archives}`;
 }
 
 function archiveVersusSurvivorText(
-  { name, lastIndex, commitIndex }: SurvivingLog,
+  { memberLabel, lastIndex, commitIndex }: SurvivingLog,
   archive: ArchiveProgressReport,
   steps: ArchiveRestoreInstructions,
 ): string {
@@ -68,7 +68,7 @@ function archiveVersusSurvivorText(
   // The survivor's log is long enough, but its tail is not known to be committed. A later leader may have committed
   // other entries at those indexes.
   return (
-    `reaches entry ${index}, but ${name} knows only the entries up to ${commitIndex} to be committed. ` +
-    `If the cluster went on without ${name}, a restore keeps more; otherwise a force keeps all. ${restore}`
+    `reaches entry ${index}, but ${memberLabel} knows only the entries up to ${commitIndex} to be committed. ` +
+    `If the cluster went on without ${memberLabel}, a restore keeps more; otherwise a force keeps all. ${restore}`
   );
 }

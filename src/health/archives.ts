@@ -1,7 +1,7 @@
 /** Derives the health of continuous-backup archives from the members' reports. An archive whose state is unknown is a problem. */
-import { ACCEPTED_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_DATA_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
-import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../engine/kv/cluster-version.ts";
 import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
 import { emptiedClusterAdvice } from "./advice.ts";
 import { isAgentSilent } from "./archive-choice.ts";
@@ -21,19 +21,19 @@ type ArchiveWarning = readonly [
 /** Merges the members' views into one status per archive, preferring members that have a leader and recent reports. */
 export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
   const servers = members.flatMap(({ server }) => server ?? []);
-  const reports = preferMatching(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
+  const reports = matchingOrAll(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
   );
   // When an operator accepts a data loss, the cluster records that as a specially named archive. Release 0.4 reports
   // such records like real archives, so they are filtered out.
-  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS_PREFIX));
+  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_DATA_LOSS_PREFIX));
   // An outdated backup agent is reported only once all members are upgraded. Agents are upgraded last, and `raftkv
   // check` must pass during a rolling upgrade.
-  const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
+  const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= MIN_VERSION_FOR_LINEAGE);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
-    const withAgent = preferMatching(all, (each) => !isAgentSilent(each));
-    const withExactLag = preferMatching(withAgent, ({ mayLagMore }) => !mayLagMore);
+    const withAgent = matchingOrAll(all, (each) => !isAgentSilent(each));
+    const withExactLag = matchingOrAll(withAgent, ({ mayLagMore }) => !mayLagMore);
     // Members of release 0.5 do not report an archive's gaps (periods that cannot be restored), so take the gaps from
     // any member that does.
     const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
@@ -137,7 +137,7 @@ function legacyArchiveStatus(lagMs: number): ArchiveStatus {
   return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
 }
 
-function preferMatching<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
+function matchingOrAll<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
   return all.some(isBetter) ? all.filter(isBetter) : all;
 }
 

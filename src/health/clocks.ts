@@ -1,5 +1,5 @@
 /** Compares the clocks of the members with each other, and with that of the caller. */
-import { STAMP_TOLERANCE_MS, isImpossibleTime } from "../engine/kv/history/time-search.ts";
+import { CLOCK_SKEW_TOLERANCE_MS, isImpossibleTime } from "../engine/kv/history/time-search.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 
 /**
@@ -31,5 +31,5 @@ export function clockWarnings(
 }
 
 function exceedsClockTolerance(aMs: number, bMs: number): boolean {
-  return Math.abs(aMs - bMs) > STAMP_TOLERANCE_MS;
+  return Math.abs(aMs - bMs) > CLOCK_SKEW_TOLERANCE_MS;
 }

@@ -22,24 +22,24 @@ const RETRY_DELAY_MS = 100;
  * Members hash their state at a future log index: the highest applied index plus one of these offsets. If a member has
  * passed that index before the request arrives, the next offset is tried.
  */
-const HASH_INDEX_LOOKAHEADS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
+const FUTURE_LOG_INDEX_OFFSETS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
 export interface MemberHash {
   readonly hash: number;
   /** The compacted revision or log index that the hash depends on. Only hashes with the same basis are comparable. */
-  readonly basis: number;
+  readonly baseRevisionOrIndex: number;
 }
 
 /** The RPCs that a comparison makes to members. Each has a deadline, and rejects with RaftKvError. */
 export interface ComparisonRpcs {
   /** Makes a linearizable read at the member, and then resolves to the member's current revision. */
-  read(id: number): Promise<number>;
-  hash(id: number, revision: number): Promise<MemberHash>;
+  readLinearizableRevision(id: number): Promise<number>;
+  hashKeysAt(id: number, revision: number): Promise<MemberHash>;
   /** The calls for comparing state other than keys. Absent if a member runs release 0.3 or earlier. */
   readonly rest?: {
     appliedIndex(id: number): Promise<number>;
     /** Hashes the non-key state at `index`. The result's basis is the index actually used, which may differ. */
-    hash(id: number, index: number): Promise<MemberHash>;
+    hashKeysAt(id: number, index: number): Promise<MemberHash>;
   };
 }
 
@@ -75,7 +75,8 @@ async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promi
     }
     return answers;
   };
-  const read = (): Promise<ReadonlyMap<number, number>> => ask("a linearizable read", (id) => calls.read(id));
+  const read = (): Promise<ReadonlyMap<number, number>> =>
+    ask("a linearizable read", (id) => calls.readLinearizableRevision(id));
   const revision = Math.max(0, ...(await read()).values());
   for (const [id, own] of await read()) {
     const why = `it serves revision ${own}, after revision ${revision} was served`;
@@ -89,13 +90,13 @@ async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promi
         verdicts.push({ id, state: "differs", why: `${what} have another hash` });
     }
   };
-  let hashes = await ask("hashing its keys", (id) => calls.hash(id, revision));
+  let hashes = await ask("hashing its keys", (id) => calls.hashKeysAt(id, revision));
   judge(hashes, `its keys at revision ${revision}`, "the members have compacted different revisions");
   const { rest } = calls;
   if (rest !== undefined) {
-    for (const lead of HASH_INDEX_LOOKAHEADS) {
+    for (const lead of FUTURE_LOG_INDEX_OFFSETS) {
       const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
-      hashes = await ask("hashing its state", (id) => rest.hash(id, index));
+      hashes = await ask("hashing its state", (id) => rest.hashKeysAt(id, index));
       if (areHashesComparable(hashes)) break;
     }
     judge(hashes, "its users, leases and other state", "the members did not reach the same entry in time");
@@ -104,5 +105,5 @@ async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promi
 }
 
 function areHashesComparable(hashes: ReadonlyMap<number, MemberHash>): boolean {
-  return new Set(Array.from(hashes.values(), ({ basis }) => basis)).size <= 1;
+  return new Set(Array.from(hashes.values(), ({ baseRevisionOrIndex }) => baseRevisionOrIndex)).size <= 1;
 }

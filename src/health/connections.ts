@@ -46,6 +46,6 @@ export function peerConnectionWarnings(
   return peerFailures.flatMap((failure) => {
     const other = members.find(({ id }) => id === failure.id);
     if (other === undefined || (other.server?.uptimeMs ?? 0) < RECONNECT_GRACE_MS) return [];
-    return `cannot connect to ${naming.briefList([other.id])} at ${other.address}: ${connectFailureAdvice(failure, other.address)}`;
+    return `cannot connect to ${naming.shortLabelFor([other.id])} at ${other.address}: ${connectFailureAdvice(failure, other.address)}`;
   });
 }

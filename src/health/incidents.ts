@@ -6,9 +6,9 @@ import { quotedCommand, raftkvCommandText, type SuggestedConnectionFlags } from 
 import type { ServerStatus } from "../../proto/raft.ts";
 
 /** This many crashes in a day cause a warning. Fewer may be just a power cut and a reboot. */
-const CRASH_WARNING_COUNT = 3;
+const MIN_CRASHES_FOR_WARNING = 3;
 /** The crash warning ends once a member has been up for this long. */
-const STABLE_UPTIME_MS = 3_600_000;
+const CRASH_WARNING_MAX_UPTIME_MS = 3_600_000;
 
 const DATA_LOSS_NOTES: Readonly<Record<string, string>> = {
   replacedCluster:
@@ -58,7 +58,7 @@ export function incidentWarnings(
   for (const path of setAsideWrites?.split("\n") ?? [])
     warnings.push([
       "writesSetAside",
-      `keeps old files that may have acknowledged writes which the cluster lacks. On its machine, save them with ${setAsideBackupCommand(server, path)}, ` +
+      `keeps old files that may have acknowledged writes which the cluster lacks. On its machine, save them with ${backupCommandForSetAsideDir(server, path)}, ` +
         `or copy that directory if it is damaged. Then discard them with ${quotedCommand("rm", "-r", path)}.`,
     ]);
   const relation = hasRival ? "shares a former history with it" : "lists a member at its address";
@@ -84,7 +84,7 @@ export function incidentNotes(server: ServerStatus, flags: SuggestedConnectionFl
 }
 
 /** Returns the command that backs up a set-aside directory. Each directory gets its own output file, so none is overwritten. */
-function setAsideBackupCommand({ id }: ServerStatus, path: string): string {
+function backupCommandForSetAsideDir({ id }: ServerStatus, path: string): string {
   return quotedCommand(
     "raftkv",
     "snapshot",
@@ -96,7 +96,7 @@ function setAsideBackupCommand({ id }: ServerStatus, path: string): string {
 }
 
 function isCrashLooping({ vitals, uptimeMs = 0 }: ServerStatus): boolean {
-  return (vitals?.crashes ?? 0) >= CRASH_WARNING_COUNT && uptimeMs < STABLE_UPTIME_MS;
+  return (vitals?.crashes ?? 0) >= MIN_CRASHES_FOR_WARNING && uptimeMs < CRASH_WARNING_MAX_UPTIME_MS;
 }
 
 function crashText({ vitals }: ServerStatus, flags: SuggestedConnectionFlags): string {

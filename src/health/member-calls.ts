@@ -1,26 +1,26 @@
 /** The RPCs with which comparison.ts reads and hashes members' state. Members of earlier releases support them too. */
 import { RaftKvError } from "../base/errors.ts";
 import { MessageCursor } from "../base/protobuf/message-cursor.ts";
-import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../engine/kv/cluster-version.ts";
 import type { Clock } from "../base/clock.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import { RpcClient } from "../net/rpc-client.ts";
-import { encodeFields, messageDecoder, type Etcd } from "../net/wire/etcd-codec.ts";
+import { encodeFields, messageDecoder, type EtcdMessages } from "../net/wire/etcd-codec.ts";
 import type { MemberStatus, MemberVerdict } from "../net/wire/wire.ts";
 import { defined } from "../base/assert.ts";
 import { compareMembers, type MemberHash, type ComparisonRpcs } from "./comparison.ts";
 import { RPC } from "../net/methods.ts";
 
 /** Metadata that makes HashKV hash the in-memory key index. That reads no values, and does not depend on compactions. */
-export const INDEX_HASH_HEADER = "raftkv-index-hash";
+export const KEY_INDEX_HASH_HEADER = "raftkv-index-hash";
 /**
  * Metadata that makes HashKV hash the non-key state, such as users and leases. The revision fields of the request and
  * the response then carry Raft log indexes.
  */
-export const STATE_HASH_HEADER = "raftkv-state-hash";
+export const NON_KEY_STATE_HASH_HEADER = "raftkv-state-hash";
 
 const READ_TIMEOUT_MS = 3000;
 const HASH_TIMEOUT_MS = 100_000;
@@ -35,9 +35,9 @@ interface MemberClient {
 
 export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
 
-/** Returns whether the member's release supports the CompareMembers RPC and INDEX_HASH_HEADER. */
+/** Returns whether the member's release supports the CompareMembers RPC and KEY_INDEX_HASH_HEADER. */
 export function supportsCompareMembers({ server }: ComparedMember): boolean {
-  return (server?.supportedVersion ?? 0) >= LINEAGE_VERSION;
+  return (server?.supportedVersion ?? 0) >= MIN_VERSION_FOR_LINEAGE;
 }
 
 /** Compares the data of the members that have reported their status. `dialer` must have root permissions. */
@@ -59,7 +59,7 @@ export async function dialAndCompareMembers(
   });
   const rest: ComparisonRpcs["rest"] = {
     appliedIndex: async (id) => Number((await fetchStatus(at(id))).raftAppliedIndex),
-    hash: (id, index) => fetchNonKeyStateHash(at(id), index),
+    hashKeysAt: (id, index) => fetchNonKeyStateHash(at(id), index),
   };
   const usesIndex = running.every(supportsCompareMembers);
   // Hashing the non-key state, such as users and leases, requires cluster version 2 or later.
@@ -68,8 +68,8 @@ export async function dialAndCompareMembers(
     return await compareMembers(
       [...clients.keys()],
       {
-        read: (id) => readLinearizableRevision(at(id)),
-        hash: (id, revision) => fetchKeyHash(at(id), revision, usesIndex),
+        readLinearizableRevision: (id) => readLinearizableRevision(at(id)),
+        hashKeysAt: (id, revision) => fetchKeyHash(at(id), revision, usesIndex),
         ...(hasRest && { rest }),
       },
       clock,
@@ -100,22 +100,22 @@ async function fetchKeyHash(client: MemberClient, revision: number, usesIndex: b
     "HashKV",
     request,
     HASH_TIMEOUT_MS,
-    usesIndex ? [[INDEX_HASH_HEADER, "1"]] : [],
+    usesIndex ? [[KEY_INDEX_HASH_HEADER, "1"]] : [],
   );
   const fields = messageDecoder("HashKVResponse")(answer);
-  return { hash: fields.hash, basis: usesIndex ? 0 : Number(fields.compact_revision) };
+  return { hash: fields.hash, baseRevisionOrIndex: usesIndex ? 0 : Number(fields.compact_revision) };
 }
 
 async function fetchNonKeyStateHash(client: MemberClient, index: number): Promise<MemberHash> {
   const request = encodeFields("HashKVRequest", { revision: index });
   const answer = await callMaintenance(client, "HashKV", request, HASH_TIMEOUT_MS, [
-    [STATE_HASH_HEADER, "1"],
+    [NON_KEY_STATE_HASH_HEADER, "1"],
   ]);
   const fields = messageDecoder("HashKVResponse")(answer);
-  return { hash: fields.hash, basis: Number(fields.hash_revision) };
+  return { hash: fields.hash, baseRevisionOrIndex: Number(fields.hash_revision) };
 }
 
-function fetchStatus(client: MemberClient): Promise<Etcd["StatusResponse"]> {
+function fetchStatus(client: MemberClient): Promise<EtcdMessages["StatusResponse"]> {
   return callMaintenance(client, "Status", Buffer.alloc(0), READ_TIMEOUT_MS).then(
     messageDecoder("StatusResponse"),
   );

@@ -1,4 +1,4 @@
-import { hexIdOf } from "../engine/storage/member-ids.ts";
+import { hexMemberIdOf } from "../engine/storage/member-ids.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 
 /**
@@ -15,6 +15,6 @@ export function withNamesAndEtcdIds(members: readonly MemberStatus[]): readonly 
   return members.map((member) => ({
     ...member,
     name: names.find(({ id, name }) => id === member.id && name !== "")?.name ?? "",
-    etcdId: hexIdOf(latest, member.id),
+    etcdId: hexMemberIdOf(latest, member.id),
   }));
 }

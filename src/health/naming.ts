@@ -15,19 +15,19 @@ export function memberName(members: readonly NamedMember[], id: number): string 
 
 export interface MemberLabeler {
   /** Returns the member's label for the start of a sentence, such as "Server 1 (m2)". */
-  asSubject(id: number): string;
+  labelAtSentenceStart(id: number): string;
   /** Returns the member's label for an instruction to the operator, such as "server 1 (m2)". */
-  asActionTarget(id: number): string;
+  labelInInstruction(id: number): string;
   /** Returns a short label for one or more members, such as "server 1, 2". */
-  briefList(ids: readonly number[], separator?: string): string;
+  shortLabelFor(ids: readonly number[], separator?: string): string;
 }
 
 /** Names members for commands and probes, such as "Server 1 (m2)". */
 export function labelerById(members: readonly NamedMember[]): MemberLabeler {
   return {
-    asSubject: (id) => `Server ${id}${nameSuffix(members, id)}`,
-    asActionTarget: (id) => `server ${id}${nameSuffix(members, id)}`,
-    briefList: (ids, separator = ", ") => `server ${ids.join(separator)}`,
+    labelAtSentenceStart: (id) => `Server ${id}${parenthesizedMemberName(members, id)}`,
+    labelInInstruction: (id) => `server ${id}${parenthesizedMemberName(members, id)}`,
+    shortLabelFor: (ids, separator = ", ") => `server ${ids.join(separator)}`,
   };
 }
 
@@ -35,14 +35,14 @@ export function labelerById(members: readonly NamedMember[]): MemberLabeler {
 export function labelerByName(members: readonly NamedMember[]): MemberLabeler {
   const nameOf = (id: number): string => memberName(members, id);
   return {
-    asSubject: nameOf,
-    asActionTarget: nameOf,
-    briefList: (ids, separator = ", ") => ids.map(nameOf).join(separator),
+    labelAtSentenceStart: nameOf,
+    labelInInstruction: nameOf,
+    shortLabelFor: (ids, separator = ", ") => ids.map(nameOf).join(separator),
   };
 }
 
 /** Returns " (NAME)" to append to "Server 2", or "" for a default name such as "server-2". */
-export function nameSuffix(members: readonly NamedMember[], id: number): string {
+export function parenthesizedMemberName(members: readonly NamedMember[], id: number): string {
   const name = members.find((member) => member.id === id)?.name;
   return name && name !== `server-${id}` ? ` (${name})` : "";
 }

@@ -172,25 +172,27 @@ export function clusterProblems(
       // reports its CORRUPT alarm with advice.
       const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
       const text = hasAlarm ? `does not serve at ${address}.` : unreachableMemberText(situation, member);
-      return [problem("unreachable", id, `${naming.asSubject(id)} ${text}`)];
+      return [problem("unreachable", id, `${naming.labelAtSentenceStart(id)} ${text}`)];
     }
     const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
-    const cutOff = `${naming.asSubject(id)} has no contact with the leader. If that lasts, check the network between them.`;
+    const cutOff = `${naming.labelAtSentenceStart(id)} has no contact with the leader. If that lasts, check the network between them.`;
     const lag = (latest?.lastApplied ?? 0) - server.lastApplied;
     const isBehind = lag >= LAG_WARNING_ENTRIES && !isCutOff && !server.abstains;
-    const behind = `${naming.asSubject(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
+    const behind = `${naming.labelAtSentenceStart(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
     return [
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
       ...peerConnectionWarnings(server, members, naming).map((text) =>
-        problem("cutOff", id, `${naming.asSubject(id)} ${text}`),
+        problem("cutOff", id, `${naming.labelAtSentenceStart(id)} ${text}`),
       ),
       ...(isBehind ? [problem("behind", id, behind)] : []),
-      ...resourceWarnings(server).map(([kind, text]) => problem(kind, id, `${naming.asSubject(id)} ${text}`)),
+      ...resourceWarnings(server).map(([kind, text]) =>
+        problem(kind, id, `${naming.labelAtSentenceStart(id)} ${text}`),
+      ),
       ...incidentWarnings(server, flags).map(([kind, text]) =>
-        problem(kind, id, `${naming.asSubject(id)} ${text}`),
+        problem(kind, id, `${naming.labelAtSentenceStart(id)} ${text}`),
       ),
       ...clockWarnings(server, servers, callerMs).map((text) =>
-        problem("clockWrong", id, `${naming.asSubject(id)} ${text}`),
+        problem("clockWrong", id, `${naming.labelAtSentenceStart(id)} ${text}`),
       ),
       ...memberLocalProblems(server, naming),
       ...(leaderId === null || leaderId === id ? forkedHistoryProblems(server, naming) : []),
@@ -229,7 +231,9 @@ export function clusterNotes(
   const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
   const delays = `The rate of a limit has delayed calls within the last minute. ${raftkvCommandText(flags, "limit", "list")} shows which, and ${raftkvCommandText(flags, "top")} shows the clients. If they need more, raise that limit.`;
   const incidents = members.flatMap(({ id, server }) =>
-    server === null ? [] : incidentNotes(server, flags).map((text) => `${naming.asSubject(id)} ${text}`),
+    server === null
+      ? []
+      : incidentNotes(server, flags).map((text) => `${naming.labelAtSentenceStart(id)} ${text}`),
   );
   return [
     ...standbySummaryLines(members),
@@ -256,7 +260,7 @@ function versionProblems(servers: readonly ServerStatus[], naming: MemberLabeler
   if (releases.size < 2) return [];
   const each = Array.from(
     releases,
-    ([release, all]) => `${release} at ${naming.briefList(all.map(({ id }) => id))}`,
+    ([release, all]) => `${release} at ${naming.shortLabelFor(all.map(({ id }) => id))}`,
   );
   return [
     problem(
@@ -280,7 +284,7 @@ function noLeaderProblem(situation: AdviceContext, naming: MemberLabeler): Probl
   if (spare >= 0) return NO_LEADER_PROBLEM;
   const slow = situation.members.find((member) => mayBeSlowLeader(member, situation));
   if (slow !== undefined) {
-    const text = `No leader has answered in time, but a voter still follows ${naming.briefList([slow.id])}. The members may only be slow: check their load and their network, and ask again.`;
+    const text = `No leader has answered in time, but a voter still follows ${naming.shortLabelFor([slow.id])}. The members may only be slow: check their load and their network, and ask again.`;
     return problem("noLeader", null, text);
   }
   const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
@@ -344,7 +348,7 @@ function alarmProblems(
         problem(
           "diverged",
           id,
-          `${naming.asSubject(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardFilesAdvice(situation, id)}`,
+          `${naming.labelAtSentenceStart(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardFilesAdvice(situation, id)}`,
         ),
       ),
   ];
@@ -361,7 +365,7 @@ function forkedHistoryProblems(
     problem(
       "otherHistory",
       id,
-      `${naming.asSubject(id)} has another history than ${naming.briefList([own])}. ${ROLLBACK_ADVICE}`,
+      `${naming.labelAtSentenceStart(id)} has another history than ${naming.shortLabelFor([own])}. ${ROLLBACK_ADVICE}`,
     ),
   );
 }
@@ -373,8 +377,8 @@ function comparisonProblems(
 ): readonly Problem[] {
   const { state, why = "it did not respond" } = verdicts.find((each) => each.id === id) ?? {};
   if (state === "equal") return [];
-  const differs = `${naming.asSubject(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
-  const unknown = `${naming.asSubject(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
+  const differs = `${naming.labelAtSentenceStart(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
+  const unknown = `${naming.labelAtSentenceStart(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
   return [state === "differs" ? problem("keysDiffer", id, differs) : problem("notCompared", id, unknown)];
 }
 
@@ -424,7 +428,7 @@ function memberLocalProblems(
   ];
   return all
     .filter(([applies]) => applies)
-    .map(([, kind, text]) => problem(kind, id, `${naming.asSubject(id)} ${text}`));
+    .map(([, kind, text]) => problem(kind, id, `${naming.labelAtSentenceStart(id)} ${text}`));
 }
 
 export function problem(kind: ProblemKind, serverId: number | null, text: string): Problem {

@@ -6,7 +6,7 @@ import type { StandbyState } from "../net/wire/wire.ts";
 
 export const STANDBY_PHASES = ["loading", "following", "held", "fenced", "sealed", "open"] as const;
 
-export type Phase =
+export type StandbyPhase =
   | { readonly name: "loading" }
   | { readonly name: "following" }
   /** The standby has stopped following and awaits an operator. `reason` says why; agents of release 0.4 leave it empty. */
@@ -21,7 +21,7 @@ export type Phase =
  * Returns the standby's phase. The order of the checks matters, because release 0.4 can store the flags of several
  * phases at once.
  */
-export function standbyPhaseOf({ isOpen, loads, notes }: StandbyState): Phase {
+export function standbyPhaseOf({ isOpen, loads, notes }: StandbyState): StandbyPhase {
   if (isOpen) return { name: "open", isSourceLost: notes?.isSourceLost === true };
   if (notes === null || loads === 0) return { name: "loading" };
   if (notes.hasParted || notes.wasUnrelated) return { name: "held", reason: notes.heldBecause };

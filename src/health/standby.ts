@@ -8,7 +8,7 @@ import { standbyPhaseOf } from "./standby-phase.ts";
  * A standby that lags by more than this is reported as a problem. The limit leaves its agent enough time to recover
  * from an election, or to take over from a failed agent.
  */
-const MAX_LAG_MS = 5000;
+const LAG_WARNING_MS = 5000;
 /**
  * How long a measurement of the lag stays valid. The agent measures every second. Without a valid measurement, the lag
  * is the time since the standby was last up to date.
@@ -37,7 +37,7 @@ export function replicationHaltReason(state: StandbyState): string | null {
   return phase.name === "held" ? phase.reason || DEFAULT_HALT_REASON : null;
 }
 
-export function formatSourceCost({ calls, bytes, snapshots, logEntries }: SourceCost): string {
+export function formatLoadOnSource({ calls, bytes, snapshots, logEntries }: SourceCost): string {
   return `calls ${calls}, data ${formatSize(bytes)}, snapshots ${snapshots}, log entries ${logEntries}`;
 }
 
@@ -46,13 +46,13 @@ export function standbyProblems(
   flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
 ): readonly StandbyProblem[] {
   const { notes, timeMs, isOpen } = state;
-  if (isOpen) return state.awaitedRole ? [uncheckedUsersProblem(state.awaitedRole, flags)] : [];
+  if (isOpen) return state.awaitedRole ? [possiblyStaleUsersProblem(state.awaitedRole, flags)] : [];
   const problems: StandbyProblem[] = [];
   const lagMs = standbyLagMs(state);
   const heldBecause = replicationHaltReason(state);
   if (heldBecause !== null) {
     problems.push({ kind: "standbyBehind", text: `The standby is held: ${heldBecause}.` });
-  } else if (lagMs === null || lagMs > MAX_LAG_MS || notes?.isLoading) {
+  } else if (lagMs === null || lagMs > LAG_WARNING_MS || notes?.isLoading) {
     const what =
       lagMs === null ? "has no data yet" : `may lack the writes of the last ${Math.ceil(lagMs / 1000)} s`;
     problems.push({ kind: "standbyBehind", text: `The standby ${what}: ${causeOfLag(state)}.` });
@@ -91,7 +91,7 @@ export function standbyProblems(
   return problems;
 }
 
-function uncheckedUsersProblem(role: string, flags: SuggestedConnectionFlags): StandbyProblem {
+function possiblyStaleUsersProblem(role: string, flags: SuggestedConnectionFlags): StandbyProblem {
   const what =
     "This cluster may lack the last changes of users and roles at its lost source, so revoked rights may count again";
   const advice = `Check its users, roles and passwords. Then end this warning with ${raftkvCommandText(flags, "role", "add", role)}`;
@@ -109,7 +109,7 @@ export function standbySummaryLines(members: readonly MemberStatus[]): readonly 
   const lag = lagMs === null ? "" : ` Its lag is ${(lagMs / 1000).toFixed(1)} s.`;
   const proof = equalMs === 0 ? "" : ` Both were last proven equal at ${new Date(equalMs).toISOString()}.`;
   const phase = ` Its phase is "${standbyPhaseOf(latest.standby).name}".`;
-  const asked = cost ? ` Asked of the source: ${formatSourceCost(cost)}.` : "";
+  const asked = cost ? ` Asked of the source: ${formatLoadOnSource(cost)}.` : "";
   return [
     `This cluster is a standby of ${source.join(", ")}, and takes no writes.${phase}${lag}${proof}${asked}`,
   ];
@@ -117,7 +117,7 @@ export function standbySummaryLines(members: readonly MemberStatus[]): readonly 
 
 function causeOfLag({ notes, timeMs }: StandbyState): string {
   if (notes?.fault) return notes.fault;
-  if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - LAG_MEASUREMENT_TTL_MS)
+  if (notes === null || timeMs - notes.reportedMs > LAG_WARNING_MS - LAG_MEASUREMENT_TTL_MS)
     return '"raftkv follow run" does not report';
   return notes.isLoading ? "it is loading a snapshot" : "it has not caught up with its source";
 }

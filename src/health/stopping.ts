@@ -41,7 +41,7 @@ export function assessSafeToStop(
   committedIndex: number,
   flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
 ): StopVerdict {
-  const named = labelerById(members).asSubject;
+  const named = labelerById(members).labelAtSentenceStart;
   const member = members.find((each) => each.id === id);
   const others = members.filter((each) => each.id !== id);
   const problems = clusterProblems(members, null, undefined, flags);

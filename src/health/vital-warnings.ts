@@ -1,5 +1,5 @@
 /** Early warnings about a member's disk, memory, connections and certificates, raised before calls fail. */
-import { LOW_DISK_BYTES } from "../engine/node/maintenance/disk-policy.ts";
+import { LOW_DISK_WARNING_BYTES } from "../engine/node/maintenance/disk-policy.ts";
 import type { ServerStatus, Vitals } from "../net/wire/wire.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../net/certificate-warning.ts";
 
@@ -36,9 +36,10 @@ function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: Serve
   const warnings: Warning[] = [];
   const freeBytes = (vitals ?? usage)?.freeDiskBytes ?? Infinity;
   const storeBytes = vitals?.storeBytes ?? 0;
-  const isLow = freeBytes < LOW_DISK_BYTES || storeBytes >= USAGE_WARNING_RATIO * (storeBytes + freeBytes);
+  const isLow =
+    freeBytes < LOW_DISK_WARNING_BYTES || storeBytes >= USAGE_WARNING_RATIO * (storeBytes + freeBytes);
   if (isLow && !diskFull && !diskShort) {
-    const mebibytes = Math.max(LOW_DISK_BYTES / 2 ** 20, Math.floor(freeBytes / 2 ** 20) + 1);
+    const mebibytes = Math.max(LOW_DISK_WARNING_BYTES / 2 ** 20, Math.floor(freeBytes / 2 ** 20) + 1);
     warnings.push([
       "diskLow",
       `has less than ${mebibytes} MiB of free disk space. Free some before writes stop.`,

@@ -164,15 +164,18 @@ export class ClusterConnection {
   #startLeaderSearch(): void {
     if (this.#pollTimer !== null) clearTimeout(this.#pollTimer);
     this.#pollCount = 0;
-    this.#pollRound();
+    this.#pollForLeader();
   }
 
-  #pollRound(): void {
+  #pollForLeader(): void {
     this.#pollTimer = null;
     if (this.#closed || this.#leaderWaiters.size === 0) return;
     for (const connection of this.#clients.connections) this.#pollStatus(connection);
     this.#pollCount += 1;
-    this.#pollTimer = setTimeout(() => this.#pollRound(), backoffMs(LEADER_POLL_BACKOFF, this.#pollCount));
+    this.#pollTimer = setTimeout(
+      () => this.#pollForLeader(),
+      backoffMs(LEADER_POLL_BACKOFF, this.#pollCount),
+    );
   }
 
   #pollStatus({ id, client }: ServerConnection): void {

@@ -10,7 +10,7 @@ export interface Cluster {
 }
 
 /** Returns the "host:port" that config.ini gives a server. */
-export type AddressOf = (id: MemberId) => string;
+export type DefaultAddressLookup = (id: MemberId) => string;
 
 /** Addresses given on the command line, by server id. They override those in the cluster's configuration. */
 export type AddressOverrides = ReadonlyMap<MemberId, string>;
@@ -19,19 +19,22 @@ export const CLUSTER_NOT_READY_MESSAGE = "the cluster is being started or search
 export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';
 
 /** Returns a new cluster of servers 0 to `servers - 1`. */
-export function newCluster(clusterId: string, servers: number, addressOf: AddressOf): Cluster {
+export function newCluster(clusterId: string, servers: number, addressOf: DefaultAddressLookup): Cluster {
   return { clusterId, members: initialConfiguration([...Array(servers).keys()], addressOf) };
 }
 
 /** Replaces each empty address by the one that config.ini gives. */
-export function fillDefaultAddresses(members: Configuration, addressOf: AddressOf): Configuration {
+export function fillDefaultAddresses(members: Configuration, addressOf: DefaultAddressLookup): Configuration {
   return members.map((member) =>
     member.address === "" ? { ...member, address: addressOf(member.id) } : member,
   );
 }
 
 /** Blanks each address that equals config.ini's default, so that a saved member list follows later changes to config.ini. */
-export function clearDefaultAddresses(members: Configuration, addressOf: AddressOf): Configuration {
+export function clearDefaultAddresses(
+  members: Configuration,
+  addressOf: DefaultAddressLookup,
+): Configuration {
   return members.map((member) =>
     member.address === addressOf(member.id) ? { ...member, address: "" } : member,
   );

@@ -9,7 +9,7 @@ import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 
 const STATUS_TIMEOUT_MS = 500;
 /** How long an urgent health check waits for the leader: well below the 1 s timeout of a Kubernetes liveness probe. */
-const URGENT_CHECK_TIMEOUT_MS = 300;
+const URGENT_HEALTH_TIMEOUT_MS = 300;
 
 /** Holds the connection to the cluster that calls are routed to. Calls wait while the StartRaft RPC replaces the cluster. */
 export class CurrentCluster {
@@ -19,7 +19,7 @@ export class CurrentCluster {
   /** Whether a cluster is being started or searched for. */
   #isAwaitingCluster = true;
   #connection: ClusterConnection | null = null;
-  readonly #waiters = new Set<() => void>();
+  readonly #connectionWaiters = new Set<() => void>();
 
   constructor(
     authenticator: Authenticator,
@@ -45,23 +45,23 @@ export class CurrentCluster {
     this.#connection = isCluster
       ? new ClusterConnection({ ...this.#options, cluster, dialer: this.authenticator.dialer })
       : null;
-    for (const wake of this.#waiters) wake();
+    for (const wake of this.#connectionWaiters) wake();
   }
 
   /**
    * Resolves to the cluster's connection, waiting while a cluster is being started or searched for. Resolves to null if
    * there is no cluster, or if the deadline passes.
    */
-  async connect(deadline: Deadline): Promise<ClusterConnection | null> {
+  async waitForConnection(deadline: Deadline): Promise<ClusterConnection | null> {
     while (this.#isAwaitingCluster && remainingMs(deadline) > 0) {
       await new Promise<void>((resolve) => {
         const settle = (): void => {
           clearTimeout(timer);
-          this.#waiters.delete(settle);
+          this.#connectionWaiters.delete(settle);
           resolve();
         };
         const timer = setTimeout(settle, remainingMs(deadline));
-        this.#waiters.add(settle);
+        this.#connectionWaiters.add(settle);
       });
     }
     return this.#connection;
@@ -74,7 +74,7 @@ export class CurrentCluster {
       : { code: "NO_CLUSTER", error: NO_CLUSTER_MESSAGE };
   }
 
-  /** The reply to a call for which `connect` resolved to null after `budgetMs`. */
+  /** The reply to a call for which `waitForConnection` resolved to null after `budgetMs`. */
   noClusterReply(budgetMs: number): FrontendReply {
     const { code, error } = this.noClusterError;
     if (code === "NO_CLUSTER") return failedReply(code, error);
@@ -92,7 +92,7 @@ export class CurrentCluster {
     const asked = this.#leaderStatus().then((leader) =>
       leader === null ? [NO_LEADER_PROBLEM] : serverProblems(leader),
     );
-    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_CHECK_TIMEOUT_MS).then(() => [])]) : asked;
+    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_HEALTH_TIMEOUT_MS).then(() => [])]) : asked;
   }
 
   /** Fetches the leader's status, retrying once if leadership has moved. Resolves to null if no leader answers. */

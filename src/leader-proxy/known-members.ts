@@ -14,15 +14,15 @@ type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configu
  */
 export class KnownMembers {
   #cluster: Cluster;
-  readonly #addresses: AddressOverrides;
+  readonly #addressOverrides: AddressOverrides;
   /** The term and configuration index of the member list last reported by a leader, or -1 before any such report. */
-  #term: Term = -1;
+  #reportingLeaderTerm: Term = -1;
   #configurationIndex: LogIndex = -1;
   /** Members and addresses that a follower has reported, but that the leader has not confirmed. */
   #unconfirmedMembers: readonly Member[] = [];
 
   constructor(cluster: Cluster, addresses: AddressOverrides) {
-    this.#addresses = addresses;
+    this.#addressOverrides = addresses;
     this.#cluster = {
       ...cluster,
       members: cluster.members.map((member) => this.#withAddressOverride(member)),
@@ -45,11 +45,12 @@ export class KnownMembers {
   update({ role, term, members, configurationIndex }: ReportedMembers): "nothing" | "servers" | "cluster" {
     if (members.length === 0) return "nothing";
     const isLatest =
-      term > this.#term || (term === this.#term && configurationIndex >= this.#configurationIndex);
+      term > this.#reportingLeaderTerm ||
+      (term === this.#reportingLeaderTerm && configurationIndex >= this.#configurationIndex);
     if (role === "leader" && isLatest) return this.#adoptLeaderView(members, term, configurationIndex);
     // A lower configuration index alone does not make a report stale, because the leader of a later term may have
     // truncated a membership change. So compare the term too.
-    if (term <= this.#term && configurationIndex <= this.#configurationIndex) return "nothing";
+    if (term <= this.#reportingLeaderTerm && configurationIndex <= this.#configurationIndex) return "nothing";
     const known = new Set(this.serversToPoll.map(memberKey));
     const candidates = members
       .map((member) => this.#withAddressOverride(member))
@@ -64,7 +65,7 @@ export class KnownMembers {
     index: LogIndex,
   ): "nothing" | "servers" | "cluster" {
     const hadCandidates = this.#unconfirmedMembers.length > 0;
-    this.#term = term;
+    this.#reportingLeaderTerm = term;
     this.#configurationIndex = index;
     this.#unconfirmedMembers = [];
     const next = members.map((member) => this.#withAddressOverride(member)).toSorted((a, b) => a.id - b.id);
@@ -74,7 +75,7 @@ export class KnownMembers {
   }
 
   #withAddressOverride({ id, address, voter }: Member): Member {
-    return { id, address: this.#addresses.get(id) ?? address, voter };
+    return { id, address: this.#addressOverrides.get(id) ?? address, voter };
   }
 }
 

@@ -35,13 +35,13 @@ export interface UnservedCall {
   readonly kind: "unserved";
   /** Whether an attempt may have taken effect, or still may. */
   readonly mayHaveTakenEffect: boolean;
-  readonly why: string;
+  readonly reason: string;
   /** Whether the call was never sent, because no leader was found. */
   readonly isUnsent?: boolean;
 }
 
 /** How long to wait for the known leader's reply before searching for a new leader. */
-const LEADER_RECHECK_MS = 250;
+const LEADER_SEARCH_DELAY_MS = 250;
 /** The pause between failed attempts. */
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
@@ -74,19 +74,19 @@ export async function callLeader(
   return {
     kind: "unserved",
     mayHaveTakenEffect,
-    why: describeUnservedCall(cluster, budget, reason),
+    reason: describeUnservedCall(cluster, budget, reason),
     isUnsent: retries === 0 && !mayHaveTakenEffect,
   };
 }
 
 /** Returns the reply to a call that was not served. */
-export function unservedReply({ mayHaveTakenEffect, why }: UnservedCall): FrontendReply {
+export function unservedReply({ mayHaveTakenEffect, reason }: UnservedCall): FrontendReply {
   return mayHaveTakenEffect
     ? failedReply(
         "UNKNOWN_OUTCOME",
-        `outcome unknown: ${stripNoEffectSuffix(why)}; the call may still take effect`,
+        `outcome unknown: ${stripNoEffectSuffix(reason)}; the call may still take effect`,
       )
-    : failedReply("UNAVAILABLE", `${why}: nothing was done; see "raftkv status"`);
+    : failedReply("UNAVAILABLE", `${reason}: nothing was done; see "raftkv status"`);
 }
 
 /** Strips a trailing "nothing was written" or similar from an error, because that holds only for the last attempt. */
@@ -112,13 +112,17 @@ function sendToLeaderOnce(
     };
     const suspicion = setTimeout(() => {
       unwatch = cluster.watchForNewLeader(leader, () => settle(call.outcomeIfAbandoned));
-    }, LEADER_RECHECK_MS);
+    }, LEADER_SEARCH_DELAY_MS);
     call.send(client, remainingMs(deadline), settle);
   });
 }
 
-function describeUnservedCall(cluster: ClusterConnection, { ms }: CallBudget, reason: string | null): string {
+function describeUnservedCall(
+  cluster: ClusterConnection,
+  { timeoutMs }: CallBudget,
+  reason: string | null,
+): string {
   if (cluster.closed) return "the cluster was replaced or stopped";
   const explanation = reason === null ? "" : `; the last leader reported: ${reason}`;
-  return `no leader served the call within ${Math.round(ms)} ms${explanation}`;
+  return `no leader served the call within ${Math.round(timeoutMs)} ms${explanation}`;
 }

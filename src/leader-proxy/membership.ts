@@ -21,7 +21,7 @@ import { callLeader, unservedReply, type SendAttempt } from "./leader-call.ts";
 const DEFAULT_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 500;
 /** The longest wait, after a membership change or transfer, for this process to learn the new members and leader. */
-const REFRESH_TIMEOUT_MS = 1000;
+const MEMBER_REFRESH_TIMEOUT_MS = 1000;
 /** The pause between two attempts of `ensureVoter`. */
 const RETRY_DELAY_MS = 100;
 /**
@@ -34,9 +34,9 @@ const MAX_REFUSED_ADD_ATTEMPTS = 3;
  * Sends membership changes to the leader. Failures are returned as replies. In each method, `callerMs` is the time left
  * until the caller's deadline, or null if there is no deadline.
  */
-export class Membership {
+export class MembershipProxy {
   readonly #currentCluster: CurrentCluster;
-  #lastVoterAddition: Promise<unknown> = Promise.resolve();
+  #voterAdditionQueue: Promise<unknown> = Promise.resolve();
 
   constructor(current: CurrentCluster) {
     this.#currentCluster = current;
@@ -64,7 +64,7 @@ export class Membership {
    * Transfers leadership to server `to`, or to the most up-to-date server if `to` is null. The reply's value is the new
    * leader's id.
    */
-  async transfer(
+  async transferLeadership(
     to: MemberId | null,
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
@@ -78,7 +78,9 @@ export class Membership {
     if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
     // A call ends with UNKNOWN_OUTCOME if the leader changes before it replies. A successful transfer can cause exactly
     // that, so check whether the target leads now.
-    const leader = await this.#currentCluster.connection?.waitForLeader(deadlineIn(REFRESH_TIMEOUT_MS));
+    const leader = await this.#currentCluster.connection?.waitForLeader(
+      deadlineIn(MEMBER_REFRESH_TIMEOUT_MS),
+    );
     return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
   }
 
@@ -89,11 +91,11 @@ export class Membership {
    * - "unavailable" otherwise.
    */
   ensureVoter(id: MemberId, deadline: Deadline, credentials: Credentials = NO_CREDENTIALS): Promise<void> {
-    const connecting = this.#currentCluster.connect(deadline);
-    const admission = this.#lastVoterAddition.then(async () =>
+    const connecting = this.#currentCluster.waitForConnection(deadline);
+    const admission = this.#voterAdditionQueue.then(async () =>
       this.#addOrPromoteUntilVoter(id, await connecting, deadline, credentials),
     );
-    this.#lastVoterAddition = admission.catch(() => {});
+    this.#voterAdditionQueue = admission.catch(() => {});
     return admission;
   }
 
@@ -103,7 +105,7 @@ export class Membership {
     deadline: Deadline,
     credentials: Credentials,
   ): Promise<void> {
-    if (cluster === null) throw replyToError(this.#currentCluster.noClusterReply(remainingMs(deadline)));
+    if (cluster === null) throw errorFromReply(this.#currentCluster.noClusterReply(remainingMs(deadline)));
     let refusals = 0;
     let isDoubtful = false;
     for (;;) {
@@ -115,7 +117,7 @@ export class Membership {
         member === null
           ? membershipChangeSender("AddMember", { id, address: "", nonVoter: false }, credentials)
           : membershipChangeSender("PromoteMember", { arg: id }, credentials);
-      const reply = await changeMembers(cluster, change, { ms: remainingMs(deadline), deadline });
+      const reply = await changeMembers(cluster, change, { timeoutMs: remainingMs(deadline), deadline });
       if (reply.code === "OK") return;
       // Count only rejected additions. A rejected promotion just means that the member is still catching up.
       if (member === null && reply.code === "FAILED_PRECONDITION") refusals += 1;
@@ -125,11 +127,11 @@ export class Membership {
         reply.code === "PERMISSION_DENIED";
       isDoubtful ||= reply.code === "UNKNOWN_OUTCOME";
       if (isFinal || remainingMs(deadline) <= RETRY_DELAY_MS) {
-        if (!isDoubtful) throw replyToError(reply);
+        if (!isDoubtful) throw errorFromReply(reply);
         const { error = "" } =
           reply.code === "UNKNOWN_OUTCOME"
             ? reply
-            : unservedReply({ kind: "unserved", mayHaveTakenEffect: true, why: reply.error ?? "" });
+            : unservedReply({ kind: "unserved", mayHaveTakenEffect: true, reason: reply.error ?? "" });
         throw new RaftKvError("unknownOutcome", error);
       }
       await Bun.sleep(RETRY_DELAY_MS);
@@ -138,9 +140,9 @@ export class Membership {
 
   async #sendMembershipChange(change: SendAttempt, callerMs: number | null): Promise<FrontendReply> {
     const budget = budgetFromNow(callerMs, DEFAULT_TIMEOUT_MS);
-    const cluster = await this.#currentCluster.connect(budget.deadline);
+    const cluster = await this.#currentCluster.waitForConnection(budget.deadline);
     return cluster === null
-      ? this.#currentCluster.noClusterReply(budget.ms)
+      ? this.#currentCluster.noClusterReply(budget.timeoutMs)
       : changeMembers(cluster, change, budget);
   }
 }
@@ -164,7 +166,7 @@ async function changeMembers(
   const call = { send: change, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
   const result = await callLeader(cluster, call, budget);
   if (result.kind === "unserved") return unservedReply(result);
-  const refreshUntil = Math.min(budget.deadline, deadlineIn(REFRESH_TIMEOUT_MS));
+  const refreshUntil = Math.min(budget.deadline, deadlineIn(MEMBER_REFRESH_TIMEOUT_MS));
   if (result.reply.code === "OK") await refreshMembers(cluster, refreshUntil);
   return result.reply;
 }
@@ -197,7 +199,7 @@ async function refreshMembers(cluster: ClusterConnection, deadline: Deadline): P
   }
 }
 
-function replyToError({ code, error = "" }: FrontendReply): RaftKvError {
+function errorFromReply({ code, error = "" }: FrontendReply): RaftKvError {
   const isFinal =
     code === "FAILED_PRECONDITION" || code === "INVALID_ARGUMENT" || code === "PERMISSION_DENIED";
   return new RaftKvError(isFinal ? "failedPrecondition" : "unavailable", error);

@@ -3,7 +3,7 @@ import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import type { Cluster } from "./cluster.ts";
-import { expectedError, RaftKvError } from "../base/errors.ts";
+import { raftKvErrorOrRethrow, RaftKvError } from "../base/errors.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 
 /** The error reason with which a starting member rejects Status. The error's message says what the member is waiting for. */
@@ -58,7 +58,7 @@ export class ServerClients {
     const before = this.#connections;
     this.#connections = servers.map(({ id, address }) => {
       const same = before.find((other) => other.id === id && other.client.address === address);
-      const dialer = this.#dialer.to({ clusterId: this.#clusterId, id });
+      const dialer = this.#dialer.expectingMember({ clusterId: this.#clusterId, id });
       return same ?? { id, client: new RpcClient("KeyValueStore", address, dialer) };
     });
     const kept = new Set(this.#connections);
@@ -77,7 +77,7 @@ export class ServerClients {
 
   /** Asks a server for its status. If that fails, `failureDetails` describes what was found at the server's address. */
   async fetchStatusOrFailure(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
-    const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(expectedError);
+    const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(raftKvErrorOrRethrow);
     if (answer === undefined) return { id, status: null };
     if (answer instanceof RaftKvError) {
       const waitsFor = startupWaitReason(answer);
@@ -104,7 +104,7 @@ export class ServerClients {
   }
 
   #connectionFailureDetails(id: MemberId): NonNullable<StatusAnswer["failureDetails"]> {
-    const failure = this.#dialer.network.peers.at(this.client(id)?.address ?? "")?.failure;
+    const failure = this.#dialer.network.peers.getByAddress(this.client(id)?.address ?? "")?.lastDialFailure;
     if (!failure) return {};
     const { cause, detail, actualMember } = failure;
     const isStranger = actualMember !== undefined && actualMember.clusterId !== this.#clusterId;

@@ -92,7 +92,7 @@ interface MethodSpec<Request> extends Omit<MethodTraits, "check"> {
   readonly json: readonly string[];
 }
 
-export interface Declaration<Request = unknown> extends MethodSpec<Request> {
+export interface MethodDeclaration<Request = unknown> extends MethodSpec<Request> {
   /** The gRPC path: "/package.Service/Method". */
   readonly path: string;
   /** The service name, without its package. */
@@ -126,7 +126,7 @@ export function peerRpc(
 
 type DeclaredMethods<Name, Rows> = {
   readonly [M in keyof Rows]: Rows[M] extends MethodSpec<infer Request>
-    ? Declaration<[Request] extends [SchemaDecodedRequest] ? GeneratedRequest<Name, M> : Request>
+    ? MethodDeclaration<[Request] extends [SchemaDecodedRequest] ? GeneratedRequest<Name, M> : Request>
     : never;
 };
 
@@ -146,7 +146,7 @@ type GeneratedRequest<Name, M> = Name extends keyof Services
 type MethodNamesByService = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
 
 /** Declares a service. The compiler checks that `rows` has an entry for every method in the service's .proto file. */
-export function service<
+export function declareService<
   Name extends keyof MethodNamesByService,
   Rows extends Readonly<Record<MethodNamesByService[Name], MethodSpec<unknown>>>,
 >(fullName: Name, rows: Rows): DeclaredMethods<Name, Rows> {

@@ -39,7 +39,7 @@ export class Dialer {
     this.#expectedMember = wanted;
   }
 
-  with(credentials: Credentials): Dialer {
+  withCredentials(credentials: Credentials): Dialer {
     return new Dialer(this.tls, this.urls, credentials, this.network, this.#expectedMember);
   }
 
@@ -47,7 +47,7 @@ export class Dialer {
    * Returns a dialer for long-lived connections to `member`. It verifies the peer's identity on each new connection,
    * and replaces connections that stop responding.
    */
-  to(member: MemberIdentity): Dialer {
+  expectingMember(member: MemberIdentity): Dialer {
     return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
   }
 
@@ -58,7 +58,7 @@ export class Dialer {
   lastKnownIp(address: string, called: string = address): string | null {
     const { host } = splitAddress(called);
     if (this.network.resolver.isAddress(host)) return host;
-    return this.network.peers.at(address)?.lastIp(called) ?? null;
+    return this.network.peers.getByAddress(address)?.lastIp(called) ?? null;
   }
 
   /**
@@ -67,9 +67,9 @@ export class Dialer {
    */
   openIdleConnection(address: string, onEnd: (end: IdleConnectionEnd) => void): () => void {
     const route = this.#routeForUrl(this.#chooseUrl(address));
-    const peer = this.network.peers.at(address);
+    const peer = this.network.peers.getByAddress(address);
     const ip = route.reverseConnection === null ? this.lastKnownIp(address, route.address) : "";
-    if (ip === null) return this.failSoon(() => onEnd("failed"));
+    if (ip === null) return this.deferFailure(() => onEnd("failed"));
     const release = (): void => {
       peer?.deadConnectionListeners.delete(ended);
       close();
@@ -87,7 +87,7 @@ export class Dialer {
    * Calls `fail` asynchronously, for an operation that has no IP address to connect to. Returns a function that cancels
    * the callback.
    */
-  failSoon(fail: () => void): () => void {
+  deferFailure(fail: () => void): () => void {
     const timer = this.network.clock.setTimer(0, fail);
     return () => timer.cancel();
   }
@@ -113,7 +113,8 @@ export class Dialer {
   ): () => void {
     const { peers, clock } = this.network;
     const wanted = this.#expectedMember;
-    const peer = wanted === null ? peers.at(client.address) : peers.registerMember(wanted, client.address);
+    const peer =
+      wanted === null ? peers.getByAddress(client.address) : peers.registerMember(wanted, client.address);
     const choice = this.#chooseUrl(client.address);
     const silence =
       this.urls && clock.setTimer(URL_FAILOVER_TIMEOUT_MS, () => choice.reportDialResult(false));

@@ -19,7 +19,7 @@ export class Addresses {
   }
 
   /** Returns the address at which the member is normally reached, filling in the default from config.ini. */
-  advertised({ id, address }: MemberAddress): string {
+  advertisedAddress({ id, address }: MemberAddress): string {
     return address === "" ? serverAddress(this.#config, id) : address;
   }
 
@@ -30,6 +30,6 @@ export class Addresses {
 
   /** Returns the address that this server dials for the member: its override, if there is one, or else the advertised address. */
   dialAddress(member: MemberAddress): string {
-    return this.#dialOverrides.get(member.id) ?? this.advertised(member);
+    return this.#dialOverrides.get(member.id) ?? this.advertisedAddress(member);
   }
 }

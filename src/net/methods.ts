@@ -4,35 +4,35 @@
  * derived from these declarations.
  */
 import {
-  CAMPAIGN,
-  DELETE,
+  CAMPAIGN_FORMAT,
+  DELETE_FORMAT,
   ELECTION_QUERY_FORMAT,
   LEASE_CHANGE_FORMAT,
-  LOCK,
-  PROCLAIM,
-  PUT,
-  RANGE,
-  RESIGN,
-  TXN,
-  UNLOCK,
+  LOCK_FORMAT,
+  PROCLAIM_FORMAT,
+  PUT_FORMAT,
+  RANGE_FORMAT,
+  RESIGN_FORMAT,
+  TXN_FORMAT,
+  UNLOCK_FORMAT,
 } from "./requests/etcd-requests.ts";
 import { CHILD_SIZES_RPC } from "./wire/sizes-codec.ts";
-import { type Declaration, peerRpc, etcdRpc, declareRpc, service } from "./declaration.ts";
+import { type MethodDeclaration, peerRpc, etcdRpc, declareRpc, declareService } from "./declaration.ts";
 import {
   MEMBER_GET_FORMAT,
   FRONTEND_GET_FORMAT,
   HISTORY_CHANGES_FORMAT,
   PUT_MANY_FORMAT,
   NATIVE_PUT_FORMAT,
-  withCodec,
+  formatFromCodec,
 } from "./requests/native-requests.ts";
-import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "./wire/limit-codec.ts";
+import { LIST_LIMITS_RPC, REMOVE_LIMIT_RPC, SET_LIMIT_RPC } from "./wire/limit-codec.ts";
 import { REVISION_TIME_RPC } from "./wire/history-codec.ts";
 import { NO_KEYS } from "./requests/request-format.ts";
 import type { ServiceName } from "./wire/definition.ts";
 
 export const RPC = {
-  FrontEnd: service("raft.FrontEnd", {
+  FrontEnd: declareService("raft.FrontEnd", {
     StartRaft: declareRpc("cluster", NO_KEYS, "own", ["raftkv/StartRaft"], { untimed: true }),
     NewCluster: declareRpc("cluster", NO_KEYS, "own", ["raftkv/NewCluster"], { untimed: true }),
     StartServer: declareRpc("cluster", NO_KEYS, "own", ["raftkv/StartServer"], { untimed: true }),
@@ -54,7 +54,7 @@ export const RPC = {
     RemoveMember: declareRpc("cluster", NO_KEYS, "own", []),
     TransferLeadership: declareRpc("cluster", NO_KEYS, "own", ["raftkv/TransferLeadership"]),
   }),
-  KeyValueStore: service("raft.KeyValueStore", {
+  KeyValueStore: declareService("raft.KeyValueStore", {
     ping: declareRpc("open", NO_KEYS, null, []),
     GetState: declareRpc("open", NO_KEYS, null, []),
     Status: declareRpc("open", NO_KEYS, null, [], { isSafeToRetry: true }),
@@ -91,20 +91,20 @@ export const RPC = {
     ReportRates: peerRpc("urgent"),
     ShareEvents: peerRpc("queued"),
   }),
-  History: service("raft.History", {
+  History: declareService("raft.History", {
     Changes: declareRpc("keys", HISTORY_CHANGES_FORMAT, "read", ["raftkv/Changes"], { largeAnswer: true }),
-    Moment: declareRpc("keys", withCodec(REVISION_TIME_RPC), "read", ["raftkv/Moment"], {
+    Moment: declareRpc("keys", formatFromCodec(REVISION_TIME_RPC), "read", ["raftkv/Moment"], {
       check: "linearizable",
     }),
   }),
-  Sizes: service("raft.Sizes", {
-    Children: declareRpc("keys", withCodec(CHILD_SIZES_RPC), "read", ["raftkv/Children"], {
+  Sizes: declareService("raft.Sizes", {
+    Children: declareRpc("keys", formatFromCodec(CHILD_SIZES_RPC), "read", ["raftkv/Children"], {
       largeAnswer: true,
       untimed: true,
       check: "linearizable",
     }),
   }),
-  Backup: service("raft.Backup", {
+  Backup: declareService("raft.Backup", {
     ReadLog: declareRpc("cluster", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
     TakeBase: declareRpc("cluster", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
     ReadBase: declareRpc("cluster", NO_KEYS, "own", [], { isSafeToRetry: true }),
@@ -117,45 +117,48 @@ export const RPC = {
       uncounted: true,
     }),
   }),
-  Load: service("raft.Load", {
+  Load: declareService("raft.Load", {
     Top: declareRpc("cluster", NO_KEYS, "own", ["raftkv/Top"], { isSafeToRetry: true, uncounted: true }),
     Series: declareRpc("open", NO_KEYS, "own", ["raftkv/Series"], { isSafeToRetry: true, uncounted: true }),
   }),
-  Journal: service("raft.Journal", {
+  Journal: declareService("raft.Journal", {
     Events: declareRpc("keys", NO_KEYS, "own", ["raftkv/Events"], { isSafeToRetry: true, uncounted: true }),
     Timeline: declareRpc("open", NO_KEYS, "own", ["raftkv/Timeline"], {
       isSafeToRetry: true,
       uncounted: true,
     }),
   }),
-  Limits: service("raft.Limits", {
-    SetLimit: declareRpc("cluster", withCodec(SET_LIMIT), "write", ["raftkv/SetLimit"], {
+  Limits: declareService("raft.Limits", {
+    SetLimit: declareRpc("cluster", formatFromCodec(SET_LIMIT_RPC), "write", ["raftkv/SetLimit"], {
       check: "linearizable",
     }),
-    RemoveLimit: declareRpc("cluster", withCodec(REMOVE_LIMIT), "write", ["raftkv/RemoveLimit"], {
+    RemoveLimit: declareRpc("cluster", formatFromCodec(REMOVE_LIMIT_RPC), "write", ["raftkv/RemoveLimit"], {
       check: "linearizable",
     }),
-    ListLimits: declareRpc("cluster", withCodec(LIST_LIMITS), "read", ["raftkv/ListLimits"], {
+    ListLimits: declareRpc("cluster", formatFromCodec(LIST_LIMITS_RPC), "read", ["raftkv/ListLimits"], {
       uncounted: true,
       check: "inHandler",
     }),
   }),
-  Standby: service("raft.Standby", {
+  Standby: declareService("raft.Standby", {
     ReadStandby: declareRpc("cluster", NO_KEYS, "read", [], { check: "linearizable" }),
     TakeStep: declareRpc("cluster", NO_KEYS, "write", [], { check: "linearizable", untimed: true }),
   }),
-  KV: service("etcdserverpb.KV", {
-    Range: etcdRpc("keys", RANGE, "byRequest", ["kv/range"], { largeAnswer: true, isSafeToRetry: true }),
-    RangeStream: etcdRpc("keys", RANGE, "own", [], { stream: "server" }),
-    Put: etcdRpc("keys", PUT, "write", ["kv/put"], { borrowsRequest: true }),
-    DeleteRange: etcdRpc("keys", DELETE, "write", ["kv/deleterange"], { borrowsRequest: true }),
-    Txn: etcdRpc("keys", TXN, "write", ["kv/txn"], { largeAnswer: true, borrowsRequest: true }),
+  KV: declareService("etcdserverpb.KV", {
+    Range: etcdRpc("keys", RANGE_FORMAT, "byRequest", ["kv/range"], {
+      largeAnswer: true,
+      isSafeToRetry: true,
+    }),
+    RangeStream: etcdRpc("keys", RANGE_FORMAT, "own", [], { stream: "server" }),
+    Put: etcdRpc("keys", PUT_FORMAT, "write", ["kv/put"], { borrowsRequest: true }),
+    DeleteRange: etcdRpc("keys", DELETE_FORMAT, "write", ["kv/deleterange"], { borrowsRequest: true }),
+    Txn: etcdRpc("keys", TXN_FORMAT, "write", ["kv/txn"], { largeAnswer: true, borrowsRequest: true }),
     Compact: etcdRpc("history", NO_KEYS, "write", ["kv/compaction"]),
   }),
-  Watch: service("etcdserverpb.Watch", {
+  Watch: declareService("etcdserverpb.Watch", {
     Watch: etcdRpc("keys", NO_KEYS, "own", ["watch"], { stream: "bidi", endless: true, isSafeToRetry: true }),
   }),
-  Lease: service("etcdserverpb.Lease", {
+  Lease: declareService("etcdserverpb.Lease", {
     LeaseGrant: etcdRpc("keys", LEASE_CHANGE_FORMAT, "write", ["lease/grant"]),
     LeaseRevoke: etcdRpc("keys", LEASE_CHANGE_FORMAT, "write", ["lease/revoke", "kv/lease/revoke"]),
     LeaseKeepAlive: etcdRpc("keys", NO_KEYS, "own", ["lease/keepalive"], {
@@ -165,14 +168,14 @@ export const RPC = {
     LeaseTimeToLive: etcdRpc("keys", NO_KEYS, "read", ["lease/timetolive", "kv/lease/timetolive"]),
     LeaseLeases: etcdRpc("keys", NO_KEYS, "localRead", ["lease/leases", "kv/lease/leases"]),
   }),
-  Cluster: service("etcdserverpb.Cluster", {
+  Cluster: declareService("etcdserverpb.Cluster", {
     MemberList: etcdRpc("keys", NO_KEYS, "byRequest", ["cluster/member/list"], { isSafeToRetry: true }),
     MemberAdd: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/add"]),
     MemberUpdate: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/update"]),
     MemberPromote: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/promote"]),
     MemberRemove: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/remove"]),
   }),
-  Maintenance: service("etcdserverpb.Maintenance", {
+  Maintenance: declareService("etcdserverpb.Maintenance", {
     // Listing alarms needs only "keys" access. If authentication is enabled, only root may activate or disarm an alarm.
     Alarm: etcdRpc("keys", NO_KEYS, "byRequest", ["maintenance/alarm"]),
     Status: etcdRpc("keys", NO_KEYS, "localRead", ["maintenance/status"]),
@@ -182,7 +185,7 @@ export const RPC = {
     Snapshot: etcdRpc("cluster", NO_KEYS, "own", ["maintenance/snapshot"], { stream: "server" }),
     MoveLeader: etcdRpc("cluster", NO_KEYS, "write", ["maintenance/transfer-leadership"]),
   }),
-  Auth: service("etcdserverpb.Auth", {
+  Auth: declareService("etcdserverpb.Auth", {
     Authenticate: etcdRpc("open", NO_KEYS, "read", ["auth/authenticate"]),
     AuthStatus: etcdRpc("open", NO_KEYS, "read", ["auth/status"]),
     // These two methods need only "keys" access, because users may read their own account and roles.
@@ -202,35 +205,40 @@ export const RPC = {
     RoleGrantPermission: etcdRpc("cluster", NO_KEYS, "write", ["auth/role/grant"]),
     RoleRevokePermission: etcdRpc("cluster", NO_KEYS, "write", ["auth/role/revoke"]),
   }),
-  Lock: service("v3lockpb.Lock", {
-    Lock: etcdRpc("keys", LOCK, "queued", ["lock/lock"], { endless: true, untimed: true }),
-    Unlock: etcdRpc("keys", UNLOCK, "write", ["lock/unlock"], { unrated: true }),
+  Lock: declareService("v3lockpb.Lock", {
+    Lock: etcdRpc("keys", LOCK_FORMAT, "queued", ["lock/lock"], { endless: true, untimed: true }),
+    Unlock: etcdRpc("keys", UNLOCK_FORMAT, "write", ["lock/unlock"], { unrated: true }),
   }),
-  Election: service("v3electionpb.Election", {
-    Campaign: etcdRpc("keys", CAMPAIGN, "queued", ["election/campaign"], { endless: true, untimed: true }),
-    Proclaim: etcdRpc("keys", PROCLAIM, "write", ["election/proclaim"]),
+  Election: declareService("v3electionpb.Election", {
+    Campaign: etcdRpc("keys", CAMPAIGN_FORMAT, "queued", ["election/campaign"], {
+      endless: true,
+      untimed: true,
+    }),
+    Proclaim: etcdRpc("keys", PROCLAIM_FORMAT, "write", ["election/proclaim"]),
     Leader: etcdRpc("keys", ELECTION_QUERY_FORMAT, "read", ["election/leader"], { check: "linearizable" }),
     Observe: etcdRpc("keys", ELECTION_QUERY_FORMAT, "own", ["election/observe"], {
       stream: "server",
       endless: true,
       unrated: true,
     }),
-    Resign: etcdRpc("keys", RESIGN, "write", ["election/resign"], { unrated: true }),
+    Resign: etcdRpc("keys", RESIGN_FORMAT, "write", ["election/resign"], { unrated: true }),
   }),
-  Health: service("grpc.health.v1.Health", {
+  Health: declareService("grpc.health.v1.Health", {
     Check: declareRpc("open", NO_KEYS, "localRead", []),
     Watch: declareRpc("open", NO_KEYS, "own", [], { stream: "server" }),
   }),
 } as const satisfies Record<ServiceName, object> & Record<string, object>;
 
 /** The declarations of all methods, by gRPC path. */
-export const METHODS: ReadonlyMap<string, Declaration> = new Map(
+export const METHODS: ReadonlyMap<string, MethodDeclaration> = new Map(
   Object.values(RPC)
-    .flatMap((methods) => Object.values<Declaration>(methods))
+    .flatMap((methods) => Object.values<MethodDeclaration>(methods))
     .map((method) => [method.path, method]),
 );
 
-export function methodPathsWhere(has: (row: Declaration, path: string) => boolean): ReadonlySet<string> {
+export function methodPathsWhere(
+  has: (row: MethodDeclaration, path: string) => boolean,
+): ReadonlySet<string> {
   return new Set([...METHODS].filter(([path, row]) => has(row, path)).map(([path]) => path));
 }
 

@@ -4,7 +4,7 @@ import type { Dialer } from "./dialer.ts";
 import { flushConnections } from "./grpc/http2/outbox.ts";
 import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
-import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import { reportedVersion, MAX_SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 import { msUntilNextPoll, type Timer } from "../base/clock.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
@@ -29,16 +29,16 @@ const APPEND_ENTRIES_TIMEOUT_MS = 1000;
  */
 const ASSUMED_DISK_BYTES_PER_MS = 2048;
 /** The bandwidth assumed for the timeout of FetchValues, which repairs corrupt values: 0.5 Mbit/s. */
-const FETCH_VALUES_BYTES_PER_MS = 64;
+const ASSUMED_FETCH_BYTES_PER_MS = 64;
 /** The ReadIndex timeout can be short, because a leader either confirms its leadership within a round trip or soon loses it. */
 const READ_INDEX_TIMEOUT_MS = 500;
 /** How long the receiver may show no progress before a snapshot chunk counts as lost. */
-const CHUNK_TIMEOUT_MS = 5000;
+const SNAPSHOT_CHUNK_TIMEOUT_MS = 5000;
 /**
  * The last snapshot chunk has a longer timeout, because the receiver verifies and installs the whole snapshot before it
  * replies.
  */
-const LAST_CHUNK_TIMEOUT_MS = 60_000;
+const LAST_SNAPSHOT_CHUNK_TIMEOUT_MS = 60_000;
 const RECONNECT_INTERVAL_MS = 500;
 
 /**
@@ -50,14 +50,14 @@ interface PeerClients {
   readonly entriesClient: RpcClient<"KeyValueStore">;
   readonly snapshotClient: RpcClient<"KeyValueStore">;
   /** When the peer last read part of a large request, as a `performance.now()` time, or null if it never has. */
-  progressedAtMs: number | null;
+  lastSendProgressAtMs: number | null;
 }
 
 /** Receives traffic counts and slow-link reports for each peer. */
 export interface LinkObserver {
   trafficOf(id: MemberId): Traffic;
   /** Called again and again while large requests to the server are slow. */
-  slow(id: MemberId, bytesPerSecond: number): void;
+  onSlowLink(id: MemberId, bytesPerSecond: number): void;
 }
 
 /**
@@ -71,7 +71,7 @@ export class PeerTransport implements Transport {
   readonly #dialer: Dialer;
   readonly #observer: LinkObserver | undefined;
   readonly #peers = new Map<MemberId, PeerClients>();
-  #timer: Timer | null = null;
+  #reconnectTimer: Timer | null = null;
 
   /**
    * `addressOf` returns a member's "host:port". `electionTimeoutMs`, the maximum election timeout, is the timeout of
@@ -106,7 +106,7 @@ export class PeerTransport implements Transport {
   send(to: MemberId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void {
     const peer = this.#peers.get(to);
     if (peer === undefined) {
-      this.#dialer.failSoon(() => settle(null));
+      this.#dialer.deferFailure(() => settle(null));
       return;
     }
     const settleWith =
@@ -144,7 +144,7 @@ export class PeerTransport implements Transport {
         peer.snapshotClient.send(
           "InstallSnapshot",
           args,
-          chunkTimeoutMs(request),
+          snapshotChunkTimeoutMs(request),
           settleWith(chunkReplyFromWire),
         );
         return;
@@ -162,7 +162,7 @@ export class PeerTransport implements Transport {
       case "readIndex": {
         const args = {
           clusterId: this.#clusterId,
-          supportedVersion: SUPPORTED_VERSION,
+          supportedVersion: MAX_SUPPORTED_VERSION,
           askerId: request.asker?.id ?? 0,
           askerTerm: request.asker?.term ?? 0,
           runId: request.runId,
@@ -190,7 +190,7 @@ export class PeerTransport implements Transport {
         const bytes = values.reduce((sum, { valueLength }) => sum + valueLength, 0);
         const timeoutMs =
           this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) +
-          Math.floor(bytes / FETCH_VALUES_BYTES_PER_MS);
+          Math.floor(bytes / ASSUMED_FETCH_BYTES_PER_MS);
         peer.snapshotClient.send(
           "FetchValues",
           { values, clusterId: this.#clusterId, to },
@@ -200,7 +200,8 @@ export class PeerTransport implements Transport {
         return;
       }
       case "versions": {
-        const decode = (status: ServerStatus): PeerReply => versionsFromWire(status, to, this.#clusterId);
+        const decode = (status: ServerStatus): PeerReply =>
+          versionsReplyFromStatus(status, to, this.#clusterId);
         peer.priorityClient.send(
           "Status",
           {},
@@ -219,37 +220,37 @@ export class PeerTransport implements Transport {
   }
 
   sinceProgressMs(to: MemberId): number | null {
-    const atMs = this.#peers.get(to)?.progressedAtMs ?? null;
+    const atMs = this.#peers.get(to)?.lastSendProgressAtMs ?? null;
     return atMs === null ? null : performance.now() - atMs;
   }
 
   openIdleConnection(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
     const peer = this.#peers.get(to);
     if (peer !== undefined) return this.#dialer.openIdleConnection(peer.priorityClient.address, onEnd);
-    return this.#dialer.failSoon(() => onEnd("failed"));
+    return this.#dialer.deferFailure(() => onEnd("failed"));
   }
 
   reachPeers(): number {
     let reached = 0;
     for (const { priorityClient } of this.#peers.values()) {
       priorityClient.grpc.ensureConnected();
-      if (this.#dialer.network.peers.at(priorityClient.address)?.isReachable === true) reached += 1;
+      if (this.#dialer.network.peers.getByAddress(priorityClient.address)?.isReachable === true) reached += 1;
     }
     return reached;
   }
 
   close(): void {
-    this.#timer?.cancel();
+    this.#reconnectTimer?.cancel();
     for (const [id, peer] of this.#peers) this.#disconnect(id, peer);
   }
 
   /** Keeps connections to all peers open, even between followers, so that an election needs no DNS lookup or handshake. */
   #stayConnected(): void {
     const { clock } = this.#dialer.network;
-    this.#timer?.cancel();
+    this.#reconnectTimer?.cancel();
     this.reachPeers();
     if (this.#peers.size > 0)
-      this.#timer = clock.setTimer(msUntilNextPoll(clock, RECONNECT_INTERVAL_MS), () =>
+      this.#reconnectTimer = clock.setTimer(msUntilNextPoll(clock, RECONNECT_INTERVAL_MS), () =>
         this.#stayConnected(),
       );
   }
@@ -259,18 +260,18 @@ export class PeerTransport implements Transport {
   }
 
   #connect(id: MemberId, address: string): PeerClients {
-    const dialer = this.#dialer.to({ clusterId: this.#clusterId, id });
+    const dialer = this.#dialer.expectingMember({ clusterId: this.#clusterId, id });
     const newClient = (pace?: PaceListener): RpcClient<"KeyValueStore"> =>
       new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), { pace });
     const pace: PaceListener = {
-      progressed: () => (peer.progressedAtMs = performance.now()),
-      slow: (bytesPerSecond) => this.#observer?.slow(id, bytesPerSecond),
+      progressed: () => (peer.lastSendProgressAtMs = performance.now()),
+      onSlowLink: (bytesPerSecond) => this.#observer?.onSlowLink(id, bytesPerSecond),
     };
     const peer: PeerClients = {
       priorityClient: newClient(),
       entriesClient: newClient(pace),
       snapshotClient: newClient(pace),
-      progressedAtMs: null,
+      lastSendProgressAtMs: null,
     };
     return peer;
   }
@@ -301,7 +302,7 @@ function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {
   return { kind: "hashStateReply", hash, isPast };
 }
 
-function versionsFromWire(status: ServerStatus, id: MemberId, clusterId: string): PeerReply {
+function versionsReplyFromStatus(status: ServerStatus, id: MemberId, clusterId: string): PeerReply {
   if (status.id !== id || status.clusterId !== clusterId) {
     throw new RaftKvError("failedPrecondition", "another server has answered");
   }
@@ -313,8 +314,10 @@ function versionsFromWire(status: ServerStatus, id: MemberId, clusterId: string)
   };
 }
 
-function chunkTimeoutMs({ offset, data, info }: SnapshotChunk): number {
-  return offset + data.length === info.totalBytes ? LAST_CHUNK_TIMEOUT_MS : CHUNK_TIMEOUT_MS;
+function snapshotChunkTimeoutMs({ offset, data, info }: SnapshotChunk): number {
+  return offset + data.length === info.totalBytes
+    ? LAST_SNAPSHOT_CHUNK_TIMEOUT_MS
+    : SNAPSHOT_CHUNK_TIMEOUT_MS;
 }
 
 /** Returns null if there was no reply, or an invalid one. */

@@ -49,7 +49,7 @@ export class PeerUrls {
   readonly #usesTlsByDefault: boolean;
   readonly #hasCertificate: boolean;
   /** The state of URL selection, by member id. */
-  readonly #routes = new Map<number, UrlSelection>();
+  readonly #urlSelections = new Map<number, UrlSelection>();
   /**
    * Unused connections that https members have opened to this member, because it cannot dial them
    * (server/mixed-schemes.ts). They are grouped by member id, oldest first.
@@ -86,7 +86,7 @@ export class PeerUrls {
 
   /** Chooses the URL for a connection to the member with this address. */
   choose(address: string): UrlChoice {
-    const found = this.#findRoute(address);
+    const found = this.#findUrlSelection(address);
     if (found === null)
       return { address, isTls: this.usesTls(address), reverseConnection: null, reportDialResult: () => {} };
     const { id, route } = found;
@@ -122,7 +122,7 @@ export class PeerUrls {
   recordReportedUrl(id: number, url: ServerUrl): void {
     const member = this.members().find((each) => each.id === id);
     if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
-    const found = this.#findRoute(member.address);
+    const found = this.#findUrlSelection(member.address);
     if (found !== null) found.route.lastWorkingUrl = url;
   }
 
@@ -147,20 +147,20 @@ export class PeerUrls {
   }
 
   #advanceToNextUrl(address: string, hasFailed: (url: ServerUrl) => boolean): void {
-    const found = this.#findRoute(address);
+    const found = this.#findUrlSelection(address);
     if (found === null || !hasFailed(found.route.nextUrl)) return;
     const { route, choices } = found;
     const at = choices.findIndex((url) => isSameUrl(url, route.nextUrl));
     route.nextUrl = choices[(at + 1) % choices.length] ?? route.nextUrl;
   }
 
-  #findRoute(address: string): { id: number; route: UrlSelection; choices: ServerUrl[] } | null {
+  #findUrlSelection(address: string): { id: number; route: UrlSelection; choices: ServerUrl[] } | null {
     const members = this.members();
     const member = members.find((each) => each.address === address);
     const first = member?.urls[0];
     if (member === undefined || first === undefined) return null;
-    const route = this.#routes.get(member.id) ?? { nextUrl: first, lastWorkingUrl: null };
-    this.#routes.set(member.id, route);
+    const route = this.#urlSelections.get(member.id) ?? { nextUrl: first, lastWorkingUrl: null };
+    this.#urlSelections.set(member.id, route);
     // Also try each http URL with TLS, because earlier releases let a cluster switch to https without updating its
     // URLs. An https URL is never tried without TLS.
     const encrypted = this.#hasCertificate ? member.urls.map((url) => ({ ...url, isTls: true })) : [];

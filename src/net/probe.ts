@@ -1,5 +1,5 @@
 import { successfulAnswers, askAll } from "../base/ask-all.ts";
-import { RaftKvError, expectedError } from "../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow } from "../base/errors.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "./dialer.ts";
 import { RpcClient, type RequestOf, type ResponseOf } from "./rpc-client.ts";
@@ -54,7 +54,7 @@ export async function askStatus(
   address: string,
   timeoutMs: number,
 ): Promise<ServerStatus | RaftKvError> {
-  return callMemberOnce(dialer, address, "Status", {}, timeoutMs).catch(expectedError);
+  return callMemberOnce(dialer, address, "Status", {}, timeoutMs).catch(raftKvErrorOrRethrow);
 }
 
 /** Resolves to the statuses of the servers that answer, in the order of `addresses`. They may belong to any cluster. */

@@ -9,7 +9,7 @@ import { NO_METADATA, type Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { sendUnaryRequest } from "./grpc/client/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
-import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
+import { errorCodeOfStatus, reasonOf } from "./wire/error-codes.ts";
 import { methodPathsWhere } from "./methods.ts";
 import type { Rpc } from "./wire/rpc.ts";
 import type { RpcTypes, ServiceRpcs, Outgoing } from "./wire/wire.ts";
@@ -32,7 +32,7 @@ export function nativeRpc<S extends ServiceName, M extends keyof ServiceRpcs[S] 
 
 /** Converts a failed call's status to a RaftKvError. `isUnprocessed` means that the server certainly did not process the call. */
 export function errorOfStatus(address: string, cause: GrpcError, isUnprocessed: boolean): RaftKvError {
-  const code = isUnprocessed ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
+  const code = isUnprocessed ? "unavailable" : errorCodeOfStatus(cause.status, reasonOf(cause));
   return new RaftKvError(code, `${address}: ${cause.message}`, { cause });
 }
 
@@ -114,7 +114,11 @@ export class RpcClient<S extends ServiceName> {
       done(answer === null ? this.#errorOf(end) : this.#decodeResponse(answer, responseDeserialize));
     };
     const isPlain = credentials === NO_METADATA && began === undefined;
-    if (isPlain && MULTIPLEXED_PATHS.has(path) && this.grpc.multiplex(path, message, timeoutMs, answered))
+    if (
+      isPlain &&
+      MULTIPLEXED_PATHS.has(path) &&
+      this.grpc.tryMultiplexedCall(path, message, timeoutMs, answered)
+    )
       return;
     const options = { timeoutMs, hidesTimeout: NO_TIMEOUT_HEADER_PATHS.has(path), metadata: credentials };
     sendUnaryRequest(this.grpc, path, message, options, answered, began);

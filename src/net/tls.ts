@@ -1,18 +1,18 @@
 /** Builds the TLS settings for a process's listening ports and outgoing connections from its certificate files. */
 import { constants } from "node:crypto";
 import type { ClientTls } from "./grpc/client/client-socket.ts";
-import { TlsCredentials, type TlsFiles, type TlsProtocol } from "./grpc/tls/tls-credentials.ts";
+import { TlsCredentials, type TlsFiles, type TlsProtocolOptions } from "./grpc/tls/tls-credentials.ts";
 import type { ServerTls } from "./grpc/tls/tls-port.ts";
 
 export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" | "sourceRefusal"> {
   readonly files: TlsFiles;
-  readonly protocol?: TlsProtocol;
+  readonly protocol?: TlsProtocolOptions;
   /** Allow plaintext connections, both incoming and outgoing, with processes that do not use TLS. */
   readonly allowsPlain: boolean;
   /** Also accept the weak certificates that releases up to 0.3 accepted. */
   readonly allowsWeak?: boolean;
   /** Called when the files have changed and cannot be used any more. */
-  readonly onProblem: (problem: string) => void;
+  readonly onReloadFailed: (problem: string) => void;
 }
 
 /**
@@ -20,35 +20,45 @@ export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" |
  * unusable files.
  */
 export function clientTls(
-  { files, protocol, onProblem, allowsWeak, ...options }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
+  {
+    files,
+    protocol,
+    onReloadFailed,
+    allowsWeak,
+    ...options
+  }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
   onFailure: (address: string, problem: string) => void = () => {},
 ): ClientTls {
-  return { ...options, credentials: new TlsCredentials(files, onProblem, protocol, allowsWeak), onFailure };
+  return {
+    ...options,
+    credentials: new TlsCredentials(files, onReloadFailed, protocol, allowsWeak),
+    onFailure,
+  };
 }
 
 /** Loads the TLS settings for listening. Throws RaftKvError "failedPrecondition" for unusable files. */
 export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
-  const { files, protocol, onProblem, allowsWeak, ...others } = options;
+  const { files, protocol, onReloadFailed, allowsWeak, ...others } = options;
   // Disable session resumption if client certificates are required. A resumed session would keep the certificate of its
   // first handshake, even after it has expired or been renewed.
   const secureOptions = needsClientCertificate ? constants.SSL_OP_NO_TICKET : 0;
   return {
     ...others,
-    credentials: new TlsCredentials(files, onProblem, { ...protocol, secureOptions }, allowsWeak),
+    credentials: new TlsCredentials(files, onReloadFailed, { ...protocol, secureOptions }, allowsWeak),
     needsClientCertificate,
   };
 }
 
 /** The TLS settings of a port, and of further ports with the same services. Null means plaintext. */
-export interface TlsPorts {
+export interface PortTlsSettings {
   readonly tls: ServerTls | null;
   readonly further?: readonly { readonly tls: ServerTls | null }[];
 }
 
-export function acceptsOnlyTls({ tls, further = [] }: TlsPorts): boolean {
+export function acceptsOnlyTls({ tls, further = [] }: PortTlsSettings): boolean {
   return tls?.allowsPlain === false && further.every(acceptsOnlyTls);
 }
 
-export function acceptsOnlyCertificates(ports: TlsPorts): boolean {
+export function requiresClientCertificates(ports: PortTlsSettings): boolean {
   return acceptsOnlyTls(ports) && ports.tls?.needsClientCertificate === true;
 }

@@ -1,6 +1,6 @@
 /** Prints the page of etcd's flags: `bun src/release/flags-page.ts > docs/etcd-flags.md`. */
 import { flagSpellingsInGroup } from "../cli/etcd/flag-help.ts";
-import { SUPPORTED_FLAGS, RAFTKV_FLAGS, REFUSED_FLAGS, IGNORED_FLAGS } from "../cli/etcd/flag-table.ts";
+import { SUPPORTED_FLAGS, NON_ETCD_FLAGS, REFUSED_FLAGS, IGNORED_FLAGS } from "../cli/etcd/flag-table.ts";
 import type { Parameters } from "../cli/shared/command.ts";
 
 const INTRODUCTION = `<!-- Made from src/cli/etcd/flag-table.ts: bun src/release/flags-page.ts > docs/etcd-flags.md -->
@@ -19,13 +19,13 @@ Start \`raftkv etcd\` with the flags of etcd 3.4 to 3.7, with or without the pre
 - **Leases** of two minutes or more keep their remaining time when the leader changes. Shorter leases restart with their full TTL.`;
 
 export function flagsPage(): string {
-  const etcdFlags = Object.entries(SUPPORTED_FLAGS).filter(([name]) => !Object.hasOwn(RAFTKV_FLAGS, name));
+  const etcdFlags = Object.entries(SUPPORTED_FLAGS).filter(([name]) => !Object.hasOwn(NON_ETCD_FLAGS, name));
   const sections = [
     INTRODUCTION,
     "## Honoured",
     flagTable(etcdFlags),
     "## Only in RaftKV",
-    flagTable(Object.entries(RAFTKV_FLAGS)),
+    flagTable(Object.entries(NON_ETCD_FLAGS)),
     "## Without meaning here",
     "A member ignores these flags, and logs why.",
     markdownTable(

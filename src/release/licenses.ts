@@ -21,16 +21,16 @@ export function licensesOf(bundledFiles: readonly string[]): string {
 
 function readLicenseNotice(directory: string): { readonly title: string; readonly text: string } {
   const { name, version, license = "see below" } = JSON.parse(read(join(directory, "package.json")));
-  const files = licenceFilesIn(directory);
+  const files = licenseFilesIn(directory);
   // Some AWS SDK packages declare Apache-2.0 but ship no licence file, so use the file of the S3 client.
   if (files.length === 0 && name.startsWith("@aws-sdk/") && license === "Apache-2.0") {
-    files.push(...licenceFilesIn("node_modules/@aws-sdk/client-s3"));
+    files.push(...licenseFilesIn("node_modules/@aws-sdk/client-s3"));
   }
   if (files.length === 0) throw new Error(`${name} has no licence file: it cannot be part of a release`);
   return { title: `${name} ${version}: ${license}`, text: files.toSorted().map(read).join("\n") };
 }
 
-function licenceFilesIn(directory: string): string[] {
+function licenseFilesIn(directory: string): string[] {
   const names = readdirSync(directory).filter((name) => /licen[cs]e|copying|notice/i.test(name));
   return names.map((name) => join(directory, name));
 }

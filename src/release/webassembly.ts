@@ -6,20 +6,20 @@
  */
 import loadWabt from "wabt";
 
-const SOURCE = "src/engine/storage/log/vector-escape.wat";
-const OUTPUT = "src/engine/storage/log/vector-escape-wasm.ts";
+const WAT_SOURCE_PATH = "src/engine/storage/log/vector-escape.wat";
+const OUTPUT_PATH = "src/engine/storage/log/vector-escape-wasm.ts";
 
-const parsed = (await loadWabt()).parseWat(SOURCE, await Bun.file(SOURCE).text());
-parsed.validate();
-const text = `// Code generated from vector-escape.wat by \`make generate\`. DO NOT EDIT.
+const watModule = (await loadWabt()).parseWat(WAT_SOURCE_PATH, await Bun.file(WAT_SOURCE_PATH).text());
+watModule.validate();
+const generatedSource = `// Code generated from vector-escape.wat by \`make generate\`. DO NOT EDIT.
 export const VECTOR_ESCAPE_WASM: Uint8Array<ArrayBuffer> = Uint8Array.fromBase64(
-  "${parsed.toBinary({}).buffer.toBase64()}",
+  "${watModule.toBinary({}).buffer.toBase64()}",
 );
 `;
 
 if (!process.argv.includes("--check")) {
-  await Bun.write(OUTPUT, text);
-} else if ((await Bun.file(OUTPUT).text()) !== text) {
-  process.stderr.write(`${OUTPUT} is stale: run "make generate"\n`);
+  await Bun.write(OUTPUT_PATH, generatedSource);
+} else if ((await Bun.file(OUTPUT_PATH).text()) !== generatedSource) {
+  process.stderr.write(`${OUTPUT_PATH} is stale: run "make generate"\n`);
   process.exitCode = 1;
 }

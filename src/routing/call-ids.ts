@@ -5,7 +5,7 @@
  * Example: router 7 has sent calls 1 to 4, and only call 3 is unanswered. Its next write carries "7/5/3": this is call
  * 5, and no call below 3 will be resent. The state machine can then forget the results of calls 1 and 2.
  */
-import { SequenceMap } from "../base/sequence-map.ts";
+import { SequentialIdMap } from "../base/sequence-map.ts";
 import type { RoutedCall } from "../engine/kv/commands/command.ts";
 import { parseFrontendCall } from "../engine/kv/commands/write-ids.ts";
 
@@ -17,7 +17,7 @@ export class CallIdAllocator {
   readonly #routerId: number;
   #lastCallId = 0;
   #oldestPendingCallId = 1;
-  readonly #pendingCallIds = new SequenceMap<true>();
+  readonly #pendingCallIds = new SequentialIdMap<true>();
 
   /** `routerId` is unique among all processes, past ones included, and never 0. */
   constructor(routerId: number) {

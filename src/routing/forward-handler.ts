@@ -1,7 +1,7 @@
 /** Serves writes and requests that are routed to the leader, whether they come from a follower or from the leader itself. */
 import type { Node } from "../engine/node/node.ts";
 import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
-import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type {
   Forward,
@@ -28,11 +28,11 @@ export interface UrgentRequestHooks {
   mustWaitForApply(body: Buffer): boolean;
 }
 
-/** Releases the quota that `ProposalGate.admit` reserved for a command. Call it when the command is no longer in flight. */
+/** Releases the quota that `ProposalQuotaGate.admit` reserved for a command. Call it when the command is no longer in flight. */
 export type ReleaseQuota = () => void;
 
 /** Checks commands against quotas before they are proposed (api/limits/quota-gate.ts). */
-export interface ProposalGate {
+export interface ProposalQuotaGate {
   /** Whether quotas are being enforced. If not, every command passes, and `admit` must not be called. */
   readonly isActive: boolean;
   /**
@@ -54,10 +54,10 @@ const LEADER_REFUSAL_BY_KIND: Readonly<Record<ProposalRefusal["kind"], LeaderRef
 };
 
 export class ForwardHandler {
-  quotaGate: ProposalGate | null = null;
+  quotaGate: ProposalQuotaGate | null = null;
   readonly #node: Node;
-  readonly #handlers = new Map<string, LeaderRequestHandler>();
-  readonly #urgentHooks = new Map<string, UrgentRequestHooks>();
+  readonly #handlersByTopic = new Map<string, LeaderRequestHandler>();
+  readonly #urgentHooksByTopic = new Map<string, UrgentRequestHooks>();
 
   constructor(node: Node) {
     this.#node = node;
@@ -68,8 +68,8 @@ export class ForwardHandler {
     answerer: LeaderRequestHandler,
     urgency: UrgentRequestHooks | null = null,
   ): void {
-    this.#handlers.set(topic, answerer);
-    if (urgency !== null) this.#urgentHooks.set(topic, urgency);
+    this.#handlersByTopic.set(topic, answerer);
+    if (urgency !== null) this.#urgentHooksByTopic.set(topic, urgency);
   }
 
   /**
@@ -79,7 +79,7 @@ export class ForwardHandler {
   proposeForwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
     const proposals = commands.map(forwardedProposal);
     const last = this.propose(proposals, checkedIndex, reply);
-    if (last !== null && from !== undefined) this.#node.awaitedBy(from, last.index);
+    if (last !== null && from !== undefined) this.#node.markAwaitedByFollower(from, last.index);
   }
 
   /**
@@ -90,11 +90,11 @@ export class ForwardHandler {
     proposals: readonly Proposal[],
     checkedIndex: number,
     reply: (reply: ForwardReply) => void,
-  ): SnapshotPosition | null {
+  ): LogPosition | null {
     const node = this.#node;
     let refusal = this.#checkLeadershipAndAuthIndex(checkedIndex);
     let [accepted, settled] = [0, 0];
-    let last: SnapshotPosition | null = null;
+    let last: LogPosition | null = null;
     let isCommitted = true;
     let withheld: QuotaBlockedCommand[] | undefined;
     const gate = this.quotaGate?.isActive === true ? this.quotaGate : null;
@@ -103,15 +103,15 @@ export class ForwardHandler {
         accepted,
         withheld,
         refusal,
-        rightsIndex: node.rightsIndex,
-        committed: isCommitted ? last : null,
+        rightsIndex: node.lastAuthChangeIndex,
+        committedPosition: isCommitted ? last : null,
       });
     const settle = ({ kind }: { readonly kind: "done" | "unknown" }): void => {
       isCommitted &&= kind === "done";
       settled += 1;
       if (settled === accepted) finish();
     };
-    for (const { bytes, changesRights } of refusal === null ? proposals : []) {
+    for (const { bytes, changesAuth } of refusal === null ? proposals : []) {
       const ticket = gate?.admit(bytes);
       if (typeof ticket === "string") {
         (withheld ??= []).push({ at: accepted, error: ticket });
@@ -121,7 +121,7 @@ export class ForwardHandler {
       }
       const outcome = node.propose(
         bytes,
-        changesRights,
+        changesAuth,
         ticket === undefined
           ? settle
           : (end) => {
@@ -150,20 +150,20 @@ export class ForwardHandler {
     author = "",
   }: LeaderRequest): Promise<LeaderReply> {
     const node = this.#node;
-    const urgency = this.#urgentHooks.get(topic);
+    const urgency = this.#urgentHooksByTopic.get(topic);
     let leads = node.status().role === "leader";
     if (leads) {
       urgency?.onRequestArrived(body);
-      const { majority, applied } = node.confirmLeadership(asker);
-      leads = await majority;
-      if (leads && (urgency?.mustWaitForApply(body) ?? true)) leads = await applied();
+      const { majorityAcknowledged, waitUntilApplied } = node.confirmLeadership(asker);
+      leads = await majorityAcknowledged;
+      if (leads && (urgency?.mustWaitForApply(body) ?? true)) leads = await waitUntilApplied();
     }
     const refusal = leads ? this.#checkLeadershipAndAuthIndex(checkedIndex) : "notLeader";
     const answer = refusal === null ? await this.#runHandler(topic, body, timeoutMs, author) : EMPTY_RESPONSE;
     const index = node.appliedIndex;
     const term = node.termAt(index);
     const committed = term === null ? null : { index, term };
-    return { refusal, answer, rightsIndex: node.rightsIndex, committed };
+    return { refusal, answer, rightsIndex: node.lastAuthChangeIndex, committedPosition: committed };
   }
 
   async #runHandler(
@@ -172,7 +172,7 @@ export class ForwardHandler {
     timeoutMs: number,
     author: string,
   ): Promise<Buffer | GrpcError> {
-    const answerer = this.#handlers.get(topic);
+    const answerer = this.#handlersByTopic.get(topic);
     if (answerer === undefined)
       return new GrpcError(STATUS.unimplemented, `the leader does not serve ${topic}`);
     try {
@@ -185,6 +185,6 @@ export class ForwardHandler {
 
   #checkLeadershipAndAuthIndex(checkedIndex: number): LeaderRefusal | null {
     if (this.#node.status().role !== "leader") return "notLeader";
-    return checkedIndex < this.#node.rightsIndex ? "behind" : null;
+    return checkedIndex < this.#node.lastAuthChangeIndex ? "behind" : null;
   }
 }

@@ -2,7 +2,7 @@
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
-import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { LinkObserver } from "../net/peer-transport.ts";
@@ -36,9 +36,9 @@ type Client = RpcClient<"KeyValueStore">;
 
 /** Two connections to the leader, so that a lease renewal does not wait behind a large write. */
 interface LeaderConnections {
-  readonly id: MemberId;
-  readonly writes: Client;
-  readonly leaderRequests: Client;
+  readonly leaderId: MemberId;
+  readonly writeClient: Client;
+  readonly leaderRequestClient: Client;
 }
 
 /** Returns a random nonzero id that distinguishes this process's retry ids from those of other processes. */
@@ -63,26 +63,32 @@ export class GrpcLeaderLink implements LeaderLink {
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
     this.#connect = (address, id) => ({
-      id,
-      writes: new RpcClient("KeyValueStore", address, dialer.to({ clusterId, id }), observer?.trafficOf(id), {
-        pace: { slow: (bytesPerSecond) => observer?.slow(id, bytesPerSecond) },
-      }),
-      leaderRequests: new RpcClient(
+      leaderId: id,
+      writeClient: new RpcClient(
         "KeyValueStore",
         address,
-        dialer.to({ clusterId, id }),
+        dialer.expectingMember({ clusterId, id }),
+        observer?.trafficOf(id),
+        {
+          pace: { onSlowLink: (bytesPerSecond) => observer?.onSlowLink(id, bytesPerSecond) },
+        },
+      ),
+      leaderRequestClient: new RpcClient(
+        "KeyValueStore",
+        address,
+        dialer.expectingMember({ clusterId, id }),
         observer?.trafficOf(id),
       ),
     });
   }
 
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
-    const client = this.#getOrConnect(to)?.writes;
+    const client = this.#getOrConnect(to)?.writeClient;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { checkedIndex, from } = request;
     const commands: ListWriter = (out, number) => {
       for (let at = request.commands.length - 1; at >= 0; at--)
-        out.field(number, request.commands[at] as Buffer);
+        out.writeField(number, request.commands[at] as Buffer);
     };
     client.send(
       "Forward",
@@ -97,7 +103,7 @@ export class GrpcLeaderLink implements LeaderLink {
   }
 
   ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
-    const client = this.#getOrConnect(to)?.leaderRequests;
+    const client = this.#getOrConnect(to)?.leaderRequestClient;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker, author = "" } = request;
     const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];
@@ -121,14 +127,14 @@ export class GrpcLeaderLink implements LeaderLink {
 
   /** Closes the connections gracefully: calls in flight still complete. */
   close(): void {
-    this.#clients?.writes.close();
-    this.#clients?.leaderRequests.close();
+    this.#clients?.writeClient.close();
+    this.#clients?.leaderRequestClient.close();
     this.#clients = null;
   }
 
   #getOrConnect(id: MemberId): LeaderConnections | null {
     const address = this.#addressOf(id);
-    if (id !== this.#clients?.id || address !== this.#clients.writes.address) this.close();
+    if (id !== this.#clients?.leaderId || address !== this.#clients.writeClient.address) this.close();
     if (address !== null) this.#clients ??= this.#connect(address, id);
     return this.#clients;
   }
@@ -137,7 +143,7 @@ export class GrpcLeaderLink implements LeaderLink {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
     // Reconnect after a denial, in order to authenticate again. The leader rejects a connection's credential if it was
     // created before the leader started.
-    const isCurrent = client === this.#clients?.writes || client === this.#clients?.leaderRequests;
+    const isCurrent = client === this.#clients?.writeClient || client === this.#clients?.leaderRequestClient;
     if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
   }
@@ -149,12 +155,12 @@ export function leaderRequestFromWire(args: AskLeaderArgs): LeaderRequest {
 }
 
 export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<WireLeaderReply> {
-  const { refusal, rightsIndex, committed } = reply;
+  const { refusal, rightsIndex, committedPosition } = reply;
   const common = {
     refusal: refusal ?? "",
     rightsIndex,
-    committedIndex: committed?.index ?? 0,
-    committedTerm: committed?.term ?? 0,
+    committedIndex: committedPosition?.index ?? 0,
+    committedTerm: committedPosition?.term ?? 0,
     accepted: "accepted" in reply ? reply.accepted : 0,
   };
   if ("accepted" in reply)
@@ -167,7 +173,7 @@ export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<Wi
 
 function leaderReplyFromWire(reply: WireLeaderReply): ForwardReply & LeaderReply {
   const { accepted, rightsIndex, committedIndex: index, committedTerm: term, status, error } = reply;
-  const committed: SnapshotPosition | null = index === 0 ? null : { index, term };
+  const committed: LogPosition | null = index === 0 ? null : { index, term };
   // Treat an unknown refusal from a later release as "overloaded", which is retried.
   const refusal =
     reply.refusal === ""
@@ -175,5 +181,5 @@ function leaderReplyFromWire(reply: WireLeaderReply): ForwardReply & LeaderReply
       : (KNOWN_LEADER_REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
   const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error, [], reply.reason);
   const withheld = reply.withheld.length > 0 ? reply.withheld : undefined;
-  return { accepted, withheld, refusal, rightsIndex, committed, answer };
+  return { accepted, withheld, refusal, rightsIndex, committedPosition: committed, answer };
 }

@@ -4,7 +4,7 @@
  */
 import type { LogIndex, MemberId } from "../engine/raft/entry.ts";
 import type { ReadRequester } from "../engine/raft/reads.ts";
-import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 
 interface AuthorizedMessage {
@@ -37,7 +37,7 @@ interface LeaderReplyBase {
   /** The log index of the last possible permission change. The leader refuses requests authorized at an earlier index. */
   readonly rightsIndex: LogIndex;
   /** A committed log position, from which the sender can advance its commit index without waiting for a heartbeat. */
-  readonly committed: SnapshotPosition | null;
+  readonly committedPosition: LogPosition | null;
 }
 
 /** The error value which means that the quota check cannot decide yet, so the command should be retried. */
@@ -53,7 +53,7 @@ export interface QuotaBlockedCommand {
 
 /**
  * The reply to a Forward. The leader sends it once it has applied the accepted commands. If the leader cannot determine
- * their outcome, it replies with `committed` set to null.
+ * their outcome, it replies with `committedPosition` set to null.
  */
 export interface ForwardReply extends LeaderReplyBase {
   /**

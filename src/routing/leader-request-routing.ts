@@ -5,7 +5,7 @@ import type { GrpcError } from "../net/grpc/status.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
 import type { LeaderRequest, LeaderReply, NoReplyCause } from "./leader-link.ts";
 import type { WriteCaller } from "./pending-writes.ts";
-import { RETRY_MS, type RoutingDependencies } from "./write-routing.ts";
+import { ROUTING_RETRY_DELAY_MS, type RoutingDependencies } from "./write-routing.ts";
 
 /**
  * How long to wait for this member to apply a membership or similar change that the leader has confirmed. The wait is
@@ -28,7 +28,7 @@ export class LeaderRequestRouting {
   readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
   /** Callbacks that abort the attempts waiting for the leader of `#term`. */
-  readonly #abortCallbacks = new Set<(reply: NoReplyCause) => void>();
+  readonly #attemptAbortCallbacks = new Set<(reply: NoReplyCause) => void>();
   #term: Term = 0;
 
   constructor(parts: RoutingDependencies, forwardHandler: ForwardHandler) {
@@ -36,17 +36,17 @@ export class LeaderRequestRouting {
     this.#forwardHandler = forwardHandler;
     parts.node.observe({
       afterTurn: () => {
-        if (this.#abortCallbacks.size > 0) this.#abortOnNewTerm();
+        if (this.#attemptAbortCallbacks.size > 0) this.#abortOnNewTerm();
       },
     });
   }
 
   async ask(topic: string, body: Buffer, asker: LeaderRequestCaller): Promise<LeaderRequestOutcome> {
     const { node, clock } = this.#dependencies;
-    for (; clock.nowMs() < asker.deadlineMs; await pause(clock, RETRY_MS)) {
+    for (; clock.nowMs() < asker.deadlineMs; await pause(clock, ROUTING_RETRY_DELAY_MS)) {
       const { id, leaderId, currentTerm: term } = node.status();
       if (leaderId === null) continue;
-      if (!asker.isAllowed()) return "denied";
+      if (!asker.hasPermission()) return "denied";
       const timeoutMs = Math.ceil(asker.deadlineMs - clock.nowMs());
       const leaderRequest = { topic, body, checkedIndex: node.appliedIndex, timeoutMs, author: asker.author };
       const reply = await (leaderId === id
@@ -67,12 +67,12 @@ export class LeaderRequestRouting {
     this.#abortOnNewTerm();
     return new Promise((resolve) => {
       const settle = (reply: LeaderReply | NoReplyCause): void => {
-        this.#abortCallbacks.delete(settle);
+        this.#attemptAbortCallbacks.delete(settle);
         resolve(reply);
       };
       // Keep waiting for a state-changing request even if the term changes. The request, such as MoveLeader, may cause
       // the new term, and only the former leader knows its outcome.
-      if (!changesState) this.#abortCallbacks.add(settle);
+      if (!changesState) this.#attemptAbortCallbacks.add(settle);
       this.#dependencies.link.ask(leaderId, leaderRequest, settle);
     });
   }
@@ -83,17 +83,19 @@ export class LeaderRequestRouting {
   ): Promise<Buffer | GrpcError | NoReplyCause> {
     if (typeof reply === "string") return reply;
     const { node, clock } = this.#dependencies;
-    const { committed, refusal, answer } = reply;
-    if (committed !== null && committed.index > node.appliedIndex) node.learnCommitted(committed);
+    const { committedPosition, refusal, answer } = reply;
+    if (committedPosition !== null && committedPosition.index > node.appliedIndex)
+      node.learnCommitted(committedPosition);
     if (refusal !== null) return "unseen";
     const untilMs = clock.nowMs() + (changesState ? LOCAL_APPLY_TIMEOUT_MS : 0);
-    while (node.appliedIndex < (committed?.index ?? 0) && clock.nowMs() < untilMs) await pause(clock, 1);
+    while (node.appliedIndex < (committedPosition?.index ?? 0) && clock.nowMs() < untilMs)
+      await pause(clock, 1);
     return answer;
   }
 
   #abortOnNewTerm(): void {
     const { currentTerm } = this.#dependencies.node.status();
-    if (currentTerm !== this.#term) for (const end of this.#abortCallbacks) end("lost");
+    if (currentTerm !== this.#term) for (const end of this.#attemptAbortCallbacks) end("lost");
     this.#term = currentTerm;
   }
 }

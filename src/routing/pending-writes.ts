@@ -29,7 +29,7 @@ export interface WriteCaller {
   readonly author?: string | undefined;
   readonly deadlineMs: number;
   /** Returns whether the caller has the required permissions in this member's applied state. Called before each attempt. */
-  isAllowed(): boolean;
+  hasPermission(): boolean;
   /** The client's call. Absent for the member's internal writes. */
   readonly caller?: CallSource;
   /** If true, the write is never forwarded, and fails as soon as this member is not the leader. */

@@ -22,9 +22,9 @@ import type { Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../base/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
-import { Pipeline } from "../engine/node/pipeline.ts";
+import { AppendPacer } from "../engine/node/pipeline.ts";
 import type { LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
-import { LARGE_BATCH_FACTOR } from "../engine/raft/options.ts";
+import { HIGH_BANDWIDTH_BATCH_FACTOR } from "../engine/raft/options.ts";
 import { CallIdAllocator } from "./call-ids.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
 import {
@@ -35,11 +35,11 @@ import {
   type QuotaBlockedCommand,
 } from "./leader-link.ts";
 import { PendingWrites, type PendingWrite, type WriteOutcome, type WriteCaller } from "./pending-writes.ts";
-import { needsSpace } from "../engine/kv/commands/declarations.ts";
+import { mayAddData } from "../engine/kv/commands/declarations.ts";
 import { encodeProposal } from "../engine/kv/commands/proposal.ts";
 
 /** The pause before retrying a request that the leader refused. Pending writes are checked for expiry at the same interval. */
-export const RETRY_MS = 20;
+export const ROUTING_RETRY_DELAY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
 const MAX_BATCH_BYTES = 256 * 1024;
@@ -49,7 +49,7 @@ const MAX_IN_FLIGHT_BATCHES = 4;
  * While a Forward message is in flight, the next one waits until this many writes are queued, or until their bytes fill
  * a batch. This saves work, because a message costs as much as several writes.
  */
-const MIN_PIPELINED_WRITES = 6;
+const MIN_WRITES_PER_PIPELINED_BATCH = 6;
 /**
  * A member refuses new writes once its pending writes exceed this many times `maxPendingBytes`, the size of the
  * leader's proposal queue.
@@ -70,37 +70,37 @@ type Batch = readonly PendingWrite[];
 export class WriteRouting {
   readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
-  readonly #retryIds: CallIdAllocator;
-  readonly #pipeline: Pipeline;
-  readonly #writes = new PendingWrites((ids) => this.#retryIds.markFinished(ids));
+  readonly #callIdAllocator: CallIdAllocator;
+  readonly #pipeline: AppendPacer;
+  readonly #pendingWrites = new PendingWrites((ids) => this.#callIdAllocator.markFinished(ids));
   /** Writes to be sent, oldest first. */
-  #queue: PendingWrite[] = [];
+  #sendQueue: PendingWrite[] = [];
   /** Batches that the leader of `#term` has not replied to. */
   #inFlightBatches: Batch[] = [];
   /** Batches that are committed, and not applied here yet. */
   #batchesAwaitingApply: (readonly [index: LogIndex, batch: Batch])[] = [];
   /**
-   * Writes whose quota check the leader could not decide yet. They are requeued after RETRY_MS, so that they block no
+   * Writes whose quota check the leader could not decide yet. They are requeued after ROUTING_RETRY_DELAY_MS, so that they block no
    * other writes.
    */
-  readonly #quotaRetries: PendingWrite[] = [];
+  readonly #writesAwaitingQuotaRetry: PendingWrite[] = [];
   #term: Term = 0;
   /** The index of a permission change that the leader reported. Nothing is sent until it is applied here. */
   #awaitedAuthChangeIndex: LogIndex = 0;
   /** The earliest time at which a pending write can expire. */
-  #nextExpiryMs = Infinity;
-  #isPaused = false;
+  #nextWriteExpiryAtMs = Infinity;
+  #isPausedUntilRetry = false;
   #isStopped = false;
-  #timer: Timer | null = null;
+  #retryTimer: Timer | null = null;
 
   constructor(parts: RoutingDependencies, forwardHandler: ForwardHandler) {
     this.#dependencies = parts;
     this.#forwardHandler = forwardHandler;
-    this.#retryIds = new CallIdAllocator(parts.routerId);
-    this.#pipeline = new Pipeline(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
+    this.#callIdAllocator = new CallIdAllocator(parts.routerId);
+    this.#pipeline = new AppendPacer(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
     parts.node.observe({
-      beforeTurn: () => this.#send(),
-      applied: (ids, result) => this.#writes.resolveApplied(ids, result),
+      beforeTurn: () => this.#sendQueuedWrites(),
+      applied: (ids, result) => this.#pendingWrites.resolveApplied(ids, result),
       afterTurn: () => this.#afterTurn(),
       halted: () => this.#stop(),
     });
@@ -110,24 +110,24 @@ export class WriteRouting {
   write(command: Command, writer: WriteCaller): Promise<WriteOutcome> {
     const { node, limits } = this.#dependencies;
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
-    const { count, bytes: waitingBytes } = this.#writes;
+    const { count, bytes: waitingBytes } = this.#pendingWrites;
     if (
       count >= limits.maxPendingProposals ||
       waitingBytes > PENDING_BYTES_LIMIT_FACTOR * limits.maxPendingBytes
     ) {
       return Promise.resolve({ kind: "overloaded" });
     }
-    const ids = command.routed ?? this.#retryIds.next();
+    const ids = command.routed ?? this.#callIdAllocator.next();
     const proposal = encodeProposal(command, node.clusterVersion, ids, writer.author);
     if ("error" in proposal) {
-      this.#retryIds.markFinished(ids);
+      this.#callIdAllocator.markFinished(ids);
       return Promise.resolve(proposal);
     }
-    const { bytes, changesRights } = proposal;
+    const { bytes, changesAuth } = proposal;
     const { promise, resolve: settle } = Promise.withResolvers<WriteOutcome>();
     const write = {
       bytes,
-      changesRights,
+      changesAuth: changesAuth,
       retryIds: ids,
       writer,
       settle,
@@ -136,24 +136,29 @@ export class WriteRouting {
       isSettled: false,
       earlierDuplicate: null,
     };
-    this.#writes.add(write);
-    this.#queue.push(write);
+    this.#pendingWrites.add(write);
+    this.#sendQueue.push(write);
     this.#scheduleExpiryCheck(writer);
-    if (this.#timer === null) this.#setTimer();
+    if (this.#retryTimer === null) this.#ensureRetryTimer();
     node.requestTurn();
     return promise;
   }
 
-  #send(): void {
-    if (this.#writes.count === 0) return;
+  #sendQueuedWrites(): void {
+    if (this.#pendingWrites.count === 0) return;
     const { node } = this.#dependencies;
     const { id, currentTerm, leaderId, diskFull } = node.status();
     if (currentTerm !== this.#term) this.#enterTerm(currentTerm);
     // With a full disk, this member could not store and apply the entry, so it could never respond.
     if (diskFull)
-      for (const write of this.#queue.splice(0)) this.#writes.failWrite(write, { kind: "diskFull" });
+      for (const write of this.#sendQueue.splice(0))
+        this.#pendingWrites.failWrite(write, { kind: "diskFull" });
     if (leaderId === null) return;
-    while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#awaitedAuthChangeIndex) {
+    while (
+      this.#sendQueue.length > 0 &&
+      !this.#isPausedUntilRetry &&
+      node.appliedIndex >= this.#awaitedAuthChangeIndex
+    ) {
       if (leaderId !== id && !this.#canSendAnotherBatch && !this.#pipeline.canPipelineNow()) return;
       const batch = this.#takeBatch();
       if (batch.length === 0) continue;
@@ -179,19 +184,19 @@ export class WriteRouting {
     if (size === 0 || size >= MAX_IN_FLIGHT_BATCHES) return size === 0;
     let lackedBytes = this.#maxBatchBytes;
     return (
-      this.#queue.length >= MIN_PIPELINED_WRITES ||
-      this.#queue.some((write) => (lackedBytes -= write.bytes.length) <= 0)
+      this.#sendQueue.length >= MIN_WRITES_PER_PIPELINED_BATCH ||
+      this.#sendQueue.some((write) => (lackedBytes -= write.bytes.length) <= 0)
     );
   }
 
   get #maxBatchBytes(): number {
-    return this.#pipeline.hasHighBandwidth ? LARGE_BATCH_FACTOR * MAX_BATCH_BYTES : MAX_BATCH_BYTES;
+    return this.#pipeline.hasHighBandwidth ? HIGH_BANDWIDTH_BATCH_FACTOR * MAX_BATCH_BYTES : MAX_BATCH_BYTES;
   }
 
   /** Requeues all in-flight writes for the new term, without waiting for the former leader, which may be frozen. */
   #enterTerm(term: Term): void {
     this.#term = term;
-    this.#isPaused = false;
+    this.#isPausedUntilRetry = false;
     this.#awaitedAuthChangeIndex = 0;
     this.#requeue(this.#inFlightBatches.splice(0).flat());
   }
@@ -202,19 +207,19 @@ export class WriteRouting {
     const maxBytes = this.#maxBatchBytes;
     let taken = 0;
     let bytes = 0;
-    for (const write of this.#queue) {
+    for (const write of this.#sendQueue) {
       if (batch.length === MAX_BATCH_WRITES || bytes >= maxBytes) break;
       taken += 1;
       if (write.isSettled || this.#expireIfLate(write, nowMs)) continue;
-      if (write.writer.isAllowed()) {
+      if (write.writer.hasPermission()) {
         write.possiblyAppliedAttempts += 1;
         bytes += write.bytes.length;
         batch.push(write);
       } else {
-        this.#writes.failWrite(write, { kind: "denied" });
+        this.#pendingWrites.failWrite(write, { kind: "denied" });
       }
     }
-    this.#queue = this.#queue.slice(taken);
+    this.#sendQueue = this.#sendQueue.slice(taken);
     return batch;
   }
 
@@ -229,30 +234,30 @@ export class WriteRouting {
     if (!remove(this.#inFlightBatches, batch)) return;
     const { node } = this.#dependencies;
     if (typeof reply === "string") {
-      this.#isPaused = true;
+      this.#isPausedUntilRetry = true;
       this.#requeue(batch);
     } else {
-      const { refusal, committed } = reply;
+      const { refusal, committedPosition } = reply;
       for (const write of refused) write.lastRefusal = refusal;
       if (refusal === "behind") this.#awaitedAuthChangeIndex = reply.rightsIndex;
-      else if (refusal !== null) this.#isPaused = true;
+      else if (refusal !== null) this.#isPausedUntilRetry = true;
       if (refusal === "diskFull") {
         // The leader did not examine the commands after the first one that it refused. Fail that command and all that
         // need disk space. The others, such as deletions, are resent.
-        for (const write of refused.filter(({ bytes }, at) => at === 0 || needsSpace(decodeCommand(bytes))))
-          this.#writes.failWrite(write, { kind: refusal, isOfLeader: true });
+        for (const write of refused.filter(({ bytes }, at) => at === 0 || mayAddData(decodeCommand(bytes))))
+          this.#pendingWrites.failWrite(write, { kind: refusal, isOfLeader: true });
       }
       const appended =
         withheld === undefined
           ? batch.slice(0, accepted)
           : this.#handleQuotaRefusals(batch.slice(0, accepted), withheld);
-      this.#requeue(committed === null ? appended.concat(refused) : refused);
-      if (committed !== null && appended.some(({ isSettled }) => !isSettled)) {
-        this.#batchesAwaitingApply.push([committed.index, appended]);
-        node.learnCommitted(committed);
+      this.#requeue(committedPosition === null ? appended.concat(refused) : refused);
+      if (committedPosition !== null && appended.some(({ isSettled }) => !isSettled)) {
+        this.#batchesAwaitingApply.push([committedPosition.index, appended]);
+        node.learnCommitted(committedPosition);
       }
     }
-    if (this.#queue.length > 0) node.requestTurn();
+    if (this.#sendQueue.length > 0) node.requestTurn();
   }
 
   /** Fails or postpones the writes that a quota kept out of the log. Returns the rest of the batch. */
@@ -260,8 +265,8 @@ export class WriteRouting {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
       const error = errors.get(at);
-      if (error === RETRY_LATER) this.#quotaRetries.push(write);
-      else if (error !== undefined) this.#writes.failWrite(write, { kind: "overQuota", error });
+      if (error === RETRY_LATER) this.#writesAwaitingQuotaRetry.push(write);
+      else if (error !== undefined) this.#pendingWrites.failWrite(write, { kind: "overQuota", error });
     }
     return batch.filter((_, at) => !errors.has(at));
   }
@@ -275,7 +280,7 @@ export class WriteRouting {
       for (const [index, batch] of this.#batchesAwaitingApply)
         if (index <= appliedIndex) this.#requeue(batch);
       this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([index]) => index > appliedIndex);
-      if (this.#queue.length > 0) node.wake();
+      if (this.#sendQueue.length > 0) node.wake();
     }
     if (this.#awaitedAuthChangeIndex > 0 && appliedIndex >= this.#awaitedAuthChangeIndex) {
       this.#awaitedAuthChangeIndex = 0;
@@ -285,50 +290,53 @@ export class WriteRouting {
 
   #requeue(writes: Batch): void {
     const waiting = writes.filter(({ isSettled }) => !isSettled);
-    if (waiting.length > 0) this.#queue = waiting.concat(this.#queue);
+    if (waiting.length > 0) this.#sendQueue = waiting.concat(this.#sendQueue);
   }
 
-  #setTimer(): void {
-    this.#timer ??= this.#dependencies.clock.setTimer(RETRY_MS, () => this.#tick());
+  #ensureRetryTimer(): void {
+    this.#retryTimer ??= this.#dependencies.clock.setTimer(ROUTING_RETRY_DELAY_MS, () =>
+      this.#retryAndExpireWrites(),
+    );
   }
 
-  #tick(): void {
+  #retryAndExpireWrites(): void {
     const { node, clock } = this.#dependencies;
     const nowMs = clock.nowMs();
-    this.#timer = null;
-    this.#isPaused = false;
-    this.#requeue(this.#quotaRetries.splice(0));
-    if (nowMs >= this.#nextExpiryMs) {
-      this.#nextExpiryMs = Infinity;
-      for (const write of this.#writes.all())
+    this.#retryTimer = null;
+    this.#isPausedUntilRetry = false;
+    this.#requeue(this.#writesAwaitingQuotaRetry.splice(0));
+    if (nowMs >= this.#nextWriteExpiryAtMs) {
+      this.#nextWriteExpiryAtMs = Infinity;
+      for (const write of this.#pendingWrites.all())
         if (!this.#expireIfLate(write, nowMs)) this.#scheduleExpiryCheck(write.writer);
     }
-    this.#queue = this.#queue.filter(({ isSettled }) => !isSettled);
+    this.#sendQueue = this.#sendQueue.filter(({ isSettled }) => !isSettled);
     // Drop batches whose writes have all ended, or a member that cannot apply entries would accumulate them without
     // bound.
     this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([, batch]) =>
       batch.some(({ isSettled }) => !isSettled),
     );
-    if (this.#writes.count > 0) this.#setTimer();
-    if (this.#queue.length > 0) node.wake();
+    if (this.#pendingWrites.count > 0) this.#ensureRetryTimer();
+    if (this.#sendQueue.length > 0) node.wake();
   }
 
   #scheduleExpiryCheck({ deadlineMs, needsLeadership }: WriteCaller): void {
-    this.#nextExpiryMs = needsLeadership === true ? -Infinity : Math.min(this.#nextExpiryMs, deadlineMs);
+    this.#nextWriteExpiryAtMs =
+      needsLeadership === true ? -Infinity : Math.min(this.#nextWriteExpiryAtMs, deadlineMs);
   }
 
   #expireIfLate(write: PendingWrite, nowMs: number): boolean {
     const { deadlineMs, needsLeadership } = write.writer;
     const isDeposed = needsLeadership === true && this.#dependencies.node.status().role !== "leader";
     if (nowMs < deadlineMs && !isDeposed) return false;
-    this.#writes.failWrite(write, { kind: "timedOut", refusal: write.lastRefusal });
+    this.#pendingWrites.failWrite(write, { kind: "timedOut", refusal: write.lastRefusal });
     return true;
   }
 
   #stop(): void {
     this.#isStopped = true;
-    this.#timer?.cancel();
-    for (const write of this.#writes.all()) this.#writes.failWrite(write, { kind: "stopping" });
+    this.#retryTimer?.cancel();
+    for (const write of this.#pendingWrites.all()) this.#pendingWrites.failWrite(write, { kind: "stopping" });
     this.#dependencies.link.close();
   }
 }

@@ -22,23 +22,23 @@ const LOCK_RELEASE_TIMEOUT_MS = 250;
 export const DEFAULT_CLOSE_TIMEOUT_MS = 5000;
 
 /** A running callback of `withLock`. */
-interface LockCallback {
+interface RunningLockCallback {
   /** The lease of the callback's lock, and the leases that the callback has created. */
   readonly leases: WeakSet<HeldLease>;
   /** Aborted when `close` no longer needs to wait for the callback. */
-  readonly closeWaitController: AbortController;
+  readonly unblockCloseController: AbortController;
 }
 
 export class ClientResources {
   readonly #connection: FailoverConnection;
   readonly #closeController = new AbortController();
-  readonly #renewedLeases = new Set<HeldLease>();
+  readonly #keptAliveLeases = new Set<HeldLease>();
   /** Leases that are no longer renewed, but may not have expired yet. */
-  readonly #unrenewedLeases = new Set<HeldLease>();
-  readonly #manualLocks = new WeakMap<HeldLease, HeldLock>();
-  readonly #lockCallbacks = new Set<LockCallback>();
+  readonly #leasesLeftToExpire = new Set<HeldLease>();
+  readonly #manuallyHeldLocksByLease = new WeakMap<HeldLease, HeldLock>();
+  readonly #runningLockCallbacks = new Set<RunningLockCallback>();
   /** The `withLock` callbacks that enclose the running code. */
-  readonly #lockCallbackContext = new AsyncLocalStorage<readonly LockCallback[]>();
+  readonly #lockCallbackContext = new AsyncLocalStorage<readonly RunningLockCallback[]>();
   /**
    * The number of unfinished write operations. The connection cannot count them, because one operation can take several
    * calls.
@@ -47,14 +47,14 @@ export class ClientResources {
   #refusesWrites = false;
   readonly #writesDrainedController = new AbortController();
   #closePromise: Promise<void> | null = null;
-  #closeDeadline: number | undefined;
+  #closeDeadlineMs: number | undefined;
 
   constructor(connection: FailoverConnection) {
     this.#connection = connection;
   }
 
   /** Aborted when `close` begins. The connection closes later. */
-  get closing(): AbortSignal {
+  get closingSignal(): AbortSignal {
     return this.#closeController.signal;
   }
 
@@ -63,7 +63,7 @@ export class ClientResources {
     budget: TimeBudget,
     call: (budget: TimeBudget) => Promise<Result>,
   ): Promise<Result> {
-    const stop = linkedAbortController(budget.signal, this.closing);
+    const stop = linkedAbortController(budget.signal, this.closingSignal);
     try {
       return await call({ ...budget, signal: stop.signal });
     } finally {
@@ -91,15 +91,16 @@ export class ClientResources {
     connection: FailoverConnection = this.#connection,
   ): Promise<HeldLease> {
     const lease = await this.runUntilClose(budget, (step) => HeldLease.grant(connection, ttl, step));
-    for (const work of this.#enclosingCallbacks()) work.leases.add(lease);
-    for (const old of this.#unrenewedLeases) if (old.remainingMs === 0) this.#unrenewedLeases.delete(old);
-    this.#renewedLeases.add(lease);
+    for (const work of this.#enclosingLockCallbacks()) work.leases.add(lease);
+    for (const old of this.#leasesLeftToExpire)
+      if (old.remainingMs === 0) this.#leasesLeftToExpire.delete(old);
+    this.#keptAliveLeases.add(lease);
     onAbort(lease.signal, () => {
-      this.#renewedLeases.delete(lease);
-      this.#unrenewedLeases.add(lease);
+      this.#keptAliveLeases.delete(lease);
+      this.#leasesLeftToExpire.add(lease);
     });
-    onAbort(lease.disposed, () => this.#unrenewedLeases.delete(lease));
-    this.closing.throwIfAborted();
+    onAbort(lease.disposedSignal, () => this.#leasesLeftToExpire.delete(lease));
+    this.closingSignal.throwIfAborted();
     return lease;
   }
 
@@ -107,12 +108,12 @@ export class ClientResources {
    * Keeps renewing a lock's lease until the lock's signal aborts. The lease is then left to expire instead of being
    * revoked, so that the application has time to stop the protected work.
    */
-  holdLock(lock: HeldLock): HeldLock {
-    this.closing.throwIfAborted();
-    this.#manualLocks.set(lock.lease, lock);
+  trackManuallyHeldLock(lock: HeldLock): HeldLock {
+    this.closingSignal.throwIfAborted();
+    this.#manuallyHeldLocksByLease.set(lock.lease, lock);
     onAbort(lock.signal, () => {
-      if (this.closing.aborted) return;
-      if (lock.lost.aborted && !lock.released.aborted) warn(lock.lost.reason.message);
+      if (this.closingSignal.aborted) return;
+      if (lock.lostSignal.aborted && !lock.releasedSignal.aborted) warn(lock.lostSignal.reason.message);
       lock.lease.stopRenewing();
     });
     return lock;
@@ -123,36 +124,40 @@ export class ClientResources {
     lock: HeldLock,
     run: (lock: HeldLock) => Result | Promise<Result>,
   ): Promise<Result> {
-    this.closing.throwIfAborted();
-    const work: LockCallback = {
+    this.closingSignal.throwIfAborted();
+    const work: RunningLockCallback = {
       leases: new WeakSet([lock.lease]),
-      closeWaitController: new AbortController(),
+      unblockCloseController: new AbortController(),
     };
-    this.#lockCallbacks.add(work);
+    this.#runningLockCallbacks.add(work);
     try {
-      const result = await this.#lockCallbackContext.run([...this.#enclosingCallbacks(), work], run, lock);
-      lock.lease.checkExpiry();
-      lock.lost.throwIfAborted();
+      const result = await this.#lockCallbackContext.run(
+        [...this.#enclosingLockCallbacks(), work],
+        run,
+        lock,
+      );
+      lock.lease.abortIfRenewalOverdue();
+      lock.lostSignal.throwIfAborted();
       return result;
     } finally {
-      this.#lockCallbacks.delete(work);
+      this.#runningLockCallbacks.delete(work);
       // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
-      if (this.#lockCallbacks.size === 0) this.#lockCallbackContext.disable();
-      work.closeWaitController.abort();
+      if (this.#runningLockCallbacks.size === 0) this.#lockCallbackContext.disable();
+      work.unblockCloseController.abort();
       await lock.release();
     }
   }
 
   /** Releases all locks and leases, and closes the connection. Repeated calls keep the first deadline. Never rejects. */
   close(deadline: number): Promise<void> {
-    this.#closeDeadline ??= deadline;
+    this.#closeDeadlineMs ??= deadline;
     // A `withLock` callback that awaits `close` without a deadline would deadlock, because `close` waits for the
     // callback. So limit that wait to the default timeout. The wait cannot be skipped: `close` may have been called by
     // a signal handler that the callback installed, while the callback is still working.
-    if (this.#closeDeadline === Infinity)
-      for (const { closeWaitController } of this.#enclosingCallbacks())
-        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: closeWaitController.signal }).then(() =>
-          closeWaitController.abort(),
+    if (this.#closeDeadlineMs === Infinity)
+      for (const { unblockCloseController } of this.#enclosingLockCallbacks())
+        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: unblockCloseController.signal }).then(() =>
+          unblockCloseController.abort(),
         );
     this.#closePromise ??= this.#releaseAll(deadline);
     this.#closeController.abort(new KvError("closed", "the client is closed"));
@@ -160,17 +165,22 @@ export class ClientResources {
   }
 
   async #releaseAll(deadline: number): Promise<void> {
-    const works = Array.from(this.#lockCallbacks, ({ closeWaitController }) => closeWaitController.signal);
-    const locks = this.#unexpiredLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
+    const works = Array.from(
+      this.#runningLockCallbacks,
+      ({ unblockCloseController }) => unblockCloseController.signal,
+    );
+    const locks = this.#unexpiredLeases().flatMap(
+      (lease) => this.#manuallyHeldLocksByLease.get(lease)?.releasedSignal ?? [],
+    );
     await Promise.all([
       waitForAllAborted(works, deadline),
       waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS)),
     ]);
     this.#refusesWrites = true;
     if (this.#inFlightWrites > 0) await waitForAllAborted([this.#writesDrainedController.signal], deadline);
-    await this.#connection.finishWrites({ deadline });
-    const running = [...this.#lockCallbacks];
-    for (const { closeWaitController } of running) closeWaitController.abort();
+    await this.#connection.drainWrites({ deadline });
+    const running = [...this.#runningLockCallbacks];
+    for (const { unblockCloseController } of running) unblockCloseController.abort();
     // Do not revoke the leases of a `withLock` callback that is still running, because another client could then take
     // the lock at once. Let them expire instead.
     const unused = this.#unexpiredLeases().filter(
@@ -181,11 +191,13 @@ export class ClientResources {
   }
 
   #unexpiredLeases(): readonly HeldLease[] {
-    return [...this.#renewedLeases, ...this.#unrenewedLeases].filter((lease) => lease.remainingMs > 0);
+    return [...this.#keptAliveLeases, ...this.#leasesLeftToExpire].filter((lease) => lease.remainingMs > 0);
   }
 
-  #enclosingCallbacks(): readonly LockCallback[] {
-    return (this.#lockCallbackContext.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
+  #enclosingLockCallbacks(): readonly RunningLockCallback[] {
+    return (this.#lockCallbackContext.getStore() ?? []).filter((work) =>
+      this.#runningLockCallbacks.has(work),
+    );
   }
 }
 

@@ -7,7 +7,7 @@ import { DEFAULT_CLOSE_TIMEOUT_MS, ClientResources } from "./client-resources.ts
 import {
   acquireQueuedLock,
   acquireIfFree,
-  readQueueHead,
+  readLockQueueHead,
   electionLeaderOf,
   observe,
   requireLockName,
@@ -23,7 +23,7 @@ import { warn } from "./warning.ts";
 
 export function newClient(connection: FailoverConnection): Client {
   const resources = new ClientResources(connection);
-  const { closing } = resources;
+  const { closingSignal } = resources;
   const updateQueues = new UpdateQueues();
 
   const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): LockContender => {
@@ -39,10 +39,10 @@ export function newClient(connection: FailoverConnection): Client {
     const forgetCaller = onAbort(signal, () => {
       if (signal?.reason?.name !== "TimeoutError") lock.abort(signal?.reason);
     });
-    const forgetClosing = onAbort(closing, () =>
+    const forgetClosing = onAbort(closingSignal, () =>
       lock.abort(
         new KvError("lockLost", `the client of the lock ${lock.guard.key} is closing`, {
-          cause: closing.reason,
+          cause: closingSignal.reason,
         }),
       ),
     );
@@ -61,7 +61,7 @@ export function newClient(connection: FailoverConnection): Client {
 
   const campaign = async (name: string, value: string, options: LeaseOptions = {}): Promise<HeldLock> => {
     requireKnownOptions(options, "ttl");
-    return resources.holdLock(await waitForLock(name, value, options));
+    return resources.trackManuallyHeldLock(await waitForLock(name, value, options));
   };
 
   // `close` accepts unknown options, because as an event listener it gets arguments such as "SIGTERM".
@@ -75,7 +75,7 @@ export function newClient(connection: FailoverConnection): Client {
     async lease(options = {}) {
       requireKnownOptions(options, "ttl");
       const lease = await resources.newLease(options.ttl, connection.newBudget(options));
-      onAbort(lease.lost, () => warn(lease.lost.reason.message));
+      onAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
@@ -98,7 +98,7 @@ export function newClient(connection: FailoverConnection): Client {
       const lock = await resources.runUntilClose(connection.newBudget(options), (budget) =>
         acquireIfFree(contender, budget),
       );
-      return lock && resources.holdLock(forwardAborts(lock, options));
+      return lock && resources.trackManuallyHeldLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
       requireKnownOptions(options, "ttl", "value");
@@ -106,12 +106,12 @@ export function newClient(connection: FailoverConnection): Client {
     },
     campaign,
     leader: async (name, options = {}) =>
-      electionLeaderOf((await readQueueHead(connection, name, options))[0]),
+      electionLeaderOf((await readLockQueueHead(connection, name, options))[0]),
     observe: (name, options = {}) =>
       abortableGenerator(
         options.signal,
         (signal) => observe(connection, name, { ...options, signal }),
-        closing,
+        closingSignal,
       ),
     close,
     [Symbol.asyncDispose]: close,

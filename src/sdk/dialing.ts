@@ -22,7 +22,7 @@ export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grp
     dial: (address, round) =>
       new SocketChannel(grpc, address, {
         lookUp: resolveHostAddresses,
-        dialRound: round,
+        previousDialCount: round,
         tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
       }),
   };

@@ -34,7 +34,7 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
     },
     // With this header, a member without a leader refuses calls and ends watches, instead of letting them wait.
     metadataFor: () => ({ hasleader: "true" }),
-    login: user === undefined || password === undefined ? null : { name: user, password },
+    account: user === undefined || password === undefined ? null : { name: user, password },
     timeoutMs,
   });
   try {

@@ -15,7 +15,7 @@ const RENEWALS_PER_TTL = 6;
  * Example: a lease of 15 s is renewed every 2.5 s. After 10 s without a renewal its signal aborts, 5 s before it can
  * expire.
  */
-const SAFE_TTL_FRACTION = 2 / 3;
+const TTL_FRACTION_UNTIL_LOST = 2 / 3;
 
 /**
  * Grants a lease. Rejects with KvError, but never with "unknownOutcome": if the response is lost, the lease has no keys
@@ -56,7 +56,7 @@ export class HeldLease implements Lease {
     this.#endController = linkedAbortController(connection.closed);
     this.signal = this.#endController.signal;
     [this.id, this.#ttlMs, this.#lastRenewalSentAtMs] = [ID, Number(TTL) * 1000, sentMs];
-    this.checkExpiry();
+    this.abortIfRenewalOverdue();
     void this.#keepRenewing();
   }
 
@@ -70,7 +70,7 @@ export class HeldLease implements Lease {
       const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
       // If the grant was slow, for example during a failover, too little of the TTL is left for renewals. Let that
       // lease expire, and request a new one.
-      if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * SAFE_TTL_FRACTION) / 2)
+      if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * TTL_FRACTION_UNTIL_LOST) / 2)
         return new HeldLease(connection, granted, sentMs);
     }
   }
@@ -81,12 +81,12 @@ export class HeldLease implements Lease {
   }
 
   /** Aborted after `revoke` has succeeded, and after disposal has finished, whether or not it could revoke the lease. */
-  get disposed(): AbortSignal {
+  get disposedSignal(): AbortSignal {
     return this.#disposeController.signal;
   }
 
   /** Aborted when the lease ends unexpectedly, for example because it could not be renewed in time. */
-  get lost(): AbortSignal {
+  get lostSignal(): AbortSignal {
     return this.#lossController.signal;
   }
 
@@ -103,12 +103,14 @@ export class HeldLease implements Lease {
    * Aborts `signal` if the last renewal is too old. A timer calls this method. Code that relies on the lease calls it
    * too, because the timer may be overdue after the process was paused.
    */
-  checkExpiry(): void {
+  abortIfRenewalOverdue(): void {
     clearTimeout(this.#expiryTimer);
-    const trustedMs = timeLeftMs({ deadline: this.#lastRenewalSentAtMs + SAFE_TTL_FRACTION * this.#ttlMs });
+    const trustedMs = timeLeftMs({
+      deadline: this.#lastRenewalSentAtMs + TTL_FRACTION_UNTIL_LOST * this.#ttlMs,
+    });
     if (trustedMs === 0) this.#markLost("could not be renewed in time");
     else if (!this.signal.aborted)
-      this.#expiryTimer = setTimeout(() => this.checkExpiry(), trustedMs).unref();
+      this.#expiryTimer = setTimeout(() => this.abortIfRenewalOverdue(), trustedMs).unref();
   }
 
   async revoke(options: CallOptions = {}): Promise<void> {
@@ -138,7 +140,7 @@ export class HeldLease implements Lease {
 
   async #keepRenewing(): Promise<void> {
     const { signal } = this;
-    for (let sentMs = this.#lastRenewalSentAtMs; !signal.aborted; this.checkExpiry()) {
+    for (let sentMs = this.#lastRenewalSentAtMs; !signal.aborted; this.abortIfRenewalOverdue()) {
       await sleep(sentMs + this.#ttlMs / RENEWALS_PER_TTL - performance.now(), { signal });
       sentMs = performance.now();
       const budget = { deadline: sentMs + this.#ttlMs, signal };

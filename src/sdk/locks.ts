@@ -36,9 +36,9 @@ export interface LockContender {
 export interface HeldLock extends Lock {
   readonly lease: HeldLease;
   /** Aborts when the lock is no longer held. Unlike `signal`, it is not triggered by `abort()`. */
-  readonly lost: AbortSignal;
+  readonly lostSignal: AbortSignal;
   /** Aborted when the holder calls `release`. */
-  readonly released: AbortSignal;
+  readonly releasedSignal: AbortSignal;
   /** Asks the holder to stop, by aborting `signal`. The lock stays held. */
   abort(reason: unknown): void;
 }
@@ -64,7 +64,7 @@ export async function acquireIfFree(
   );
   if (kvs.length > 0) return undefined;
   try {
-    return await acquireWithStrategy(joinEmptyQueue, contender, budget);
+    return await acquireWithStrategy(joinQueueIfEmpty, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict")) return undefined;
     throw error;
@@ -90,7 +90,7 @@ async function acquireWithStrategy(
         ...budget,
         signal: waiting.signal,
       });
-      lease.checkExpiry();
+      lease.abortIfRenewalOverdue();
       waiting.signal.throwIfAborted();
       return newHeldLock(connection, lease, guard, revision);
     } catch (error) {
@@ -110,7 +110,7 @@ async function acquireWithStrategy(
  * Puts the contender's key only if the lock has no other contender, and otherwise rejects with "conflict". A failed
  * attempt thus leaves no key that others could mistake for the holder's.
  */
-async function joinEmptyQueue(
+async function joinQueueIfEmpty(
   { connection, name, value }: LockContender,
   queue: Range,
   lease: HeldLease,
@@ -209,8 +209,8 @@ function newHeldLock(
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
-    lost: signal,
-    released: released.signal,
+    lostSignal: signal,
+    releasedSignal: released.signal,
     guard,
     lease,
     fencingToken: guard.fencingToken,
@@ -220,7 +220,7 @@ function newHeldLock(
 }
 
 /** Resolves to the oldest contender key of a lock or election, which is the holder's, and to the revision of the read. */
-export async function readQueueHead(
+export async function readLockQueueHead(
   connection: FailoverConnection,
   name: string,
   options: CallOptions,
@@ -245,7 +245,7 @@ export async function* observe(
   let yieldedRevision: bigint | undefined | null = null;
   for (;;) {
     try {
-      const [first, revision] = await readQueueHead(connection, name, options);
+      const [first, revision] = await readLockQueueHead(connection, name, options);
       if (first?.mod_revision !== yieldedRevision) yield electionLeaderOf(first);
       yieldedRevision = first?.mod_revision;
       await waitForNextChange(

@@ -25,7 +25,7 @@ export class HeldRegistration implements Registration {
   readonly #ownLeasesById = new Map<bigint, HeldLease>();
   #currentLease: HeldLease;
   /** The lease that the key had when it was last read. */
-  #keyLeaseId: bigint | undefined;
+  #lastSeenKeyLeaseId: bigint | undefined;
   #connection: FailoverConnection;
   /**
    * Whether to overwrite the key even if it is attached to another process's lease. This is set after a restore,
@@ -40,7 +40,7 @@ export class HeldRegistration implements Registration {
     this.#connection = registrant.connection;
     this.#endController = linkedAbortController(registrant.connection.closed);
     this.#currentLease = lease;
-    this.#keyLeaseId = lease.id;
+    this.#lastSeenKeyLeaseId = lease.id;
     this.#ownLeasesById.set(lease.id, lease);
     void this.#keepRegistered().catch((error: KvError) => {
       if (error.code !== "closed") this.#warn(`has ended: ${error.message}`);
@@ -70,9 +70,11 @@ export class HeldRegistration implements Registration {
   }
 
   get isRegistered(): boolean {
-    this.#currentLease.checkExpiry();
+    this.#currentLease.abortIfRenewalOverdue();
     return (
-      this.#keyLeaseId === this.#currentLease.id && !this.#currentLease.signal.aborted && !this.signal.aborted
+      this.#lastSeenKeyLeaseId === this.#currentLease.id &&
+      !this.#currentLease.signal.aborted &&
+      !this.signal.aborted
     );
   }
 
@@ -101,9 +103,9 @@ export class HeldRegistration implements Registration {
     const { signal } = this;
     for (let failures = 0; ;) {
       signal.throwIfAborted();
-      const { clusterReplaced } = this.#connection;
-      const attempt = linkedAbortController(signal, clusterReplaced);
-      const forget = onAbort(clusterReplaced, () => this.#currentLease.stopRenewing());
+      const { clusterReplacedSignal } = this.#connection;
+      const attempt = linkedAbortController(signal, clusterReplacedSignal);
+      const forget = onAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
       try {
         if (this.#currentLease.signal.aborted) {
           const budget = this.#connection.newBudget({ signal: attempt.signal });
@@ -111,10 +113,10 @@ export class HeldRegistration implements Registration {
         }
         this.#ownLeasesById.set(this.#currentLease.id, this.#currentLease);
         attempt.signal.throwIfAborted();
-        await this.#putOrWatch(this.#currentLease);
+        await this.#putKeyOrAwaitChange(this.#currentLease);
         failures = 0;
       } catch (error) {
-        if (clusterReplaced.aborted || hasCode(error, "clusterChanged")) this.#switchToLatestCluster();
+        if (clusterReplacedSignal.aborted || hasCode(error, "clusterChanged")) this.#switchToLatestCluster();
         else if (hasCode(error, "leaseExpired")) this.#currentLease.stopRenewing();
         else if (hasCode(error, "noSpace")) this.#warn("waits until the cluster has space");
         else if (!hasCode(error, "unavailable", "overloaded", "unknownOutcome")) throw error;
@@ -132,7 +134,7 @@ export class HeldRegistration implements Registration {
     this.#connection = this.#connection.latestConnection;
     // Overwrite the key in the new cluster, unless another process had already taken the key over in the old one.
     this.#overwritesForeignKey ||=
-      this.#keyLeaseId === undefined || this.#ownLeasesById.has(this.#keyLeaseId);
+      this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
   }
 
   #warn(what: string): void {
@@ -146,15 +148,15 @@ export class HeldRegistration implements Registration {
    * key to change. If another process has registered the key, it is left alone, because the two processes would
    * overwrite each other forever.
    */
-  async #putOrWatch(lease: HeldLease): Promise<void> {
+  async #putKeyOrAwaitChange(lease: HeldLease): Promise<void> {
     const connection = this.#connection;
     const { key, value } = this.#params;
     const budget = connection.newBudget({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
-    this.#keyLeaseId = stored?.lease;
+    this.#lastSeenKeyLeaseId = stored?.lease;
     for (const id of this.#ownLeasesById.keys())
-      if (id !== lease.id && id !== this.#keyLeaseId) this.#ownLeasesById.delete(id);
+      if (id !== lease.id && id !== this.#lastSeenKeyLeaseId) this.#ownLeasesById.delete(id);
     if (
       stored === undefined ||
       (stored.lease !== lease.id && (this.#overwritesForeignKey || this.#ownLeasesById.has(stored.lease)))

@@ -91,7 +91,7 @@ export function newStore<Value, Input>(
     keys: (options) => listKeyNames(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec, resources.closing),
+    watch: (options) => watch(connection, options, codec, resources.closingSignal),
     history: (options) => history(connection, options, codec),
   };
   return {

@@ -27,14 +27,14 @@ export class UpdateQueues {
   readonly #queueTails = new Map<string, Promise<unknown>>();
   readonly #unfinishedUpdates = new Set<QueuedUpdate>();
   readonly #enclosingUpdate = new AsyncLocalStorage<QueuedUpdate>();
-  #lastViewId = 0;
+  #lastStoreViewId = 0;
 
   /**
    * Returns an id for a new view of the store, such as `kv.json()`. Within one view, the updates of a key always run in
    * order, however slow their callbacks are.
    */
-  allocateViewId(): number {
-    return ++this.#lastViewId;
+  allocateStoreViewId(): number {
+    return ++this.#lastStoreViewId;
   }
 
   /**

@@ -27,12 +27,12 @@ const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
  * An update normally checks that both the mod revisions and the values are unchanged. It skips the value check if the
  * old and new values together exceed this size, because the request might become too large.
  */
-const MAX_COMPARED_BYTES = 256 * 1024;
+const MAX_BYTES_FOR_VALUE_COMPARE = 256 * 1024;
 /**
  * The most keys for which an update also compares the old values. A transaction allows 128 conditions by default: a
  * lock's guard takes one, and each key takes two.
  */
-const MAX_COMPARED_KEYS = 63;
+const MAX_KEYS_FOR_VALUE_COMPARE = 63;
 
 type SingleKeyUpdater<Value, Input> = (old: Value | undefined) => Input | Promise<Input>;
 type MultiKeyUpdater<Value, Input> = (
@@ -57,7 +57,7 @@ export function createUpdateMethod<Value, Input>(
   codec: Codec<Value, Input>,
   queues: UpdateQueues,
 ): Store<Value, Input>["update"] {
-  const view = queues.allocateViewId();
+  const view = queues.allocateStoreViewId();
 
   const queueUpdate = (
     given: readonly Bytes[],
@@ -90,7 +90,7 @@ async function update<Value, Input>(
 ): Promise<UpdateResult<Input>> {
   for (let conflicts = 1; ; conflicts++) {
     const startMs = performance.now();
-    const old = await readAll(connection, keys, budget);
+    const old = await readKeysAtOneRevision(connection, keys, budget);
     const { values, encoded } = await runWithinBudget(connection, budget, async () => {
       const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
       const changed = await change(entries.map((entry) => entry?.value));
@@ -114,7 +114,7 @@ async function update<Value, Input>(
 }
 
 /** Reads the keys at one revision. */
-async function readAll(
+async function readKeysAtOneRevision(
   connection: FailoverConnection,
   keys: readonly Buffer[],
   budget: TimeBudget,
@@ -137,7 +137,7 @@ function compareAndSwapTxn(
   }));
   const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
   // The values are compared too, because a restored cluster can have another value at the same revision.
-  if (bytes <= MAX_COMPARED_BYTES && keys.length <= MAX_COMPARED_KEYS)
+  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_KEYS_FOR_VALUE_COMPARE)
     for (const kv of old)
       if (kv !== undefined) compare.push({ key: kv.key, target: "VALUE", value: kv.value });
   const success = keys.map((key, at) => ({

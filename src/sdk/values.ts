@@ -11,7 +11,7 @@ export interface Codec<Value, Input> {
   decode(bytes: Buffer): Value | Promise<Value>;
 }
 
-const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export const BYTES_CODEC: Codec<Uint8Array, Bytes> = {
   encode: (value) => bytesArgument(value, "a value"),
@@ -21,7 +21,7 @@ export const BYTES_CODEC: Codec<Uint8Array, Bytes> = {
 
 export const TEXT_CODEC: Codec<string, Bytes> = {
   encode: BYTES_CODEC.encode,
-  decode: (bytes) => utf8.decode(bytes),
+  decode: (bytes) => strictUtf8Decoder.decode(bytes),
 };
 
 export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefined): Codec<Output, Input> {
@@ -37,7 +37,7 @@ export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefin
     throw new Error(issues.join("; "), { cause: result.issues });
   };
   return {
-    decode: (bytes) => parse(utf8.decode(bytes)),
+    decode: (bytes) => parse(strictUtf8Decoder.decode(bytes)),
     async encode(value) {
       try {
         const json = JSON.stringify(value, rejectLossyJson);

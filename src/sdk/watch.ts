@@ -27,7 +27,7 @@ import type { ChangesOptions } from "./types.ts";
 const MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 const EVENT_OVERHEAD_BYTES = 400;
 /** The interval of progress requests. Without them, an idle watch would fall behind a compaction, and could not resume. */
-const PROGRESS_INTERVAL_MS = 5000;
+const PROGRESS_REQUEST_INTERVAL_MS = 5000;
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
 /** If the server cancels a watch with one of these errors, the client logs in again and resumes the watch. */
 const ERRORS_FIXED_BY_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
@@ -67,23 +67,23 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   /** The first revision that the watch has not received; 0 until the start revision is known. */
   #nextRevision: number;
   /** The highest revision seen. If the store later reports a lower one, it was restored. */
-  #highestRevision: number;
+  #highestSeenRevision: number;
   #clusterId: bigint | undefined;
-  #queue: RevisionEvents[] = [];
+  #undeliveredRevisions: RevisionEvents[] = [];
   #queuedBytes = 0;
   #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
   /** Without `fromRevision`, the watch starts at its construction, not at its first iteration. */
   constructor(connection: FailoverConnection, range: Range, options: WatchOptions) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
-    this.#highestRevision = options.after ?? 0;
+    this.#highestSeenRevision = options.after ?? 0;
     this.#nextRevision =
       options.after === undefined ? integerArgument(options.fromRevision, "fromRevision") : options.after + 1;
     this.#initialRevisionRead = this.#readStoreRevision(options.startsLocally);
-    if (this.#nextRevision === 0) connection.startingWatches.add(this.#initialRevisionRead);
+    if (this.#nextRevision === 0) connection.pendingWatchStarts.add(this.#initialRevisionRead);
     void this.#initialRevisionRead
       .catch(() => {})
-      .then(() => connection.startingWatches.delete(this.#initialRevisionRead));
+      .then(() => connection.pendingWatchStarts.delete(this.#initialRevisionRead));
   }
 
   get isStopped(): boolean {
@@ -103,11 +103,11 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<KeyValue> {
-    for await (const { events } of this.revisions())
+    for await (const { events } of this.eventsByRevision())
       for (const { kv } of events) if (!this.isStopped) yield kv;
   }
 
-  async *revisions(): AsyncGenerator<RevisionEvents> {
+  async *eventsByRevision(): AsyncGenerator<RevisionEvents> {
     const stop = linkedAbortController(
       this.#connection.newBudget(this.#options).signal,
       this.#connection.closed,
@@ -144,9 +144,9 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
       this.#connection.newBudget(this.#options),
     );
     this.#clusterId = response.header?.cluster_id;
-    if (responseRevision(response) < this.#highestRevision) throw clusterChanged();
-    this.#highestRevision = responseRevision(response);
-    this.#nextRevision ||= this.#highestRevision + 1;
+    if (responseRevision(response) < this.#highestSeenRevision) throw clusterChanged();
+    this.#highestSeenRevision = responseRevision(response);
+    this.#nextRevision ||= this.#highestSeenRevision + 1;
   }
 
   /**
@@ -160,7 +160,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     this.#stream = { endpoint, askForProgress };
     // Send periodic progress requests only to RaftKV. etcd before 3.5.13 can report progress past events that it has
     // not sent yet.
-    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_INTERVAL_MS) : undefined;
+    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_REQUEST_INTERVAL_MS) : undefined;
     const finish = (error: KvError | null = null): void => {
       if (state.end !== undefined) return;
       state.end = error;
@@ -202,10 +202,11 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     });
     const forget = onAbort(signal, finish);
     try {
-      while (state.end === undefined || this.#queue.length > 0) {
-        if (this.#queue.length === 0) await new Promise<void>((resolve) => (state.wake = resolve));
+      while (state.end === undefined || this.#undeliveredRevisions.length > 0) {
+        if (this.#undeliveredRevisions.length === 0)
+          await new Promise<void>((resolve) => (state.wake = resolve));
         this.#queuedBytes = 0;
-        for (const whole of this.#queue.splice(0)) if (!signal.aborted) yield whole;
+        for (const whole of this.#undeliveredRevisions.splice(0)) if (!signal.aborted) yield whole;
       }
       if (state.end !== null) throw state.end;
     } finally {
@@ -237,12 +238,12 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   }
 
   #queueRevision(revision: number, events: readonly RawWatchEvent[]): void {
-    this.#highestRevision = Math.max(this.#highestRevision, revision);
+    this.#highestSeenRevision = Math.max(this.#highestSeenRevision, revision);
     if (revision < this.#nextRevision) return;
     this.#nextRevision = revision + 1;
     // Replace a queued progress notification, so that these do not pile up while the consumer is not reading.
-    if (this.#queue.at(-1)?.events.length === 0) this.#queue.pop();
-    this.#queue.push({ revision, events });
+    if (this.#undeliveredRevisions.at(-1)?.events.length === 0) this.#undeliveredRevisions.pop();
+    this.#undeliveredRevisions.push({ revision, events });
   }
 }
 

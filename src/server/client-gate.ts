@@ -17,7 +17,7 @@ const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, rights, service }) =>
 type PortKind = "peer" | "client";
 
 interface ClientRefusal {
-  readonly ports: PortKind | "all";
+  readonly portKind: PortKind | "all";
   readonly why: string;
   readonly untilLifted: Promise<void>;
 }
@@ -28,27 +28,27 @@ const rejectWithNoLeader: Method = () => {
 
 export class ClientGate {
   /** Whether the readiness check may pass while this member is a learner. */
-  isReadyAsLearner = false;
-  readonly #closeReasons = new Set<ClientRefusal>();
-  #delayUntil: Promise<boolean> | null = null;
+  mayBeReadyAsLearner = false;
+  readonly #activeRefusals = new Set<ClientRefusal>();
+  #mayServeDelayedCalls: Promise<boolean> | null = null;
 
   get isClosed(): boolean {
-    return this.#closeReasons.size > 0;
+    return this.#activeRefusals.size > 0;
   }
 
   /** Refuses client calls until the returned function is called. Health checks fail with the message `why`. */
-  close(why: string, ports: ClientRefusal["ports"] = "all"): () => void {
+  close(why: string, ports: ClientRefusal["portKind"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
-    const closure = { ports, why, untilLifted: ended };
-    this.#closeReasons.add(closure);
+    const closure = { portKind: ports, why, untilLifted: ended };
+    this.#activeRefusals.add(closure);
     return () => {
-      this.#closeReasons.delete(closure);
+      this.#activeRefusals.delete(closure);
       resolve();
     };
   }
 
-  async untilOpen(): Promise<void> {
-    for (const { untilLifted } of this.#closeReasons) await untilLifted;
+  async waitUntilOpen(): Promise<void> {
+    for (const { untilLifted } of this.#activeRefusals) await untilLifted;
   }
 
   /**
@@ -56,8 +56,8 @@ export class ClientGate {
    * to false to refuse them. Health checks are not delayed.
    */
   delayCallsUntil(ended: Promise<boolean>): void {
-    this.#delayUntil = ended.then((mayServe) => {
-      if (mayServe) this.#delayUntil = null;
+    this.#mayServeDelayedCalls = ended.then((mayServe) => {
+      if (mayServe) this.#mayServeDelayedCalls = null;
       return mayServe;
     });
   }
@@ -66,7 +66,7 @@ export class ClientGate {
    * Wraps a port's gRPC methods, so that `delayCallsUntil` can delay client calls. A delayed call is authorized again before
    * it runs.
    */
-  wrapMethods({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
+  makeMethodsDelayable({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
     const holding =
       (hold: Promise<boolean>, path: string, method: Method): Method =>
       (call) => {
@@ -81,19 +81,20 @@ export class ClientGate {
     return {
       get: (path) => {
         const method = methods.get(path);
-        if (this.#delayUntil === null || method === undefined || !CLIENT_RPC_PATHS.has(path)) return method;
-        return holding(this.#delayUntil, path, method);
+        if (this.#mayServeDelayedCalls === null || method === undefined || !CLIENT_RPC_PATHS.has(path))
+          return method;
+        return holding(this.#mayServeDelayedCalls, path, method);
       },
     };
   }
 
   /** Wraps a port's access check, so that client calls are refused while the gate is closed. */
   wrapGuard(guard: Pick<AuthGuard, "check">, kind: PortKind): Pick<AuthGuard, "check"> {
-    const applies = ({ ports }: ClientRefusal): boolean => ports === "all" || ports === kind;
+    const applies = ({ portKind }: ClientRefusal): boolean => portKind === "all" || portKind === kind;
     return {
       check: (call, path) => {
         // After this error, clients know that nothing was done, and try another member.
-        if (this.isClosed && CLIENT_RPC_PATHS.has(path) && this.#closeReasons.values().some(applies))
+        if (this.isClosed && CLIENT_RPC_PATHS.has(path) && this.#activeRefusals.values().some(applies))
           throw etcdError("no leader");
         guard.check(call, path);
       },
@@ -104,8 +105,8 @@ export class ClientGate {
   wrapHealth(source: HealthSource): HealthSource {
     return {
       ...source,
-      read: async () => this.#closeReasons.values().next().value?.why ?? source.read?.() ?? null,
-      isLearner: () => !this.isReadyAsLearner && source.isLearner?.() === true,
+      read: async () => this.#activeRefusals.values().next().value?.why ?? source.read?.() ?? null,
+      isLearner: () => !this.mayBeReadyAsLearner && source.isLearner?.() === true,
     };
   }
 }

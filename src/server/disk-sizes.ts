@@ -6,6 +6,6 @@ export async function freeDiskBytes(system: System, directory: string): Promise<
 }
 
 /** Resolves to the disk's free space plus the size of `directory`. A size that cannot be measured counts as 0. */
-export async function freeBytesWithoutDirectory(system: System, directory: string): Promise<number> {
+export async function freeBytesIfDirectoryDeleted(system: System, directory: string): Promise<number> {
   return (await system.directoryBytes(directory)) + ((await freeDiskBytes(system, directory)) ?? 0);
 }

@@ -23,18 +23,18 @@ import type { System } from "./system.ts";
  * The entry limit of one AppendEntries. A batch is large enough to make good use of an fsync on a fast disk, and small
  * enough to be read and stored within one heartbeat interval.
  */
-const MAX_BATCH_ENTRIES = 1024;
+const MAX_ENTRIES_PER_APPEND = 1024;
 /**
  * The size limit of one AppendEntries. A follower acknowledges it only once it has fully arrived. That takes 2 s at 1
  * Mbit/s, which is within a client's 7 s timeout.
  */
-const MAX_BATCH_BYTES = 256 * 1024;
+const MAX_BYTES_PER_APPEND = 256 * 1024;
 const MAX_INFLIGHT_APPENDS = 8;
 /**
  * The most committed entries to apply at once. Responding to each entry's client takes about 50 µs, so a batch blocks
  * other work for up to 13 ms.
  */
-const MAX_COMMITTED_PER_BATCH = 256;
+const MAX_ENTRIES_PER_APPLY_BATCH = 256;
 /** How much of the log stays in memory. A follower that lags by more is served from the log files. */
 const IN_MEMORY_LOG_BYTES = 4 * 1024 * 1024;
 const MAX_PENDING_RPCS = 1024;
@@ -53,7 +53,7 @@ export function engineParts(
     "large writes and snapshots take long",
     "bytesPerSecond",
   );
-  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: logLowBandwidth };
+  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, onSlowLink: logLowBandwidth };
   metrics.peers.onSlowLink = createSlowLinkLogger(system, log, "its answers come late", "roundTripMs");
   return {
     config,
@@ -136,11 +136,11 @@ function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftO
     electionTimeoutMaxTicks: electionTimeoutMaxMs / tickMs,
     electionTimeoutMs: electionTimeoutMinMs,
     heartbeatTicks: heartbeatMs / tickMs,
-    maxBatchEntries: MAX_BATCH_ENTRIES,
-    maxBatchBytes: MAX_BATCH_BYTES,
+    maxBatchEntries: MAX_ENTRIES_PER_APPEND,
+    maxBatchBytes: MAX_BYTES_PER_APPEND,
     maxInflight: MAX_INFLIGHT_APPENDS,
     pipelinesOnlyFullBatches: true,
-    maxCommittedPerBatch: MAX_COMMITTED_PER_BATCH,
+    maxCommittedPerBatch: MAX_ENTRIES_PER_APPLY_BATCH,
     windowBytes: IN_MEMORY_LOG_BYTES,
     randomInt,
   };
@@ -150,7 +150,7 @@ function logEvent(log: Logger, event: NodeEvent): void {
   const { kind, ...fields } = event;
   switch (kind) {
     case "repaired":
-      // The `Repairs` metrics have already logged this event.
+      // The `RepairTracker` metrics have already logged this event.
       return;
     case "statesDiffer":
       return log.error(

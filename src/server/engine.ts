@@ -4,7 +4,7 @@
  */
 import type { Config } from "../base/config/config.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
-import type { NodeParts } from "../engine/node/node-parts.ts";
+import type { NodeDependencies } from "../engine/node/node-parts.ts";
 import { Capacity } from "../engine/node/maintenance/capacity.ts";
 import { Compactor } from "../engine/node/maintenance/compactor.ts";
 import { Node } from "../engine/node/node.ts";
@@ -14,7 +14,7 @@ import { createRouting, type Routing } from "../routing/routing.ts";
 /** How long a write that exceeds the storage quota waits for the NOSPACE alarm to be committed. */
 const ALARM_COMMIT_TIMEOUT_MS = 2000;
 
-export interface EngineParts extends Omit<NodeParts, "history" | "onApplied"> {
+export interface EngineParts extends Omit<NodeDependencies, "history" | "onApplied"> {
   readonly config: Pick<Config, "history" | "retention" | "space">;
   /** Returns the connection to whichever member leads. */
   readonly createLeaderLink: (node: Node) => RoutingDependencies["link"];
@@ -29,7 +29,7 @@ export interface Engine {
   readonly capacity: Capacity;
   readonly routing: Routing;
   /** Calls `listener` whenever the state machine has changed, after the listeners that were added before it. */
-  readonly onApplied: (listener: () => void) => void;
+  readonly addAppliedListener: (listener: () => void) => void;
   /** Starts the timers, which stop with the node. Until then the node only replays its log and answers requests. */
   readonly start: () => void;
 }
@@ -46,9 +46,10 @@ export function createEngine({
     propose: (command): Promise<unknown> =>
       routing.writes.write(command, {
         deadlineMs: clock.nowMs() + ALARM_COMMIT_TIMEOUT_MS,
-        isAllowed: () => true,
+        hasPermission: () => true,
       }),
-    freeCompacted: (): Promise<void> => node.maintenance.storeMaintenance.pinLimit.freeCompacted(),
+    freeCompactedVersions: (): Promise<void> =>
+      node.maintenance.storeMaintenance.slowReaderEvictor.freeCompactedVersions(),
   });
   const compactor = new Compactor(machine, config, capacity);
   const listeners: (() => void)[] = [];
@@ -66,7 +67,7 @@ export function createEngine({
     machine,
     capacity,
     routing,
-    onApplied: (listener) => void listeners.push(listener),
+    addAppliedListener: (listener) => void listeners.push(listener),
     start() {
       node.start();
       compactor.start(node, clock);

@@ -1,30 +1,36 @@
 /** Opens the files of a starting member, and repairs them if necessary. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
-import type { NodeParts } from "../engine/node/node-parts.ts";
-import { logFileBytes } from "../engine/node/maintenance/disk-policy.ts";
+import type { NodeDependencies } from "../engine/node/node-parts.ts";
+import { logFileBytesForSmallDisk } from "../engine/node/maintenance/disk-policy.ts";
 import { DiskSpace } from "../engine/node/maintenance/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { DiskReserve } from "../engine/storage/fs/reserve.ts";
-import { serverFiles, LISTED_BY_OTHER_CLUSTER_FILE, END_MARK_FILE } from "../engine/storage/server-files.ts";
+import { serverPaths, LISTED_BY_OTHER_CLUSTER_FILE, END_MARK_FILE } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { RecoveredStorage } from "../engine/storage/storage.ts";
 import { ForcedStartMarker } from "./lifecycle/facts/force-mark.ts";
 import { loadStartupAuthState } from "./lifecycle/steps/saved-users.ts";
 import type { MemberProcess } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
-import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
+import {
+  directoryBoundFileSystem,
+  type DirectoryBoundFileSystem,
+} from "../engine/storage/fs/pinned-file-system.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
-import { rebuild, replaceRetiredFiles } from "./lifecycle/steps/rebuilding.ts";
+import { rebuildIfDamaged, replaceRetiredFiles } from "./lifecycle/steps/rebuilding.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { startFromCopy } from "./lifecycle/steps/copied-member.ts";
 import type { FilesCondition } from "./lifecycle/model/facts.ts";
 
-export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
-  readonly fs: PinnedFileSystem;
+export interface MemberFiles extends Pick<
+  NodeDependencies,
+  "storage" | "recovered" | "diskSpace" | "reserve"
+> {
+  readonly fs: DirectoryBoundFileSystem;
   /** A view of `fs` whose I/O is left out of the disk metrics. */
   readonly unmeteredFs: FileSystem;
   readonly identity: ServerIdentity;
@@ -42,17 +48,17 @@ export async function openFiles(
   condition: FilesCondition,
   onWaiting: () => void,
 ): Promise<MemberFiles> {
-  const { options, fsyncWatch, metrics, system } = server;
-  const { id, stateDirectory, listening } = options;
-  const files = serverFiles(stateDirectory, id);
-  const plainFs = system.fileSystem((path) =>
-    path.endsWith(END_MARK_FILE) ? null : fsyncWatch.wrapMeter(path, metrics.work.meterForFile(path)),
+  const { options, fsyncMonitor, metrics, system } = server;
+  const { id, stateDirectory, peerListenOptions } = options;
+  const files = serverPaths(stateDirectory, id);
+  const plainFs = system.createFileSystem((path) =>
+    path.endsWith(END_MARK_FILE) ? null : fsyncMonitor.wrapMeter(path, metrics.work.meterForFile(path)),
   );
-  const fs = pinnedFileSystem(plainFs, [stateDirectory, files.directory]);
+  const fs = directoryBoundFileSystem(plainFs, [stateDirectory, files.directory]);
   const reserve = new DiskReserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory));
   const damaged = {
     ...server,
-    ...listening,
+    ...peerListenOptions,
     fs: reserve.wrapFileSystem(fs),
     files,
     id,
@@ -67,40 +73,53 @@ export async function openFiles(
     server.incidents.recordIgnoredRestore("retired");
   }
   const isCopy = !isRetired && (await startFromCopy(damaged));
-  if (condition === "damaged") await rebuild(damaged);
+  if (condition === "damaged") await rebuildIfDamaged(damaged);
   await unmarkDamaged(fs, files);
   // Most damage shows only when the files are opened.
-  const opened = await open(server, fs, reserve).catch(async (error: unknown) => {
-    if (!(error instanceof RaftKvError) || isRetired || !(await rebuild(damaged))) throw error;
-    return open(server, fs, reserve);
+  const opened = await openStorageFiles(server, fs, reserve).catch(async (error: unknown) => {
+    if (!(error instanceof RaftKvError) || isRetired || !(await rebuildIfDamaged(damaged))) throw error;
+    return openStorageFiles(server, fs, reserve);
   });
   logRecovered(server.log, opened.recovered, isCopy);
   return opened;
 }
 
-async function open(server: MemberProcess, fs: PinnedFileSystem, reserve: DiskReserve): Promise<MemberFiles> {
+async function openStorageFiles(
+  server: MemberProcess,
+  fs: DirectoryBoundFileSystem,
+  reserve: DiskReserve,
+): Promise<MemberFiles> {
   const { system } = server;
   const { id, stateDirectory, intent } = server.options;
   const diskSpace = new DiskSpace(system.clock);
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
-    whenFull: (error) => diskSpace.whenFull(error),
+    whenFull: (error) => diskSpace.waitToRetryWrite(error),
     reserve,
     windowBytes: 0,
-    maxLogFileBytes: logFileBytes((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
+    maxLogFileBytes: logFileBytesForSmallDisk((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
   const mark = new ForcedStartMarker(fs, stateDirectory, id);
-  if (intent.kind === "automatic" || intent.force === null) await mark.clear();
+  if (intent.kind === "automatic" || intent.forceNewCluster === null) await mark.clear();
   server.incidents.forcedStartMarkerPath =
     [new ForcedStartMarker(fs, stateDirectory, "frontend"), mark].find(({ isSet }) => isSet)?.path ?? "";
-  const claimed = `${serverFiles(stateDirectory, id).directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`;
+  const claimed = `${serverPaths(stateDirectory, id).directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`;
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
   const saved = await loadStartupAuthState(server, reserve.wrapFileSystem(fs), recovered);
   createSecret(server);
-  const pinned = [stateDirectory, serverFiles(stateDirectory, id).directory];
-  const unmeteredFs = pinnedFileSystem(system.fileSystem(), pinned);
+  const pinned = [stateDirectory, serverPaths(stateDirectory, id).directory];
+  const unmeteredFs = directoryBoundFileSystem(system.createFileSystem(), pinned);
   unmeteredFs.throwIfDirectoryReplaced();
-  return { fs, unmeteredFs, storage, recovered, diskSpace, reserve, identity, savedAuthState: saved };
+  return {
+    fs,
+    unmeteredFs,
+    storage,
+    recovered,
+    diskSpace,
+    reserve,
+    identity,
+    savedAuthState: saved,
+  };
 }
 
 /** Creates the shared secret. A failure, as on a full disk, is only logged, because the server can serve without it. */
@@ -114,10 +133,10 @@ function createSecret({ system, log, secretPath }: MemberProcess): void {
 
 function logRecovered(
   log: Logger,
-  { identity, hardState, snapshot, log: found, repairs }: RecoveredStorage,
+  { identity, hardState, snapshot, log: found, repairMessages }: RecoveredStorage,
   isCopy: boolean,
 ): void {
-  for (const repair of repairs) log.warn("repaired", { repair }, "repaired");
+  for (const repair of repairMessages) log.warn("repaired", { repair }, "repaired");
   log.info("recovered", {
     ...hardState,
     snapshotIndex: snapshot?.info.position.index ?? 0,

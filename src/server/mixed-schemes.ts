@@ -30,7 +30,7 @@ interface LocalMemberContext {
   readonly port: number;
   readonly isTls: boolean;
   readonly authenticator: Authenticator;
-  readonly serve: (connection: ByteStream) => void;
+  readonly serveConnection: (connection: ByteStream) => void;
   /** Returns whether peers must authenticate with the cluster's shared secret. */
   readonly requiresClusterSecret: () => boolean;
 }
@@ -60,7 +60,7 @@ function acceptReverseConnection(
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
     !member.requiresClusterSecret() ||
-    member.authenticator.secret.verifyProof(proof, offer.localAddress ?? "", member.port);
+    member.authenticator.secretProofs.verifyProof(proof, offer.localAddress ?? "", member.port);
   if (isAllowed && clusterId === member.clusterId) urls.addReverseConnection(Number(id), offer);
   else offer.destroy();
 }
@@ -79,7 +79,7 @@ function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, 
     const connection = openReverseConnection(
       address,
       ip,
-      `${member.clusterId} ${member.id} ${member.authenticator.secret.proofFor(address) ?? ""}`,
+      `${member.clusterId} ${member.id} ${member.authenticator.secretProofs.proofFor(address) ?? ""}`,
     );
     const withdraw = (): void => {
       expiry.cancel();
@@ -97,7 +97,7 @@ function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, 
       // The http peer has no certificate. It is trusted anyway, because this member opened the connection to the peer's
       // listed URL.
       member.authenticator.treatAsServer(connection);
-      member.serve(connection);
+      member.serveConnection(connection);
       connection.emit("data", bytes);
     });
   };

@@ -8,7 +8,7 @@
  *
  * As in etcd, a client's call is queued until the member is ready, and is authorized only then.
  */
-import { RpcServer, type GrpcPort, type RpcServerOptions } from "../api/rpc-server.ts";
+import { RpcServer, type GrpcListener, type RpcServerOptions } from "../api/rpc-server.ts";
 import { defined } from "../base/assert.ts";
 import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
 import { DeferredCall } from "../net/grpc/server/held-call.ts";
@@ -33,7 +33,7 @@ const PEER_PORT_MAX_QUEUE_MS = 2000;
  * While the member starts, a call is queued for at most this fraction of its timeout. An error, unlike a timeout, tells
  * the client that nothing was done.
  */
-const MAX_QUEUED_TIMEOUT_FRACTION = 0.8;
+const MAX_TIMEOUT_FRACTION_IN_QUEUE = 0.8;
 
 const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, service, name }) =>
   isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
@@ -84,7 +84,7 @@ export class OpenPorts {
 
 export class ListeningPort {
   /** The queue that schedules this port's connections and calls. */
-  readonly queue: TurnQueue;
+  readonly callQueue: TurnQueue;
   readonly #system: System;
   readonly #isForClients: boolean;
   readonly #optionsByServer = new WeakMap<RpcServer, GrpcServerOptions>();
@@ -93,12 +93,12 @@ export class ListeningPort {
   readonly #servicesReady = Promise.withResolvers<void>();
   #stage: StartupStage = "ready";
   #currentServer: { readonly server: RpcServer; readonly options: GrpcServerOptions } | null = null;
-  #transport: GrpcPort | null = null;
+  #grpcListener: GrpcListener | null = null;
   #boundPort: Promise<number> | null = null;
 
   constructor(system: System, isForClients: boolean) {
     this.#system = system;
-    this.queue = system.newTurnQueue();
+    this.callQueue = system.newTurnQueue();
     this.#isForClients = isForClients;
   }
 
@@ -108,18 +108,20 @@ export class ListeningPort {
 
   /** Creates an RPC server to pass to `serve`. Its TLS settings and limits apply only if it is the first server on this port. */
   newServer(options: RpcServerOptions, gate: ClientGate | null = null): RpcServer {
-    const shared: GrpcPort = {
-      serve: (connection) => this.#transport?.serve(connection),
-      listen: (hosts, port) => defined(this.#transport, "the port has a server").listen(hosts, port),
-      drain: async (streamsMs, unaryMs) => this.#transport?.drain(streamsMs, unaryMs),
-      close: async (graceMs) => this.#transport?.close(graceMs),
+    const shared: GrpcListener = {
+      serve: (connection) => this.#grpcListener?.serve(connection),
+      listen: (hosts, port) => defined(this.#grpcListener, "the port has a server").listen(hosts, port),
+      drain: async (streamsMs, unaryMs) => this.#grpcListener?.drain(streamsMs, unaryMs),
+      close: async (graceMs) => this.#grpcListener?.close(graceMs),
     };
     const given: GrpcServerOptions[] = [];
-    const transport = (grpcOptions: GrpcServerOptions): GrpcPort => {
-      given.push(gate === null ? grpcOptions : { ...grpcOptions, methods: gate.wrapMethods(grpcOptions) });
+    const transport = (grpcOptions: GrpcServerOptions): GrpcListener => {
+      given.push(
+        gate === null ? grpcOptions : { ...grpcOptions, methods: gate.makeMethodsDelayable(grpcOptions) },
+      );
       return shared;
     };
-    const server = new RpcServer({ ...options, queue: this.queue, transport });
+    const server = new RpcServer({ ...options, queue: this.callQueue, transport });
     this.#optionsByServer.set(server, defined(given[0], "a server creates its transport"));
     return server;
   }
@@ -137,8 +139,8 @@ export class ListeningPort {
     this.#currentServer = { server, options };
     if (stage === "waiting" || this.isQueueingCalls) this.#stage = stage;
     if (stage === "starting") this.#servicesReady.resolve();
-    this.#transport ??= this.#system.newGrpcServer(
-      this.isQueueingCalls ? this.#forwardingOptions(options) : options,
+    this.#grpcListener ??= this.#system.newGrpcServer(
+      this.isQueueingCalls ? this.#delegatingServerOptions(options) : options,
     );
     this.#boundPort ??= server.listen(hosts, port);
     return this.#boundPort;
@@ -159,7 +161,7 @@ export class ListeningPort {
   }
 
   /** Returns options that pass each request to the current server. */
-  #forwardingOptions(first: GrpcServerOptions): GrpcServerOptions {
+  #delegatingServerOptions(first: GrpcServerOptions): GrpcServerOptions {
     return {
       ...first,
       // Delay the handshake until the services exist, so that gRPC clients keep waiting or use another member, as with
@@ -167,7 +169,8 @@ export class ListeningPort {
       ...(this.#isForClients && { speaksLastUntil: this.#servicesReady.promise }),
       http: (request) => this.#options.http(request),
       methods: {
-        get: (path) => (this.isQueueingCalls ? this.#queueingMethod(path) : this.#options.methods.get(path)),
+        get: (path) =>
+          this.isQueueingCalls ? this.#methodWithQueueing(path) : this.#options.methods.get(path),
       },
       observe: (path, call) =>
         this.#shouldQueue(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
@@ -177,7 +180,7 @@ export class ListeningPort {
     };
   }
 
-  #queueingMethod(path: string): Method | undefined {
+  #methodWithQueueing(path: string): Method | undefined {
     const method = this.#options.methods.get(path);
     return (
       method && ((call) => (this.#shouldQueue(call, path) ? this.#queueUntilReady(call, path) : method(call)))
@@ -209,7 +212,7 @@ export class ListeningPort {
     const limitMs = this.#isForClients ? CLIENT_PORT_MAX_QUEUE_MS : PEER_PORT_MAX_QUEUE_MS;
     const holdMs = Math.min(
       limitMs,
-      Math.floor((call.remainingMs ?? Infinity) * MAX_QUEUED_TIMEOUT_FRACTION),
+      Math.floor((call.remainingMs ?? Infinity) * MAX_TIMEOUT_FRACTION_IN_QUEUE),
     );
     const timer = CLIENT_RPC_PATHS.has(path) ? this.#system.clock.setTimer(holdMs, release) : null;
     this.#queuedCalls.add(release);

@@ -36,7 +36,7 @@ import { type Intent, EXISTING_FILES_ONLY_INTENT } from "./lifecycle/model/inten
 
 export interface PendingEtcdConversion extends ConvertedMembers {
   /** etcd's open data directory, which `convert` closes. */
-  readonly etcd: EtcdDirectory;
+  readonly etcdDirectory: EtcdDirectory;
 }
 
 /** The options that have no default. */
@@ -46,36 +46,36 @@ interface RequiredOptions {
   readonly id: MemberId;
   readonly stateDirectory: string;
   /** The peer port, which also serves clients. */
-  readonly listening: PeerListenOptions;
+  readonly peerListenOptions: PeerListenOptions;
   /** Opens the connections to other servers. */
   readonly dialer: Dialer;
-  readonly version: string;
+  readonly releaseVersion: string;
   /** The dashboard and the playground. */
-  readonly pages: WebPageHandler;
+  readonly webPageHandler: WebPageHandler;
   /** Aborts a start that is still waiting for other servers. */
   readonly stop: AbortSignal;
 }
 
-interface DefaultedOptions extends PortPolicy {
+interface OptionsWithDefaults extends PortPolicy {
   /** Whether the flags allow the member to bootstrap, join, rejoin or force a cluster. */
   readonly intent: Intent;
   /** etcd's files in the data directory, which are converted before the member starts. null if there are none. */
   readonly conversion: PendingEtcdConversion | null;
   /** Whether --restore was given, even if the member ends up not restoring anything. */
-  readonly asksForRestore: boolean;
+  readonly hasRestoreFlag: boolean;
   /** Whether the server was started with etcd's flags. This only affects which flags its messages suggest. */
   readonly hasEtcdFlags: boolean;
   readonly system: System;
   /** The ports for clients and metrics, in addition to the peer port. */
   readonly clientPorts: readonly ClientPort[];
   /** The allowed Origin and Host headers of HTTP requests. */
-  readonly sites: SiteAllowlist;
+  readonly siteAllowlist: SiteAllowlist;
   /** This server's name and client URLs in the member list. They default to "server-ID" and the address of the peer port. */
-  readonly description: Partial<PublishedAttributes>;
+  readonly publishedAttributes: Partial<PublishedAttributes>;
   /** The addresses ("host:port") of the other members, as given in the flags. */
-  readonly contacts: readonly string[];
+  readonly contactAddresses: readonly string[];
   /** Address overrides for peers that this server cannot reach at their listed address, such as those behind a tunnel. */
-  readonly via: readonly PeerAddress[];
+  readonly peerAddressOverrides: readonly PeerAddress[];
   /** The file with the cluster's shared secret. If null, the server uses the copy in its state directory (shared-secret.ts). */
   readonly secretPath: string | null;
   /** This member's peer certificate. Its key usage decides which other certificates are accepted as a peer's. */
@@ -83,7 +83,7 @@ interface DefaultedOptions extends PortPolicy {
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
   /** Whether the data directory gets a placeholder for etcd's `member` directory (placeholder-db.ts). */
-  readonly hasPlaceholderDb: boolean;
+  readonly writesPlaceholderDb: boolean;
   readonly requestLimits: RequestLimits;
   /** The limit on learners that are added through etcd's API. The leader's value applies. */
   readonly maxLearners: number;
@@ -100,10 +100,10 @@ interface DefaultedOptions extends PortPolicy {
   /** Whether etcd's API is also served as JSON. */
   readonly servesJson: boolean;
   /** How often idle watches get a progress notification; undefined: the default of the watch service. */
-  readonly progressMs: number | undefined;
+  readonly watchProgressIntervalMs: number | undefined;
 }
 
-export interface ServerOptions extends RequiredOptions, DefaultedOptions {}
+export interface ServerOptions extends RequiredOptions, OptionsWithDefaults {}
 
 /** The server options without the member id, for use before the id is read from disk or obtained from the cluster. */
 export type MemberOptions = Omit<ServerOptions, "id">;
@@ -126,31 +126,31 @@ export interface MemberProcess {
   readonly journal: Journal;
   readonly audit: Audit;
   readonly incidents: Incidents;
-  readonly fsyncWatch: FsyncMonitor;
-  readonly certificates: CertificateExpiryMonitor;
+  readonly fsyncMonitor: FsyncMonitor;
+  readonly certificateMonitor: CertificateExpiryMonitor;
   readonly addresses: Addresses;
   readonly authenticator: Authenticator;
   /** The absolute path of the shared secret's file. */
   readonly secretPath: string;
 }
 
-export const DEFAULT_OPTIONS: DefaultedOptions = {
+export const DEFAULT_OPTIONS: OptionsWithDefaults = {
   system: OS_SYSTEM,
   intent: EXISTING_FILES_ONLY_INTENT,
   conversion: null,
-  asksForRestore: false,
+  hasRestoreFlag: false,
   hasEtcdFlags: false,
   clientPorts: [],
-  sites: EMPTY_SITE_ALLOWLIST,
-  description: {},
-  contacts: [],
-  via: [],
+  siteAllowlist: EMPTY_SITE_ALLOWLIST,
+  publishedAttributes: {},
+  contactAddresses: [],
+  peerAddressOverrides: [],
   secretPath: null,
   ownCertificate: null,
-  isOpen: false,
-  trustsClients: false,
+  allowsRemotePlaintext: false,
+  allowsAnonymousAdmin: false,
   stopsWhenRemoved: false,
-  hasPlaceholderDb: false,
+  writesPlaceholderDb: false,
   requestLimits: DEFAULT_REQUEST_LIMITS,
   maxLearners: Infinity,
   tokens: {},
@@ -159,7 +159,7 @@ export const DEFAULT_OPTIONS: DefaultedOptions = {
   requiresAuth: false,
   awaitsStandby: false,
   servesJson: true,
-  progressMs: undefined,
+  watchProgressIntervalMs: undefined,
 };
 
 /** Where the peer port listens. A host that is not an address of this machine is skipped, but the first host is required. */
@@ -182,5 +182,5 @@ export interface ClientPort extends Pick<PeerListenOptions, "hosts" | "port"> {
    * Whether a client with a member's certificate has all rights at this port. Otherwise that certificate identifies an
    * ordinary user.
    */
-  readonly trustsServerCertificates: boolean;
+  readonly grantsPeerRightsToMemberCerts: boolean;
 }

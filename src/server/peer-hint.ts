@@ -1,9 +1,9 @@
 /** Saves the other members' addresses in a separate file, which can be read without the log or the checkpoint. */
 import { dirname } from "node:path";
-import { nullIfExpected } from "../base/errors.ts";
+import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll, type Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { PEER_HINT_FILE, serverFiles } from "../engine/storage/server-files.ts";
+import { PEER_HINT_FILE, serverPaths } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
@@ -45,7 +45,7 @@ export class PeerAddressFile {
     for (; !stop.aborted; await waitForNextPoll(clock, ADDRESS_POLL_MS)) {
       const hint = hintNow();
       if (JSON.stringify(hint) !== JSON.stringify(saved))
-        saved = await this.#write(hint).then(() => hint, nullIfExpected);
+        saved = await this.#write(hint).then(() => hint, nullIfRaftKvError);
     }
   }
 
@@ -68,13 +68,13 @@ async function readSavedAddresses(
   fs: FileSystem,
   path: string,
 ): Promise<Partial<SavedPeerAddresses & { clusterId: string }>> {
-  return JSON.parse(firstRecordOf(await fs.readFile(path).catch(nullIfExpected)) ?? "{}");
+  return JSON.parse(firstRecordOf(await fs.readFile(path).catch(nullIfRaftKvError)) ?? "{}");
 }
 
 /** Gives the saved IP addresses to the resolver. */
 export async function loadSavedAddresses({ options, system }: MemberProcess): Promise<void> {
-  const { directory } = serverFiles(options.stateDirectory, options.id);
-  const { ips = {} } = await readSavedAddresses(system.fileSystem(), `${directory}/${PEER_HINT_FILE}`);
+  const { directory } = serverPaths(options.stateDirectory, options.id);
+  const { ips = {} } = await readSavedAddresses(system.createFileSystem(), `${directory}/${PEER_HINT_FILE}`);
   for (const [host, ip] of Object.entries(ips)) options.dialer.network.resolver.seedCache(host, ip);
 }
 
@@ -100,6 +100,6 @@ export function maintainPeerAddressFile(
       ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.dialAddress(member)))),
     };
   };
-  const hint = new PeerAddressFile(fs, serverFiles(stateDirectory, id).directory, identity.clusterId);
+  const hint = new PeerAddressFile(fs, serverPaths(stateDirectory, id).directory, identity.clusterId);
   return hint.keepUpToDate(hintNow, system.clock, stop);
 }

@@ -1,5 +1,5 @@
 /** Logs failed connections to peers, and announces this member's IP address to them in case their DNS is stale or down. */
-import { nullIfExpected } from "../base/errors.ts";
+import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -10,7 +10,7 @@ import { callMemberOnce, probe } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { MemberProcess } from "./options.ts";
 
-const POLL_MS = 500;
+const PEER_POLL_INTERVAL_MS = 500;
 /** Poll faster without a leader, because the cluster may be waiting for this member to announce its address. */
 const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_TIMEOUT_MS = 2000;
@@ -22,10 +22,10 @@ const DUPLICATE_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
 const DNS_RETRY_INTERVAL_MS = 15_000;
 /** How long DNS must work before its recovery is logged, so that a slow name server does not flood the log. */
-const DNS_STABLE_MS = 30_000;
+const DNS_RECOVERY_LOG_DELAY_MS = 30_000;
 
 /** How long a failure must last to be logged. A closed or silent port is usual during a restart. */
-const LOG_DELAY_MS: Readonly<Record<PeerDialFailure["cause"], number>> = {
+const LOG_DELAY_MS_BY_CAUSE: Readonly<Record<PeerDialFailure["cause"], number>> = {
   noAddress: 1000,
   wrongMember: 1000,
   tls: 1000,
@@ -55,47 +55,50 @@ export function peerFailures(
   node: Pick<Node, "status">,
 ): ServerStatus["peerFailures"] {
   return otherMembersOf(node).flatMap((member) => {
-    const failure = authenticator.dialer.network.peers.at(addresses.dialAddress(member))?.failure;
+    const failure = authenticator.dialer.network.peers.getByAddress(
+      addresses.dialAddress(member),
+    )?.lastDialFailure;
     return failure ? [{ id: member.id, cause: failure.cause, detail: failure.detail }] : [];
   });
 }
 
 export class PeerWatch {
-  readonly #server: PeerWatchDependencies;
+  readonly #dependencies: PeerWatchDependencies;
   readonly #node: Pick<Node, "status">;
   readonly #clusterId: string;
   readonly #peerObservations = new Map<MemberId, PeerObservation>();
 
   constructor(server: PeerWatchDependencies, node: Pick<Node, "status">, clusterId: string) {
-    this.#server = server;
+    this.#dependencies = server;
     this.#node = node;
     this.#clusterId = clusterId;
   }
 
   /** Resolves when `stop` is aborted. Calls `onLeaderless` repeatedly while the member has no leader. */
   async run(stop: AbortSignal, onLeaderless: () => void = () => {}): Promise<void> {
-    const { clock } = this.#server.authenticator.dialer.network;
+    const { clock } = this.#dependencies.authenticator.dialer.network;
     while (!stop.aborted) {
       for (const member of otherMembersOf(this.#node)) this.#pollPeer(member);
       const isLeaderless = this.#node.status().leaderId === null;
       if (isLeaderless) onLeaderless();
-      await waitForNextPoll(clock, isLeaderless ? LEADERLESS_POLL_MS : POLL_MS);
+      await waitForNextPoll(clock, isLeaderless ? LEADERLESS_POLL_MS : PEER_POLL_INTERVAL_MS);
     }
   }
 
   #pollPeer(member: Member): void {
-    const { authenticator, addresses } = this.#server;
+    const { authenticator, addresses } = this.#dependencies;
     const address = addresses.dialAddress(member);
-    const { failure = null, lastVerifiedDial = null } = authenticator.dialer.network.peers.at(address) ?? {};
+    const { lastDialFailure = null, lastVerifiedDial = null } =
+      authenticator.dialer.network.peers.getByAddress(address) ?? {};
     const seen = this.#peerObservations.getOrInsertComputed(member.id, () => ({
       failingSinceMs: null,
       loggedCauses: new Set(),
       dnsFailure: null,
       lastAnnouncedConnection: null,
     }));
-    this.#reportFailure(member.id, address, failure, seen);
+    this.#reportFailure(member.id, address, lastDialFailure, seen);
     this.#reportDnsFailures(member.id, splitAddress(address).host, seen);
-    if (failure !== null || lastVerifiedDial === seen.lastAnnouncedConnection) return;
+    if (lastDialFailure !== null || lastVerifiedDial === seen.lastAnnouncedConnection) return;
     seen.lastAnnouncedConnection = lastVerifiedDial;
     void this.#announceOwnIp(address);
   }
@@ -106,7 +109,7 @@ export class PeerWatch {
     failure: PeerDialFailure | null,
     seen: PeerObservation,
   ): void {
-    const { authenticator, log } = this.#server;
+    const { authenticator, log } = this.#dependencies;
     if (failure === null) {
       if (seen.loggedCauses.size > 0) log.info("connected to a member again", { to, address });
       seen.loggedCauses.clear();
@@ -116,13 +119,13 @@ export class PeerWatch {
     const { cause, detail } = failure;
     const nowMs = authenticator.dialer.network.clock.nowMs();
     seen.failingSinceMs ??= nowMs;
-    if (seen.loggedCauses.has(cause) || nowMs - seen.failingSinceMs < LOG_DELAY_MS[cause]) return;
+    if (seen.loggedCauses.has(cause) || nowMs - seen.failingSinceMs < LOG_DELAY_MS_BY_CAUSE[cause]) return;
     seen.loggedCauses.add(cause);
     log.warn("cannot connect to a member", { to, address, cause, detail });
   }
 
   #reportDnsFailures(to: MemberId, host: string, seen: PeerObservation): void {
-    const { authenticator, log } = this.#server;
+    const { authenticator, log } = this.#dependencies;
     const { resolver, clock } = authenticator.dialer.network;
     const detail = resolver.lookupErrorFor(host);
     const [ip] = resolver.cachedAddresses(host);
@@ -133,7 +136,7 @@ export class PeerWatch {
       log.warn("DNS fails for a member's name, so its last address is used", { to, ip, detail });
     }
     if (detail !== null) seen.dnsFailure.failedAtMs = nowMs;
-    if (nowMs - seen.dnsFailure.failedAtMs >= DNS_STABLE_MS) {
+    if (nowMs - seen.dnsFailure.failedAtMs >= DNS_RECOVERY_LOG_DELAY_MS) {
       seen.dnsFailure = null;
       log.info("DNS knows a member's name again", { to, host });
     } else if (nowMs - seen.dnsFailure.retriedAtMs >= DNS_RETRY_INTERVAL_MS) {
@@ -147,17 +150,17 @@ export class PeerWatch {
    * could otherwise not call this member until its DNS is updated. Earlier releases do not implement the call.
    */
   async #announceOwnIp(address: string): Promise<void> {
-    const { authenticator, addresses, processId } = this.#server;
+    const { authenticator, addresses, processId } = this.#dependencies;
     const { dialer, privilegedDialer } = authenticator;
     const { id, configuration } = this.#node.status();
     const self = memberOf(configuration, id);
-    const own = self && addresses.advertised(self);
+    const own = self && addresses.advertisedAddress(self);
     if (own === null || dialer.network.resolver.isAddress(splitAddress(own).host)) return;
     const clusterId = this.#clusterId;
     const listed = await probe(dialer, own, id, clusterId, DUPLICATE_PROBE_TIMEOUT_MS);
     if (listed.kind === "answered" && listed.status.processId !== processId) return;
     await callMemberOnce(privilegedDialer, address, "Announce", { clusterId, id }, ANNOUNCE_TIMEOUT_MS).catch(
-      nullIfExpected,
+      nullIfRaftKvError,
     );
   }
 }

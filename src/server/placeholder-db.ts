@@ -3,7 +3,7 @@
  * (etcd-files/member-directory.ts).
  */
 import { createLogger, type Logger } from "../base/observability/logger.ts";
-import { FIRST_VERSION } from "../engine/kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { reconcileWithPlaceholderDb, writePlaceholderDb } from "../etcd-files/member-directory.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
@@ -13,25 +13,31 @@ import { OS_SYSTEM } from "./system.ts";
  * Sets the server's files aside if etcd's `member` directory was removed. Restores the files if that directory was put
  * back. Rejects with the errors of `reconcileWithPlaceholderDb`.
  */
-export async function reconcileWithMemberDirectory(
+export async function reconcileWithEtcdMemberDir(
   fs: FileSystem,
   directory: string,
   needsData: boolean,
 ): Promise<void> {
-  const { setAside, broughtBack } = await reconcileWithPlaceholderDb(fs, directory, newId(), needsData);
+  const { setAsideDirectory, restoredFromDirectory } = await reconcileWithPlaceholderDb(
+    fs,
+    directory,
+    newShortRandomId(),
+    needsData,
+  );
   const log = createLogger("server");
-  if (setAside !== null) {
+  if (setAsideDirectory !== null) {
     const how =
       'To get the data again, put the old "member" back, or see "Runbooks" in the manual. To free its disk space, delete the directory in setAside';
     log.warn(`"member" was deleted or replaced, so the data of this member is set aside. ${how}`, {
-      setAside,
+      setAside: setAsideDirectory,
     });
   }
-  if (broughtBack !== null) log.warn('"member" was put back, and so is its data', { from: broughtBack });
+  if (restoredFromDirectory !== null)
+    log.warn('"member" was put back, and so is its data', { from: restoredFromDirectory });
 }
 
 /**
- * Writes a placeholder for etcd's `member` directory once the cluster version exceeds `FIRST_VERSION`. Until then a
+ * Writes a placeholder for etcd's `member` directory once the cluster version exceeds `FIRST_CLUSTER_VERSION`. Until then a
  * downgrade to release 0.1 must remain possible, and release 0.1 refuses a data directory with the placeholder.
  */
 export class PlaceholderDb {
@@ -49,15 +55,15 @@ export class PlaceholderDb {
   }
 
   /** Writes the placeholder once, when the cluster version allows it. Returns null until then. The promise never rejects. */
-  update(): Promise<void> | null {
-    if (this.#writePromise === null && this.#machine.clusterInfo.version > FIRST_VERSION)
+  writeOnceIfAllowed(): Promise<void> | null {
+    if (this.#writePromise === null && this.#machine.clusterInfo.version > FIRST_CLUSTER_VERSION)
       this.#writePromise = this.#write();
     return this.#writePromise;
   }
 
   async #write(): Promise<void> {
     try {
-      await writePlaceholderDb(this.#fs, this.#directory, newId());
+      await writePlaceholderDb(this.#fs, this.#directory, newShortRandomId());
     } catch (error) {
       const risk = "deleting it does not wipe this member, and etcd would start here with an empty store";
       this.#log.error(`"member" was not written. Until the next start, ${risk}`, { error });
@@ -65,6 +71,6 @@ export class PlaceholderDb {
   }
 }
 
-function newId(): string {
+function newShortRandomId(): string {
   return OS_SYSTEM.randomId().slice(-12);
 }

@@ -38,8 +38,8 @@ export class Ports {
   readonly #portNumbers = new Map<RpcServer, number>();
 
   constructor(process: MemberProcess, files: MemberFiles, engine: Engine, services: Services) {
-    const { listening, clientPorts } = process.options;
-    const { guard, queue, keyValueStore, frontEnd, etcd } = services;
+    const { peerListenOptions, clientPorts } = process.options;
+    const { guard, callQueue, keyValueHandlers, frontEnd, etcd } = services;
     const onRefused = throttledConnectionLogger(process.log, "connection refused");
     this.#openPorts = process.openPorts;
     const add = (at: ServedPortOptions, kind: "peer" | "client", position: number): RpcServer => {
@@ -54,9 +54,9 @@ export class Ports {
             ? () => new Response(GRPC_ONLY_MESSAGE, { status: 404 })
             : httpService({
                 ...httpOptions(process, files, engine, services, at),
-                serve: (connection) => server.serve(connection),
+                serveGrpc: (connection) => server.serve(connection),
               }),
-        gate: services.rates.gate,
+        gate: services.rateLimits.gate,
         access: etcd.access,
         isForClients,
         onRefused,
@@ -66,21 +66,27 @@ export class Ports {
       const server: RpcServer = open.newServer(options, process.gate);
       this.#servedPorts.push({ server, portOptions: at, listener: open, isForClients });
       if (at.serves === "metrics") return server;
-      server.add("KeyValueStore", keyValueStore);
-      server.add("FrontEnd", frontEnd.handlers);
-      server.add("Journal", frontEnd.journal);
-      server.add("Load", frontEnd.load);
-      server.add("Backup", frontEnd.backup);
+      server.addService("KeyValueStore", keyValueHandlers);
+      server.addService("FrontEnd", frontEnd.handlers);
+      server.addService("Journal", frontEnd.journalHandlers);
+      server.addService("Load", frontEnd.loadHandlers);
+      server.addService("Backup", frontEnd.backupHandlers);
       server.addMethods(etcd.methods);
-      server.addMethods([serveUnary({ queue }, RPC.KeyValueStore.ReportRates, services.rates.onReport)]);
+      server.addMethods([
+        serveUnary(
+          { queue: callQueue },
+          RPC.KeyValueStore.ReportRates,
+          services.rateLimits.handleRatesReport,
+        ),
+      ]);
       return server;
     };
-    this.peerServer = add({ ...listening, serves: "all", guard }, "peer", 0);
+    this.peerServer = add({ ...peerListenOptions, serves: "all", guard }, "peer", 0);
     assert(
       this.peerServer.pathsWithoutHandler().length === 0,
       `no handler serves ${this.peerServer.pathsWithoutHandler().join(", ")}`,
     );
-    for (const [position, at] of (listening.further ?? []).entries())
+    for (const [position, at] of (peerListenOptions.further ?? []).entries())
       add({ ...at, serves: "all", guard }, "peer", 1 + position);
     for (const [position, at] of clientPorts.entries())
       add({ ...at, guard: clientPortGuard(guard, at) }, "client", position);
@@ -129,26 +135,26 @@ export class Ports {
 }
 
 function httpOptions(
-  { options, metrics, certificates, system, gate, fsyncWatch, incidents }: MemberProcess,
+  { options, metrics, certificateMonitor, system, gate, fsyncMonitor, incidents }: MemberProcess,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
   { hosts, tls, serves }: ServedPortOptions,
-): Omit<Parameters<typeof httpService>[0], "serve"> {
+): Omit<Parameters<typeof httpService>[0], "serveGrpc"> {
   return {
-    version: options.version,
-    hosts,
+    version: options.releaseVersion,
+    listenHosts: hosts,
     isEncrypted: tls?.allowsPlain === false,
     // As in etcd, the host whitelist does not apply to a metrics port.
-    sites: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.sites,
+    sites: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.siteAllowlist,
     ...gate.wrapHealth(memberHealthSource(node, () => serverHealth(node, machine, capacity), system.clock)),
     metrics: () => [
       ...metrics.read(node, machine, capacity, etcd, identity),
-      ...certificates.metrics(),
-      ...fsyncWatch.metrics(),
+      ...certificateMonitor.metrics(),
+      ...fsyncMonitor.metrics(),
       ...incidents.metrics(),
     ],
     servesJson: options.servesJson,
-    pages: serves === "metrics" ? undefined : options.pages,
+    pages: serves === "metrics" ? undefined : options.webPageHandler,
   };
 }

@@ -1,5 +1,5 @@
 /** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
-import { nullIfExpected } from "../base/errors.ts";
+import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
@@ -9,9 +9,9 @@ import { callMemberOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
 import type { Addresses } from "../net/member-addresses.ts";
 
-const RETRY_MS = 50;
+const PUBLISH_RETRY_DELAY_MS = 50;
 const REMOVAL_POLL_MS = 500;
-const TIMEOUT_MS = 1000;
+const PEER_RPC_TIMEOUT_MS = 1000;
 
 interface PublishingDependencies {
   readonly clock: Clock;
@@ -32,7 +32,8 @@ export async function publishMemberAttributes(
   stop: AbortSignal,
   onReady: () => void,
 ): Promise<void> {
-  while (!stop.aborted && !(await publishOnce(membership))) await pause(membership.clock, RETRY_MS);
+  while (!stop.aborted && !(await publishAttributesIfNeeded(membership)))
+    await pause(membership.clock, PUBLISH_RETRY_DELAY_MS);
   if (stop.aborted) return;
   onReady();
   // Programs that start etcd wait for these texts.
@@ -54,7 +55,7 @@ export async function logFirstPeerConnections(
     const { id, leaderId, configuration } = node.status();
     if (leaderId === null) continue;
     const others = configuration.filter((member) => member.id !== id);
-    const statuses = await probeAll(membership, others, clusterId, TIMEOUT_MS);
+    const statuses = await probeAll(membership, others, clusterId, PEER_RPC_TIMEOUT_MS);
     const peers = statuses.flatMap((status) => (status && memberOf(status.members, id) ? [status.id] : []));
     for (const peer of peers) {
       log.info("established TCP streaming connection with remote peer", {
@@ -70,18 +71,19 @@ export async function waitUntilCaughtUp(
   { node, clock }: PublishingDependencies,
   stop: AbortSignal,
 ): Promise<void> {
-  while (!stop.aborted && (await node.read()).kind !== "ready") await pause(clock, RETRY_MS);
+  while (!stop.aborted && (await node.awaitLinearizableRead()).kind !== "ready")
+    await pause(clock, PUBLISH_RETRY_DELAY_MS);
 }
 
 /** Publishes this member's name and URLs if necessary. Resolves to true if the cluster already had them. */
-async function publishOnce({
+async function publishAttributesIfNeeded({
   node,
   members,
   addresses,
   clusterId,
   authenticator,
 }: PublishingDependencies): Promise<boolean> {
-  if (node.status().leaderId === null || (await node.read()).kind !== "ready") return false;
+  if (node.status().leaderId === null || (await node.awaitLinearizableRead()).kind !== "ready") return false;
   const { id, leaderId, configuration } = node.status();
   const self = memberOf(configuration, id);
   const leader = leaderId === null ? null : memberOf(configuration, leaderId);
@@ -99,8 +101,8 @@ async function publishOnce({
     addresses.dialAddress(leader),
     "Publish",
     request,
-    TIMEOUT_MS,
-  ).catch(nullIfExpected);
+    PEER_RPC_TIMEOUT_MS,
+  ).catch(nullIfRaftKvError);
   return false;
 }
 
@@ -130,7 +132,12 @@ async function isRemoved({
 }: PublishingDependencies): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();
   if (leaderId !== null) return false;
-  const statuses = await probeAll({ authenticator, addresses }, configuration, clusterId, TIMEOUT_MS);
+  const statuses = await probeAll(
+    { authenticator, addresses },
+    configuration,
+    clusterId,
+    PEER_RPC_TIMEOUT_MS,
+  );
   return statuses.some((status) => {
     if (status === null) return false;
     const { role, term, members, configurationIndex, commitIndex } = status;

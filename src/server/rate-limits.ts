@@ -11,13 +11,13 @@ import type { RatesReport } from "../net/wire/wire.ts";
 
 export interface RateLimits {
   readonly gate: RateGate;
-  readonly onReport: Handler<RatesReport>;
+  readonly handleRatesReport: Handler<RatesReport>;
   readonly stop: () => void;
 }
 
 export function startRateLimiting(
   { options: { id, requestLimits }, addresses, authenticator, system }: MemberProcess,
-  { node, machine, onApplied }: Engine,
+  { node, machine, addAppliedListener }: Engine,
   clusterId: string,
   rights: Authorizer,
   tally: LimitTally,
@@ -30,24 +30,24 @@ export function startRateLimiting(
       );
   const reports = new RateUsageExchange({
     clusterId,
-    id,
+    memberId: id,
     dialer: authenticator.privilegedDialer,
     otherMembers: others,
   });
   const rates = new MemberRateLimiter({
-    id,
+    memberId: id,
     clock: system.clock,
     tally,
     broadcastUsage: (uses) => reports.broadcast(uses),
   });
-  const gate = new RateGate({ rates, machine, requestLimits, rights, clock: system.clock });
+  const gate = new RateGate({ rateLimiter: rates, machine, requestLimits, rights, clock: system.clock });
   const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
   tally.currentRateUsage = (limit, rate) => rates.usagePerSecond(limit, rate);
   follow();
-  onApplied(follow);
+  addAppliedListener(follow);
   return {
     gate,
-    onReport: reports.handler(rates),
+    handleRatesReport: reports.createReportHandler(rates),
     stop() {
       gate.stop();
       reports.close();

@@ -10,15 +10,15 @@ import { resolve } from "node:path";
 import { clusterSecretPath } from "../auth/cluster-secret.ts";
 import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
-import { Repairs } from "../engine/node/repair/repairs.ts";
-import { isCorruptionError, isDiskFull, RaftKvError, nullIfExpected } from "../base/errors.ts";
+import { RepairTracker } from "../engine/node/repair/repairs.ts";
+import { isCorruptionError, isDiskFull, RaftKvError, nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import {
   CorruptStateError,
   markCorrupt,
-  OtherHistoryError,
+  DivergedHistoryError,
 } from "../engine/storage/recovery/corrupt-mark.ts";
 import { VanishedFileError } from "../engine/storage/fs/file-system.ts";
 import {
@@ -28,7 +28,7 @@ import {
   markRetired,
   RetiredFilesError,
 } from "../engine/storage/rebuild/damage.ts";
-import { serverFiles } from "../engine/storage/server-files.ts";
+import { serverPaths } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { FsyncMonitor } from "../api/metrics/sync-watch.ts";
 import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
@@ -86,10 +86,10 @@ export interface ServingMember {
 }
 
 /** How long a stopping leader waits for the new leader's first log entry. */
-const NEW_LEADER_TIMEOUT_MS = 300;
+const NEW_LEADER_ENTRY_TIMEOUT_MS = 300;
 /** The longest that a starting member queues client calls while it looks for a leader. */
 const FIRST_LEADER_TIMEOUT_MS = 5000;
-const DIRECTORY_CHECK_MS = 1000;
+const DIRECTORY_CHECK_INTERVAL_MS = 1000;
 
 export interface ServingParts {
   readonly files: MemberFiles;
@@ -100,14 +100,14 @@ export interface ServingParts {
 /** Decides whether the member may go on serving (lifecycle/serving-loop.ts). */
 export interface MemberSupervision {
   /** Called before the Raft node starts. Rejects with NeedsRebuildError if the process must restart instead. */
-  prepare(): Promise<void>;
+  recheckBeforeNodeStart(): Promise<void>;
   /**
    * Resolves to the reason when the process must restart, or to null when `stop` is aborted. Rejects if the process
    * must exit.
    */
-  run(stop: AbortSignal): Promise<string | null>;
+  runUntilRestartNeeded(stop: AbortSignal): Promise<string | null>;
   /** Resolves when the member may stop after SIGTERM. `drain` drains the client ports, so that clients move to other members. */
-  beforeStop(drain: () => Promise<void>): Promise<void>;
+  waitUntilSafeToStop(drain: () => Promise<void>): Promise<void>;
 }
 
 /** Starts serving from opened files. Rejects with RaftKvError if the log cannot be replayed, or a port cannot be opened. */
@@ -117,10 +117,10 @@ export async function startServer(
   supervise: (parts: ServingParts) => MemberSupervision,
 ): Promise<ServingMember> {
   const { options, openPorts, ended } = server;
-  const { id, stateDirectory, version, listening, system } = options;
+  const { id, stateDirectory, releaseVersion, peerListenOptions, system } = options;
   const { clock } = system;
   const { log, authenticator } = server;
-  const unwatchCertificates = server.certificates.start();
+  const unwatchCertificates = server.certificateMonitor.start();
   let isStartingOver = false;
   const onFailure = (error: unknown): void => {
     if (!isStartingOver || !isDiskFull(error))
@@ -135,20 +135,20 @@ export async function startServer(
   const ports: Ports = new Ports(server, files, engine, services);
 
   const { node, machine, capacity } = engine;
-  const placeholderDb = options.hasPlaceholderDb
+  const placeholderDb = options.writesPlaceholderDb
     ? new PlaceholderDb(files.fs, stateDirectory, machine, log)
     : null;
-  if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
+  if (placeholderDb !== null) engine.addAppliedListener(() => void placeholderDb.writeOnceIfAllowed());
   warnOnAddressMismatch(server, node);
   const usersWatch = new PeerAuthPoller(server, engine, services, files.identity.clusterId);
   server.gate.delayCallsUntil(usersWatch.firstPollDone);
   const supervision = supervise({ files, node, members: services.members });
   const keeper = new SetAsideFileCleaner(server, files, engine);
   try {
-    await supervision.prepare();
-    await keeper.scanDirectories().catch(nullIfExpected);
-    await Promise.race([ended.promise, node.replay()]);
-    await placeholderDb?.update();
+    await supervision.recheckBeforeNodeStart();
+    await keeper.scanDirectories().catch(nullIfRaftKvError);
+    await Promise.race([ended.promise, node.replayCommittedLog()]);
+    await placeholderDb?.writeOnceIfAllowed();
     refuseClientsUntilRootExists(server, engine);
     refuseClientsUntilStandby(server, engine);
     refuseClientsWhileAuthDisabled(server, engine);
@@ -168,9 +168,9 @@ export async function startServer(
       clusterId,
       members,
       authenticator,
-      isTls: listening.tls !== null,
-      port: listening.port,
-      serve: (connection) => ports.peerServer.serve(connection),
+      isTls: peerListenOptions.tls !== null,
+      port: peerListenOptions.port,
+      serveConnection: (connection) => ports.peerServer.serve(connection),
       requiresClusterSecret: () => requiresClusterSecret && users.auth.isEnabled,
     },
     stopping.signal,
@@ -183,12 +183,13 @@ export async function startServer(
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
       // Keep the ports open until the new leader has connected. A completed linearizable read proves that it has.
-      if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_TIMEOUT_MS)]);
+      if (transfer.kind === "done")
+        await Promise.race([node.awaitLinearizableRead(), pause(clock, NEW_LEADER_ENTRY_TIMEOUT_MS)]);
       await ports.drain();
     });
-    await placeholderDb?.update();
+    await placeholderDb?.writeOnceIfAllowed();
     services.stop();
-    await Promise.all([ports.close(), services.timeSeries.stop(), recorder.close()]);
+    await Promise.all([ports.close(), services.seriesRecorder.stop(), recorder.close()]);
   };
   let isAskedToStop = false;
   let restarting: Promise<void> | null = null;
@@ -206,17 +207,22 @@ export async function startServer(
   recorder.start(engine.machine);
   engine.start();
   services.etcd.start();
-  services.timeSeries.start();
+  services.seriesRecorder.start();
   // Read the memory limit again with each measurement of the disk, because a container can be resized while it runs.
   files.diskSpace.onMeasured = (freeDiskBytes) =>
     capacity.recordResources({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
   files.diskSpace.onMeasured(null);
-  log.info("serving", { hosts: listening.hosts, port: ports.peerPort, pid: process.pid, version });
+  log.info("serving", {
+    hosts: peerListenOptions.hosts,
+    port: ports.peerPort,
+    pid: process.pid,
+    version: releaseVersion,
+  });
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
   // The member list may show an outdated name or URLs in two cases: this member was added through etcd's API, or it
   // published its attributes at an earlier start.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
-  supervision.run(stopping.signal).then(restart).catch(ended.reject);
+  supervision.runUntilRestartNeeded(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchForReplacedDirectory(files, clock, stopping.signal).catch(ended.reject);
   maintainPeerAddressFile(server, files, node, stopping.signal).catch(ended.reject);
@@ -226,15 +232,15 @@ export async function startServer(
   keeper.run(stopping.signal).catch(ended.reject);
   const becomeReady = async (): Promise<void> => {
     if (options.rootPassword !== null)
-      await setUpRootAuth(server, engine, services.checkPeers, stopping.signal);
+      await setUpRootAuth(server, engine, services.checkPeersCanAuthenticate, stopping.signal);
     await publishMemberAttributes(membership, stopping.signal, () => ports.logAddresses(log));
   };
-  const published = Object.keys(options.description).length > 0 || mayDiffer ? becomeReady() : null;
+  const published = Object.keys(options.publishedAttributes).length > 0 || mayDiffer ? becomeReady() : null;
   if (openPorts.isQueueingCalls) {
     const released = new AbortController();
     const ready =
       published ?? waitUntilCaughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
-    const served = server.gate.isClosed ? ready.then(() => server.gate.untilOpen()) : ready;
+    const served = server.gate.isClosed ? ready.then(() => server.gate.waitUntilOpen()) : ready;
     void Promise.race([served, pause(clock, FIRST_LEADER_TIMEOUT_MS)]).finally(() => {
       released.abort();
       openPorts.releaseQueuedCalls();
@@ -249,7 +255,7 @@ export async function startServer(
     isStartingOver = true;
     stopping.abort();
     await node.stop().catch(onFailure);
-    await services.timeSeries.stop();
+    await services.seriesRecorder.stop();
     await ports.close();
   }).catch(ended.reject);
 
@@ -264,13 +270,14 @@ export async function startServer(
     }),
     async untilReady() {
       await (published ?? waitUntilCaughtUp(membership, stopping.signal));
-      if (server.gate.isClosed) await Promise.race([server.gate.untilOpen(), ended.promise.catch(() => {})]);
-      await placeholderDb?.update();
+      if (server.gate.isClosed)
+        await Promise.race([server.gate.waitUntilOpen(), ended.promise.catch(() => {})]);
+      await placeholderDb?.writeOnceIfAllowed();
     },
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
       isAskedToStop = true;
-      if (restarting === null) await supervision.beforeStop(() => ports.drainClients());
+      if (restarting === null) await supervision.waitUntilSafeToStop(() => ports.drainClients());
       await (restarting ?? shutDown());
       ended.resolve();
     },
@@ -285,11 +292,11 @@ export function createMemberComponents(
     options.dialer.network.resolver,
   ),
 ): MemberProcess {
-  const { config, id, stateDirectory, listening, system } = options;
+  const { config, id, stateDirectory, peerListenOptions, system } = options;
   const { clock } = system;
   const processId = system.randomId();
   const plainLog = system.createLogger("server", String(id));
-  const journal = new Journal({ id, processId, clock, timeOfDay: system.timeOfDay, log: plainLog });
+  const journal = new Journal({ memberId: id, processId, clock, timeOfDay: system.timeOfDay, log: plainLog });
   const log = journalledLogger(plainLog, journal);
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
   const authenticator = new Authenticator({ ...options, secretPath }, system.secretFile.open(secretPath));
@@ -309,13 +316,13 @@ export function createMemberComponents(
     secretPath,
     options,
     log,
-    metrics: new ServerMetrics(new Repairs(log, clock), () => clock.nowMs()),
-    fsyncWatch: new FsyncMonitor(log, clock),
-    certificates: new CertificateExpiryMonitor(
-      [listening, ...(listening.further ?? []), ...options.clientPorts, options.dialer],
+    metrics: new ServerMetrics(new RepairTracker(log, clock), () => clock.nowMs()),
+    fsyncMonitor: new FsyncMonitor(log, clock),
+    certificateMonitor: new CertificateExpiryMonitor(
+      [peerListenOptions, ...(peerListenOptions.further ?? []), ...options.clientPorts, options.dialer],
       log,
     ),
-    addresses: new Addresses(config, options.via),
+    addresses: new Addresses(config, options.peerAddressOverrides),
   };
 }
 
@@ -325,7 +332,7 @@ async function watchForReplacedDirectory(
   clock: Clock,
   stop: AbortSignal,
 ): Promise<void> {
-  for (; !stop.aborted; await waitForNextPoll(clock, DIRECTORY_CHECK_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, DIRECTORY_CHECK_INTERVAL_MS)) {
     try {
       fs.throwIfDirectoryReplaced();
     } catch (error) {
@@ -344,9 +351,9 @@ function handleNodeFailure(
   ports: Ports,
   end: (failure: unknown) => void,
 ): void {
-  if (failure instanceof CorruptStateError || failure instanceof OtherHistoryError) {
+  if (failure instanceof CorruptStateError || failure instanceof DivergedHistoryError) {
     void ports.close();
-    void markCorrupt(fs, serverFiles(options.stateDirectory, options.id), failure)
+    void markCorrupt(fs, serverPaths(options.stateDirectory, options.id), failure)
       .catch((error: unknown) =>
         log.error("the files were not marked as corrupt: do not start this server again", { error }),
       )
@@ -357,7 +364,7 @@ function handleNodeFailure(
       failure,
       "the files of this member are retired: starting again to rejoin",
     );
-    markRetired(fs, serverFiles(options.stateDirectory, options.id)).then(
+    markRetired(fs, serverPaths(options.stateDirectory, options.id)).then(
       () => end(restart),
       () => end(failure),
     );
@@ -366,7 +373,7 @@ function handleNodeFailure(
       await ports.close();
       fs.throwIfDirectoryReplaced();
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
-      const files = serverFiles(options.stateDirectory, options.id);
+      const files = serverPaths(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
         // An open file was deleted or replaced. Check for damage first, because closing the storage restores a deleted
         // log file. If nothing is damaged, exit instead of restarting: the files may have been replaced by an older
@@ -394,8 +401,8 @@ function handleNodeFailure(
  */
 function warnOnAddressMismatch({ options, log, addresses }: MemberProcess, node: Node): void {
   const own = memberOf(node.status().configuration, options.id);
-  if (own === null || !options.listening.isDefaultAddress) return;
-  const [address, listening] = [addresses.advertised(own), serverAddress(options.config, options.id)];
+  if (own === null || !options.peerListenOptions.isDefaultAddress) return;
+  const [address, listening] = [addresses.advertisedAddress(own), serverAddress(options.config, options.id)];
   if (address === listening) return;
   log.warn("the other servers use a different address than this one listens on: set --listen", {
     address,

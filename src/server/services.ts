@@ -5,13 +5,13 @@ import type { Logger } from "../base/observability/logger.ts";
 import { AuthGuard } from "../auth/guard.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
-import { acceptsOnlyCertificates, acceptsOnlyTls } from "../net/tls.ts";
-import { METRIC_SERIES_FILE, serverFiles } from "../engine/storage/server-files.ts";
+import { requiresClientCertificates, acceptsOnlyTls } from "../net/tls.ts";
+import { METRIC_SERIES_FILE, serverPaths } from "../engine/storage/server-files.ts";
 import { saveUsers, usersFileForScrubber, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
-import { Accounting } from "../api/load/accounting.ts";
-import { FinishedCalls } from "../api/load/finished-calls.ts";
+import { LoadAccounting } from "../api/load/accounting.ts";
+import { FinishedCallPublisher } from "../api/load/finished-calls.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { serverHealth } from "../api/http/member-health.ts";
 import { keyValueService, type ServiceContext } from "../api/native/key-value-service.ts";
@@ -28,7 +28,7 @@ import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./lifecycle/steps/first-users.ts";
 import type { MemberProcess } from "./options.ts";
 import { startRateLimiting, type RateLimits } from "./rate-limits.ts";
-import { usageMeter } from "./usage-meter.ts";
+import { createUsageMeter } from "./usage-meter.ts";
 import { peerFailures } from "./peer-watch.ts";
 import { collectVitals } from "./vitals.ts";
 import { reasonToRefuseAdmission } from "./membership/resizer.ts";
@@ -36,31 +36,31 @@ import { portAccessRules } from "./port-guard.ts";
 import { membershipNoticeHandler } from "./lifecycle/facts/callers.ts";
 import { SeriesRecorder } from "../api/series/series-recorder.ts";
 import { methodPathsWhere } from "../net/methods.ts";
-import { CLIENT_SESSIONS_VERSION } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts";
 import { predecessorClusterField } from "../api/native/standby-service.ts";
 
 export interface Services {
   readonly guard: AuthGuard;
   readonly users: KnownUsers;
-  readonly rights: Authorizer;
+  readonly authorizer: Authorizer;
   readonly members: Members;
-  readonly finishedCalls: FinishedCalls;
+  readonly finishedCalls: FinishedCallPublisher;
   /** The peer port's call queue. Long-running client calls from all ports are scheduled on it too. */
-  readonly queue: TurnQueue;
-  readonly keyValueStore: Handlers<"KeyValueStore">;
+  readonly callQueue: TurnQueue;
+  readonly keyValueHandlers: Handlers<"KeyValueStore">;
   readonly frontEnd: MemberFrontEnd;
   readonly etcd: EtcdServices;
-  readonly rates: RateLimits;
-  readonly timeSeries: SeriesRecorder;
+  readonly rateLimits: RateLimits;
+  readonly seriesRecorder: SeriesRecorder;
   /** Whether peers authenticate with the cluster's shared secret. */
   readonly requiresClusterSecret: boolean;
   /** Checks that the members can still call each other after authentication is enabled. Rejects with GrpcError otherwise. */
-  readonly checkPeers: () => Promise<void>;
+  readonly checkPeersCanAuthenticate: () => Promise<void>;
   readonly stop: () => void;
 }
 
 /** The components for authentication and authorization. */
-interface AuthComponents extends Pick<Services, "guard" | "users" | "rights" | "requiresClusterSecret"> {
+interface AuthComponents extends Pick<Services, "guard" | "users" | "authorizer" | "requiresClusterSecret"> {
   readonly tokens: Tokens;
 }
 
@@ -69,24 +69,24 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
   const { clock, timeOfDay, randomInt, newSecret } = system;
   const { node, machine } = engine;
   const access = buildAuthComponents(server, files, engine);
-  const { guard, users, rights, tokens, requiresClusterSecret } = access;
-  const members = new Members(node, machine, addresses, options.description, files.identity, {
+  const { guard, users, authorizer, tokens, requiresClusterSecret } = access;
+  const members = new Members(node, machine, addresses, options.publishedAttributes, files.identity, {
     urls: authenticator.dialer.urls,
-    isTls: options.listening.tls !== null,
+    isTls: options.peerListenOptions.tls !== null,
   });
-  const { queue } = server.openPorts.portAt("peer", 0);
-  const finished = new FinishedCalls(guard);
+  const { callQueue } = server.openPorts.portAt("peer", 0);
+  const finished = new FinishedCallPublisher(guard);
   server.metrics.calls.finishedCallListener = finished;
-  finished.listen(createCallLogger(log, options.config.slow, clock));
-  server.metrics.work.onApplied = createSlowApplyLogger(log, options.config.slow);
-  const accounting = options.config.hasAccounting
-    ? new Accounting({ calls: finished, clock, timeOfDay, randomInt })
+  finished.listen(createCallLogger(log, options.config.slowLogThresholds, clock));
+  server.metrics.work.onApplied = createSlowApplyLogger(log, options.config.slowLogThresholds);
+  const accounting = options.config.tracksUsageStatistics
+    ? new LoadAccounting({ finishedCalls: finished, clock, timeOfDay, randomInt })
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
     // This server's own address is checked too, because a generated secret authenticates callers only at a local
     // address. Only a secret that the operator has configured works between machines.
-    if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
+    if (configuration.length > 1 && !requiresClientCertificates(options.peerListenOptions))
       await requirePeersCanAuthenticate(
         authenticator,
         configuration,
@@ -100,36 +100,36 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     finished,
     members,
     log,
-    progressMs: options.progressMs,
+    progressMs: options.watchProgressIntervalMs,
     electionTimeoutMs: options.config.raft.electionTimeoutMinMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock,
     // The leader derives the time from all members' clocks. A follower lacks those readings, so it uses its local
     // clock.
-    timeOfDay: () => (node.status().role === "leader" ? node.time.now() : null) ?? timeOfDay(),
-    queue,
+    timeOfDay: () => (node.status().role === "leader" ? node.wallClock.now() : null) ?? timeOfDay(),
+    queue: callQueue,
     authenticator,
-    rights,
+    rights: authorizer,
     tokens,
     passwords: new Passwords(clock, newSecret(), options.bcryptCost),
     newSecret,
     waitUntilUsersSaved: () => users.whenSaved(),
-    checkPeers: checkMembers,
+    checkPeersCanAuthenticate: checkMembers,
   });
 
   const context = nativeApiContext(server, files, engine, access, members, etcd);
-  const series = seriesRecorder(server, files, engine, accounting);
+  const series = createSeriesRecorder(server, files, engine, accounting);
   const frontEnd = new MemberFrontEnd({
     ...context,
-    via: options.via,
+    peerAddressOverrides: options.peerAddressOverrides,
     timeOfDay,
     accounting,
     series,
     usesPeerPorts: (call) =>
-      options.intent.kind === "automatic" && call.connection.localPort === options.listening.port,
+      options.intent.kind === "automatic" && call.connection.localPort === options.peerListenOptions.port,
   });
-  const rates = startRateLimiting(server, engine, files.identity.clusterId, rights, etcd.limitTally);
+  const rates = startRateLimiting(server, engine, files.identity.clusterId, authorizer, etcd.limitTally);
   const stop = (): void => {
     rates.stop();
     etcd.stop();
@@ -139,37 +139,37 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
   return {
     guard,
     users,
-    rights,
+    authorizer,
     members,
     finishedCalls: finished,
-    queue,
-    keyValueStore: keyValueService(context),
+    callQueue,
+    keyValueHandlers: keyValueService(context),
     frontEnd,
     etcd,
-    rates,
-    timeSeries: series,
+    rateLimits: rates,
+    seriesRecorder: series,
     requiresClusterSecret,
-    checkPeers: checkMembers,
+    checkPeersCanAuthenticate: checkMembers,
     stop,
   };
 }
 
-function seriesRecorder(
+function createSeriesRecorder(
   { options, log, metrics, system }: MemberProcess,
   files: MemberFiles,
   { capacity }: Engine,
-  accounting: Accounting | null,
+  accounting: LoadAccounting | null,
 ): SeriesRecorder {
   return new SeriesRecorder({
     fs: files.unmeteredFs,
-    path: `${serverFiles(options.stateDirectory, options.id).directory}/${METRIC_SERIES_FILE}`,
+    path: `${serverPaths(options.stateDirectory, options.id).directory}/${METRIC_SERIES_FILE}`,
     clock: system.clock,
     timeOfDay: system.timeOfDay,
     log,
     accounting,
     readCounters: () => ({
       ...metrics.calls.totals(),
-      fsyncs: metrics.work.logFsyncDurations(),
+      fsyncDurations: metrics.work.logFsyncDurations(),
       cpuUs: system.cpuUs(),
       memoryBytes: system.residentBytes(),
       storeBytes: capacity.quotaUsageBytes,
@@ -180,7 +180,7 @@ function seriesRecorder(
 function buildAuthComponents(
   { options, log, authenticator, system }: MemberProcess,
   { fs, identity, savedAuthState, storage }: MemberFiles,
-  { node, machine, onApplied }: Engine,
+  { node, machine, addAppliedListener }: Engine,
 ): AuthComponents {
   const { config, stateDirectory } = options;
   const users = new KnownUsers(machine, savedAuthState, (auth) =>
@@ -188,9 +188,9 @@ function buildAuthComponents(
       log.error("users and roles were not saved: after StartRaft they may be old", { error }),
     ),
   );
-  onApplied(() => users.saveIfChanged());
+  addAppliedListener(() => users.saveIfChanged());
   const path = usersPath(stateDirectory, identity.serverId);
-  storage.fileScrubber?.add(usersFileForScrubber(fs, path, () => users.rewriteUsersFile()));
+  storage.fileScrubber?.addRewritableFile(usersFileForScrubber(fs, path, () => users.rewriteUsersFile()));
   const tokens = new Tokens(
     users,
     system.timeOfDay,
@@ -199,8 +199,9 @@ function buildAuthComponents(
   );
   const authority = createUserAuthView(users, (token) => tokens.userForToken(token));
 
-  const needsSecret = !acceptsOnlyCertificates(options.listening) && !options.isOpen;
-  const rules = portAccessRules(options.listening, options);
+  const needsSecret =
+    !requiresClientCertificates(options.peerListenOptions) && !options.allowsRemotePlaintext;
+  const rules = portAccessRules(options.peerListenOptions, options);
   const guard = new AuthGuard({
     ...rules,
     authenticator,
@@ -210,7 +211,7 @@ function buildAuthComponents(
   });
   const rights = new Authorizer(guard, node, machine, users);
   if (!rules.arePeersProven) warnOfUnauthenticatedPeers(log, rights, users);
-  return { guard, users, tokens, rights, requiresClusterSecret: needsSecret };
+  return { guard, users, tokens, authorizer: rights, requiresClusterSecret: needsSecret };
 }
 
 /** Builds the dependencies of the handlers for RaftKV's own API (raft.proto). */
@@ -218,13 +219,13 @@ function nativeApiContext(
   server: MemberProcess,
   { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
-  { guard, users, rights, requiresClusterSecret }: AuthComponents,
+  { guard, users, authorizer, requiresClusterSecret }: AuthComponents,
   members: Members,
   etcd: EtcdServices,
 ): ServiceContext {
   const { options, log, addresses, authenticator, secretPath, metrics, system } = server;
   const { clock } = system;
-  const { config, id, stateDirectory, version } = options;
+  const { config, id, stateDirectory, releaseVersion } = options;
   const startMs = clock.nowMs();
   const onServerRefused = throttledConnectionLogger(log, "server refused");
   return {
@@ -236,23 +237,23 @@ function nativeApiContext(
     requestTimeoutMs: config.frontEnd.requestTimeoutMs,
     forwardHandler: routing.forwardHandler,
     members,
-    rights,
+    rights: authorizer,
     snapshots: new OpenSnapshots(clock),
     identity,
     addresses,
     authenticator,
-    isEncrypted: acceptsOnlyTls(options.listening),
+    isEncrypted: acceptsOnlyTls(options.peerListenOptions),
     limits: config.limits,
     clock,
-    version,
+    version: releaseVersion,
     processId: server.processId,
     onClaim: membershipNoticeHandler(server, identity, node),
     joinRefusalReason: (address) => reasonToRefuseAdmission(server, identity.clusterId, address),
-    readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
+    readFile: readFileHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
-    usage: usageMeter(system, serverFiles(stateDirectory, id).directory, capacity),
+    usage: createUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),
     vitals: () => collectVitals(server, { machine, capacity }, etcd.limitTally),
-    timings: () => ({
+    uptimeAndPeerStats: () => ({
       uptimeMs: Math.round(clock.nowMs() - startMs),
       roundTrips: metrics.peers.roundTrips(node.status()),
       peerFailures: peerFailures(server, node),
@@ -260,14 +261,16 @@ function nativeApiContext(
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => ({
       ...callerRights(call, guard, users.auth),
-      ...(node.clusterVersion >= CLIENT_SESSIONS_VERSION && { retryScope: identity.clusterId }),
+      ...(node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS && { retryScope: identity.clusterId }),
       ...predecessorClusterField(machine),
     }),
     onPeerVersionTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
-      secretPath: acceptsOnlyCertificates(options.listening) ? "" : secretPath,
-      // Authentication by the secret is bound to a port number, so it fails through a tunnel (`via`).
-      refusesCaller: requiresClusterSecret && (options.via.length > 0 || !authenticator.isFromServer(call)),
+      secretPath: requiresClientCertificates(options.peerListenOptions) ? "" : secretPath,
+      // Authentication by the secret is bound to a port number, so it fails through a tunnel (`peerAddressOverrides`).
+      refusesCaller:
+        requiresClusterSecret &&
+        (options.peerAddressOverrides.length > 0 || !authenticator.isFromServer(call)),
       users: authenticator.isFromServer(call) ? encodeUsers(users.localAuth) : "",
       authEnabled: users.localAuth.isEnabled,
       formerClusters: identity.formerClusters ?? [],
@@ -287,6 +290,6 @@ function warnOfUnauthenticatedPeers(log: Logger, rights: Authorizer, users: Know
     );
     forget();
   };
-  const forget = rights.onChange(warn);
+  const forget = rights.onPermissionsChanged(warn);
   warn();
 }

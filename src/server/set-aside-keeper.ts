@@ -8,15 +8,15 @@
  * operator removes them.
  */
 import { remoteFileSource } from "../api/peer/member-files.ts";
-import { nullIfExpected } from "../base/errors.ts";
+import { nullIfRaftKvError } from "../base/errors.ts";
 import { pause } from "../base/clock.ts";
 import { memberOf, votersOf } from "../engine/raft/configuration.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { findDamagedValues } from "../engine/storage/rebuild/checkpoint-verification.ts";
 import { localSource } from "../engine/storage/rebuild/file-source.ts";
 import {
-  discardSetAside,
-  listSetAside,
+  deleteSetAsideDirectory,
+  listSetAsideDirectories,
   hasOnlyGarbageFiles,
   hasLostLogTailRecord,
 } from "../engine/storage/rebuild/set-aside.ts";
@@ -25,7 +25,7 @@ import {
   mayHaveWritesClusterLacks,
   readFormerHistory,
 } from "../engine/storage/recovery/former-history.ts";
-import { listServers, serverFiles, type ServerFiles } from "../engine/storage/server-files.ts";
+import { listServers, serverPaths, type ServerPaths } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { deleteRemovedMemberFiles, listRemovedMemberFiles } from "./lifecycle/facts/own-files.ts";
@@ -33,29 +33,29 @@ import type { MemberProcess } from "./options.ts";
 import type { DirectoryNeedingReview } from "./recording/incidents.ts";
 import { readValueForRepair } from "../engine/kv/store/value-copy.ts";
 
-const POLL_MS = 1000;
+const CLEANUP_POLL_MS = 1000;
 /** The pause after finding no set-aside files, or after failing to verify their replacement. */
-const RETRY_MS = 10_000;
+const RESCAN_DELAY_MS = 10_000;
 const RETENTION_MS = 24 * 60 * 60 * 1000;
 const MAX_RETAINED_DIRECTORIES = 2;
 /**
  * Matches set-aside data directories, from own-files.ts, etcd-files/member-directory.ts and
  * frontend/supervisor/stopped-servers.ts.
  */
-const SET_ASIDE_DIRECTORY_NAME = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
+const SET_ASIDE_DIRECTORY_PATTERN = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
 
 interface SetAsideDirectory extends DirectoryNeedingReview {
   /** Reads the lineage of each member's files in the directory, including nested set-aside directories. */
-  readonly read: () => Promise<readonly FormerHistory[]>;
+  readonly readHistories: () => Promise<readonly FormerHistory[]>;
   /** The cached result of `read`; null until it has succeeded. */
   histories: readonly FormerHistory[] | null;
 }
 
 export class SetAsideFileCleaner {
-  readonly #process: MemberProcess;
+  readonly #memberProcess: MemberProcess;
   readonly #memberFiles: MemberFiles;
   readonly #engine: Pick<Engine, "node" | "machine">;
-  readonly #filePaths: ServerFiles;
+  readonly #filePaths: ServerPaths;
   /** When this process first saw each set-aside directory, by path. */
   readonly #firstSeenAtMs = new Map<string, number>();
   /** The segments already verified in the current pass over the checkpoint. */
@@ -66,10 +66,10 @@ export class SetAsideFileCleaner {
   #directories = new Map<string, SetAsideDirectory>();
 
   constructor(process: MemberProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
-    this.#process = process;
+    this.#memberProcess = process;
     this.#memberFiles = member;
     this.#engine = engine;
-    this.#filePaths = serverFiles(process.options.stateDirectory, process.options.id);
+    this.#filePaths = serverPaths(process.options.stateDirectory, process.options.id);
     process.incidents.directoriesNeedingReview = () =>
       [...this.#directories.values()].filter((each) => this.#needsOperatorReview(each));
   }
@@ -85,17 +85,17 @@ export class SetAsideFileCleaner {
     const found = new Map<string, SetAsideDirectory>();
     const add = (path: string, kind: DirectoryNeedingReview["kind"], clusterId: string | null): void => {
       const read = (): Promise<readonly FormerHistory[]> => readSetAsideHistories(fs, path, clusterId);
-      found.set(path, this.#directories.get(path) ?? { path, kind, read, histories: null });
+      found.set(path, this.#directories.get(path) ?? { path, kind, readHistories: read, histories: null });
     };
     for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-      const match = SET_ASIDE_DIRECTORY_NAME.exec(name);
+      const match = SET_ASIDE_DIRECTORY_PATTERN.exec(name);
       // Skip directories that belong to other current members. Members that a frontend starts share one state
       // directory.
       const owner = Number(match?.[1] ?? serverId);
       if (match === null || (owner !== serverId && memberOf(configuration, owner) !== null)) continue;
       add(`${stateDir}/${name}`, "writes", name.startsWith("raftkv-replaced-") ? null : identity.clusterId);
     }
-    for (const aside of await listSetAside(fs, this.#filePaths)) {
+    for (const aside of await listSetAsideDirectories(fs, this.#filePaths)) {
       if (hasLostLogTailRecord(fs, aside)) add(aside.stateDir, "lostEnd", null);
       else if (fs.exists(aside.stateFile)) add(aside.stateDir, "writes", identity.clusterId);
     }
@@ -112,24 +112,25 @@ export class SetAsideFileCleaner {
   async run(stop: AbortSignal): Promise<void> {
     while (!stop.aborted)
       await pause(
-        this.#process.system.clock,
-        (await this.#deleteRedundantDirectories(stop).catch(nullIfExpected)) ?? RETRY_MS,
+        this.#memberProcess.system.clock,
+        (await this.#deleteRedundantDirectories(stop).catch(nullIfRaftKvError)) ?? RESCAN_DELAY_MS,
       );
   }
 
   /** Deletes the set-aside directories that are no longer needed. Resolves to the milliseconds to wait before the next call. */
   async #deleteRedundantDirectories(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#memberFiles;
-    const { log, system, incidents } = this.#process;
-    const { intent, stateDirectory } = this.#process.options;
+    const { log, system, incidents } = this.#memberProcess;
+    const { intent, stateDirectory } = this.#memberProcess.options;
     await this.scanDirectories();
-    for (const each of this.#directories.values()) each.histories ??= await each.read().catch(nullIfExpected);
+    for (const each of this.#directories.values())
+      each.histories ??= await each.readHistories().catch(nullIfRaftKvError);
     const removed =
       intent.kind === "automatic"
         ? await listRemovedMemberFiles({ fs, stateDirectory }, this.#memberFiles.identity.clusterId)
         : [];
-    const all = [...removed, ...(await listSetAside(fs, this.#filePaths))];
-    if (all.length === 0) return RETRY_MS;
+    const all = [...removed, ...(await listSetAsideDirectories(fs, this.#filePaths))];
+    if (all.length === 0) return RESCAN_DELAY_MS;
     const nowMs = system.clock.nowMs();
     for (const { stateDir } of all.filter((each) => !this.#firstSeenAtMs.has(each.stateDir))) {
       log.warn("this member keeps files that it has set aside", { directory: stateDir });
@@ -137,10 +138,10 @@ export class SetAsideFileCleaner {
       this.#areOwnValuesVerified = false;
     }
     const { abstains, configuration, leaderId } = this.#engine.node.status();
-    const needsSpace = diskSpace.isFull || diskSpace.isNearlyFull || diskSpace.hasRefusedSnapshot;
-    const isOld = ({ stateDir }: ServerFiles): boolean =>
+    const needsSpace = diskSpace.isFull || diskSpace.isNearlyFull || diskSpace.lackedSpaceForSnapshot;
+    const isOld = ({ stateDir }: ServerPaths): boolean =>
       nowMs - (this.#firstSeenAtMs.get(stateDir) ?? nowMs) >= RETENTION_MS;
-    const mayDelete = ({ stateDir }: ServerFiles): boolean =>
+    const mayDelete = ({ stateDir }: ServerPaths): boolean =>
       !incidents.directoriesNeedingReview().some(({ path }) => path === stateDir);
     const unwanted = all
       .filter((each, at) => needsSpace || at < all.length - MAX_RETAINED_DIRECTORIES || isOld(each))
@@ -151,24 +152,29 @@ export class SetAsideFileCleaner {
       (abstains && !needsSpace) ||
       (unwanted.length === 0 && this.#areOwnValuesVerified)
     )
-      return POLL_MS;
+      return CLEANUP_POLL_MS;
     const isProven = await (abstains
-      ? verifyLeaderCheckpoint(this.#process, this.#memberFiles, this.#engine.node, this.#verifiedSegments)
+      ? verifyLeaderCheckpoint(
+          this.#memberProcess,
+          this.#memberFiles,
+          this.#engine.node,
+          this.#verifiedSegments,
+        )
       : this.#isOwnStateIntact());
-    if (!isProven || stop.aborted) return RETRY_MS;
+    if (!isProven || stop.aborted) return RESCAN_DELAY_MS;
     this.#areOwnValuesVerified = !abstains;
     this.#verifiedSegments.clear();
     // Check `mayDelete` again. Entries applied during the verification may have revealed that a directory contains
     // writes missing from the cluster.
     for (const aside of unwanted.filter(mayDelete)) {
       if (removed.includes(aside)) await deleteRemovedMemberFiles(fs, aside);
-      else await discardSetAside(fs, aside, "verifiedCopy");
+      else await deleteSetAsideDirectory(fs, aside, "verifiedCopy");
       this.#firstSeenAtMs.delete(aside.stateDir);
       log.info("deleted set-aside files, after reading every value of their replacement", {
         directory: aside.stateDir,
       });
     }
-    return POLL_MS;
+    return CLEANUP_POLL_MS;
   }
 
   async #isOwnStateIntact(): Promise<boolean> {
@@ -179,7 +185,11 @@ export class SetAsideFileCleaner {
     );
     // Read each damaged value through the store, which triggers its repair.
     for (const name of damaged) readValueForRepair(machine.store, name);
-    return damaged.length === 0 && node.health.damagedValues === 0 && (await node.read()).kind === "ready";
+    return (
+      damaged.length === 0 &&
+      node.health.damagedValueCount === 0 &&
+      (await node.awaitLinearizableRead()).kind === "ready"
+    );
   }
 }
 
@@ -190,8 +200,8 @@ async function readSetAsideHistories(
 ): Promise<readonly FormerHistory[]> {
   const histories: FormerHistory[] = [];
   for (const id of await listServers(fs, path)) {
-    const files = serverFiles(path, id);
-    const nested = (await listSetAside(fs, files)).filter(({ stateFile }) => fs.exists(stateFile));
+    const files = serverPaths(path, id);
+    const nested = (await listSetAsideDirectories(fs, files)).filter(({ stateFile }) => fs.exists(stateFile));
     for (const each of [files, ...nested]) histories.push(await readFormerHistory(fs, each, clusterId));
   }
   return histories;

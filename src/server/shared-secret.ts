@@ -12,7 +12,7 @@ import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { NewServer } from "./lifecycle/steps/new-server.ts";
 
 /** The warning is logged only once, because a joining server retries many times per second. */
-let hasWarned = false;
+let hasWarnedOfFailedFetch = false;
 
 /**
  * Copies the cluster secret from the member at `address`, unless the new server already has it. A failure is only
@@ -30,7 +30,7 @@ export async function fetchSecret(
     system.secretFile.copy(member.secretPath, secretPath);
   } catch (error) {
     const message = `the secret of the cluster was not copied. For authentication, ${PEER_AUTH_HINT}`;
-    if (!hasWarned) createLogger("server", String(id)).warn(message, { error });
-    hasWarned = true;
+    if (!hasWarnedOfFailedFetch) createLogger("server", String(id)).warn(message, { error });
+    hasWarnedOfFailedFetch = true;
   }
 }

@@ -42,7 +42,7 @@ export interface System {
   readonly newSecret: () => string;
   readonly newRouterId: () => number;
   readonly createLogger: (...name: readonly string[]) => Logger;
-  readonly fileSystem: (...meters: ConstructorParameters<typeof OsFileSystem>) => FileSystem;
+  readonly createFileSystem: (...meters: ConstructorParameters<typeof OsFileSystem>) => FileSystem;
   /** Resolves to null if the file system of `directory` reports no size. */
   readonly diskSize: (directory: string) => Promise<DiskSize | null>;
   /** Resolves to the size of the files in `directory`. A file that cannot be measured counts as 0. */
@@ -80,7 +80,7 @@ export const OS_SYSTEM: System = {
   newSecret: () => randomBytes(32).toString("base64url"),
   newRouterId,
   createLogger,
-  fileSystem: (...meters) => new OsFileSystem(...meters),
+  createFileSystem: (...meters) => new OsFileSystem(...meters),
   async diskSize(directory) {
     const disk = await statfs(directory).catch(() => null);
     if (disk === null || disk.blocks === 0) return null;

@@ -8,7 +8,7 @@ const USAGE_CACHE_TTL_MS = 5000;
  * Returns a function that reports the server's cached memory and disk usage, and refreshes it in the background. The
  * function never waits for the disk, because it serves the Status RPC, which frontends need to find the leader.
  */
-export function usageMeter(
+export function createUsageMeter(
   system: System,
   directory: string,
   capacity: Pick<Capacity, "resources">,

@@ -3,24 +3,24 @@
  * frontends need that RPC to find the leader.
  */
 import type { LimitTally } from "../api/limits/limit-tally.ts";
-import { QUOTAS, RATES } from "../engine/kv/limits.ts";
-import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
+import { QUOTA_MEASURES, RATE_MEASURES } from "../engine/kv/limits.ts";
+import { sharedConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/wire.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberProcess } from "./options.ts";
 
 /** Returns the member's resource use and limits; null until its memory and disk have been measured. */
 export function collectVitals(
-  { options, metrics, fsyncWatch, certificates, system, incidents }: MemberProcess,
+  { options, metrics, fsyncMonitor, certificateMonitor, system, incidents }: MemberProcess,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
   tally: LimitTally,
 ): Vitals | null {
   const { resources } = capacity;
   if (resources === null) return null;
   const { quotaBytes } = options.config.space;
-  const { maxFsyncMsIfDiskSlow } = fsyncWatch;
-  const { earliestExpiry } = certificates;
-  const { count, max } = processConnectionLimit();
+  const { maxFsyncMsIfDiskSlow } = fsyncMonitor;
+  const { earliestExpiry } = certificateMonitor;
+  const { count, max } = sharedConnectionLimit();
   return {
     memoryBytes: system.anonymousBytes(),
     memoryLimitBytes: resources.memoryBytes,
@@ -36,11 +36,11 @@ export function collectVitals(
       ? {}
       : { certificateFile: earliestExpiry.file, certificateSecondsLeft: earliestExpiry.secondsLeft }),
     hasRecentRepair: metrics.repairs.hasRecentRepair,
-    hasRefusingQuota: tally.wasRecentlyEnforced(QUOTAS),
-    hasDelayingRate: tally.wasRecentlyEnforced(RATES),
+    hasRefusingQuota: tally.wasRecentlyEnforced(QUOTA_MEASURES),
+    hasDelayingRate: tally.wasRecentlyEnforced(RATE_MEASURES),
     ...incidents.vitals,
     hasEtcdFlags: options.hasEtcdFlags,
-    hasPeerTls: options.listening.tls !== null,
+    hasPeerTls: options.peerListenOptions.tls !== null,
     revision: machine.store.revision,
   };
 }

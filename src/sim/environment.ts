@@ -10,9 +10,9 @@ export interface SimEnvironment {
   /** The only source of randomness. */
   readonly random: Random;
   readonly settings: SimulationSettings;
-  readonly faults: FaultCounter;
+  readonly faultCounter: FaultCounter;
   /** Adds an event to the trace, at the present time. */
-  readonly record: (event: Omit<TraceEvent, "atUs">) => void;
+  readonly recordTraceEvent: (event: Omit<TraceEvent, "atUs">) => void;
   /** Fails the run. Use it in asynchronous code, where no caller would catch a thrown violation. */
   readonly fail: (error: unknown) => void;
 }

@@ -4,9 +4,9 @@
  */
 import type { AutoCompactionRetention } from "../base/config/retention.ts";
 import { Random } from "../base/random.ts";
-import { SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 import type { StoreTuning } from "../engine/kv/store/tuning.ts";
-import type { HistoryOptions } from "../engine/node/node-parts.ts";
+import type { HistoryLimits } from "../engine/node/node-parts.ts";
 import {
   FAULT_KINDS,
   BACKUP_FAULTS,
@@ -81,7 +81,7 @@ export interface SimulationSettings {
   /** The longest virtual time that a server spends on one step of applying a large write. */
   readonly stepUs: number;
   /** The limits on the revision history that servers keep before they compact it. */
-  readonly history: HistoryOptions;
+  readonly history: HistoryLimits;
   /** The auto-compaction policy. If set, it replaces `history` from cluster version 2 on. */
   readonly retention: AutoCompactionRetention | null;
   /** The number of clients that watch keys. */
@@ -165,7 +165,7 @@ export const UNLIMITED_RETRY_WINDOW = 65_536;
 export const NEVER_US = 3_600_000_000;
 
 /** The smallest cluster in which a server can be replaced, because the others form a majority without it. */
-export const MIN_SERVERS_TO_REPLACE_ONE = 3;
+export const MIN_SERVERS_FOR_REPLACEMENT = 3;
 
 const RETENTION_CHOICES: readonly [AutoCompactionRetention, AutoCompactionRetention] = [
   { mode: "periodic", ms: 1000 },
@@ -206,7 +206,7 @@ export function lifecycleSettingsFromSeed(seed: number): SimulationSettings {
 export function engineSettingsFromSeed(seed: number): SimulationSettings {
   const random = new Random(seed, 1);
   const servers = random.pick([1, 2, 3, 3, 3, 4, 5, 5, 6, 7]);
-  const faults = random.some(RANDOM_FAULTS, random.pick([0, 0.25, 0.5, 0.8]));
+  const faults = random.subset(RANDOM_FAULTS, random.pick([0, 0.25, 0.5, 0.8]));
   const maybe = (probability: number): number => (random.chance(0.5) ? probability : 0);
   return {
     lifecycle: null,
@@ -282,7 +282,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
 export function bootstrapVersionOption({ upgradeAtUs }: SimulationSettings): {
   readonly firstVersion?: number;
 } {
-  return upgradeAtUs === 0 ? { firstVersion: SUPPORTED_VERSION } : {};
+  return upgradeAtUs === 0 ? { firstVersion: MAX_SUPPORTED_VERSION } : {};
 }
 
 /**
@@ -304,7 +304,7 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     fsyncError: disk.fsyncError > 0,
     slowDisk: disk.slow > 0,
     clockDrift: clockDrift > 0,
-    serverReplaced: (membership || faults.includes("diskLost")) && servers >= MIN_SERVERS_TO_REPLACE_ONE,
+    serverReplaced: (membership || faults.includes("diskLost")) && servers >= MIN_SERVERS_FOR_REPLACEMENT,
     snapshotTaken: snapshot.everyEntries > 0,
     snapshotInstalled: snapshot.everyEntries > 0 && many,
     appliedInSteps: settings.rangeClients > 0 && settings.store.stepKeys < 10,
@@ -312,7 +312,7 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     checkpointRepeated: hasCheckpoints,
     segmentReused: hasCheckpoints && snapshot.everyEntries > 0 && many,
     oldEntriesSent: hasCheckpoints && snapshot.everyEntries > 0 && many,
-    damageFound: faults.includes("segmentDamage") && servers >= MIN_SERVERS_TO_REPLACE_ONE,
+    damageFound: faults.includes("segmentDamage") && servers >= MIN_SERVERS_FOR_REPLACEMENT,
     memberAdded: membership,
     memberPromoted: membership,
     memberRemoved: membership && many,
@@ -320,7 +320,7 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     readdedOldFiles: membership && many,
     readdedNewFiles: membership && many,
     removedWhileDown: membership && many,
-    replacedRemoved: membership && servers >= MIN_SERVERS_TO_REPLACE_ONE,
+    replacedRemoved: membership && servers >= MIN_SERVERS_FOR_REPLACEMENT,
     changeNextLeader: membership && many,
     transferDone: transfer && many,
     transferFailed: transfer && many,

@@ -67,7 +67,7 @@ export interface SimulationOptions {
  * The client kinds that stay correct when servers remember only a few calls for deduplication. A kind is listed several
  * times to make it more likely.
  */
-const SMALL_RETRY_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
+const CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW: readonly [ClientKind, ...ClientKind[]] = [
   "sameRequestId",
   "throughFrontend",
   "noIds",
@@ -79,7 +79,7 @@ const SMALL_RETRY_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = 
 ];
 /** All client kinds. "ownRequestIds" needs an unlimited retry window, or servers could forget an id before its retry. */
 const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
-  ...SMALL_RETRY_WINDOW_CLIENT_KINDS,
+  ...CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW,
   "ownRequestIds",
   "ownRequestIds",
 ];
@@ -122,14 +122,14 @@ class Simulation {
       timeline,
       random,
       settings: this.#settings,
-      faults: new FaultCounter(timeline),
-      record: (event: Omit<TraceEvent, "atUs">) => this.#trace.add(timeline.nowUs, event),
+      faultCounter: new FaultCounter(timeline),
+      recordTraceEvent: (event: Omit<TraceEvent, "atUs">) => this.#trace.add(timeline.nowUs, event),
       fail: (error: unknown) => {
         this.#failure ??= error;
       },
     };
     return createCluster(environment, {
-      afterAction: (server) => (this.#lastActiveServer = server),
+      onProcessCallbackRan: (server) => (this.#lastActiveServer = server),
       onCrashPoint: (server, point) => this.#randomFaults?.onCrashPoint(server, point),
       onStartRefused: (server) => this.#randomFaults?.onStartRefused(server),
       onFilesReplaced: (server) => this.#randomFaults?.onFilesReplaced(server),
@@ -145,7 +145,10 @@ class Simulation {
       const clients = this.#newClients();
       const directClients = this.#newDirectClients();
       const watchers = range(this.#settings.watchers).map((id) => new SimWatcher(id, this.#cluster));
-      this.#cluster.record({ subject: PHASE_EVENT_SUBJECT, what: "clients work while random faults happen" });
+      this.#cluster.recordTraceEvent({
+        subject: PHASE_EVENT_SUBJECT,
+        what: "clients work while random faults happen",
+      });
       const randomFaults = new RandomFaults(this.#cluster);
       this.#randomFaults = randomFaults;
       this.#runUntil(this.#settings.faultPhaseUs, () => false);
@@ -179,14 +182,14 @@ class Simulation {
       hash: this.#trace.hash,
       events: this.#eventCount,
       virtualUs: this.#timeline.nowUs,
-      elections: this.#cluster.checks.elections.electionCount,
+      elections: this.#cluster.checks.electionChecker.electionCount,
       operations: {
         done: count("ok", "swapped", "notSwapped"),
         unknown: count("unknown", "unanswered"),
         failed: count("failed"),
       },
       enabled: enabledFaults(this.#settings),
-      faults: this.#cluster.faults,
+      faults: this.#cluster.faultCounter,
       violation,
     };
   }
@@ -195,7 +198,7 @@ class Simulation {
     const { random } = this.#cluster;
     const { clients, retryWindow } = this.#settings;
     const frontends = this.#newFrontends();
-    const kinds = retryWindow < UNLIMITED_RETRY_WINDOW ? SMALL_RETRY_WINDOW_CLIENT_KINDS : CLIENT_KINDS;
+    const kinds = retryWindow < UNLIMITED_RETRY_WINDOW ? CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW : CLIENT_KINDS;
     return range(clients).map((id) => {
       const frontend = random.pick(frontends);
       return new SimClient(id, random.pick(kinds), this.#cluster, this.#operationHistory, frontend);
@@ -238,7 +241,7 @@ class Simulation {
     this.#onStep?.(this.#cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {
-      const action = defined(this.#timeline.next(), "a cluster always has a timer");
+      const action = defined(this.#timeline.advanceToNextAction(), "a cluster always has a timer");
       this.#eventCount += 1;
       check("Convergence", this.#eventCount < MAX_EVENTS, () => `more than ${MAX_EVENTS} events`);
       action();
@@ -246,7 +249,7 @@ class Simulation {
       this.#onStep?.(this.#cluster);
       this.#throwIfFailed();
       if (this.#lastActiveServer === null) continue;
-      this.#checkStep(this.#lastActiveServer);
+      this.#checkAfterEvent(this.#lastActiveServer);
       this.#lastActiveServer = null;
       if (isDone()) return true;
     }
@@ -257,22 +260,23 @@ class Simulation {
     if (this.#failure !== null) throw this.#failure;
   }
 
-  #checkStep(server: SimServer): void {
+  #checkAfterEvent(server: SimServer): void {
     if (server.node === null) return;
     const { checks } = this.#cluster;
-    const status = checks.afterStep(checks.fullLogView(server.node));
+    const status = checks.checkAfterEvent(checks.fullLogView(server.node));
     this.#trace.addToHash(server.id);
     this.#trace.addToHash(status.currentTerm);
     this.#trace.addToHash(status.commitIndex * 4096 + status.lastLogIndex);
-    if (!server.isStopping) checks.timeouts.afterStep(server, status, checks.elections.abstains(server.id));
+    if (!server.isStopping)
+      checks.timeoutChecker.checkAfterEvent(server, status, checks.electionChecker.abstains(server.id));
   }
 
   #checkFinalState(): void {
     const { checks, servers } = this.#cluster;
-    const members = new Set(checks.configurations.committed.map(({ id }) => id));
+    const members = new Set(checks.configurations.committedConfiguration.map(({ id }) => id));
     const states = servers.flatMap(({ id, state }) =>
       state.kind === "running" && members.has(id)
-        ? [{ id, digest: checks.stateMachine.replicatedStateDigest(state.machine) }]
+        ? [{ id, digest: checks.stateMachineChecker.replicatedStateDigest(state.machine) }]
         : [],
     );
     const [first] = states;
@@ -294,7 +298,7 @@ class Simulation {
    * linearizability check, this covers values that no client read.
    */
   #checkWritesAppliedOnce(): void {
-    const { model } = this.#cluster.checks.stateMachine;
+    const { model } = this.#cluster.checks.stateMachineChecker;
     for (const operation of this.#operationHistory.operations) {
       if (operation.kind === "get" || operation.value === null) continue;
       const times = model.countPutsOfValue(operation.value);

@@ -7,11 +7,11 @@
 import { ConditionVariable } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { expectedError, RaftKvError } from "../base/errors.ts";
+import { raftKvErrorOrRethrow, RaftKvError } from "../base/errors.ts";
 import { hasErrorName } from "../client-core/classify.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { planCatchUp } from "./catch-up-plan.ts";
-import { followPreconditionError, requireRoot, STATUS_CALL } from "./rpc/calls.ts";
+import { followPreconditionError, requireRoot, STATUS_RPC } from "./rpc/calls.ts";
 import { StandbyWriter } from "./claim.ts";
 import { readStandbyNotes } from "./notes.ts";
 import { fenceAlarmMemberId } from "./rpc/fence.ts";
@@ -19,12 +19,12 @@ import { isTransientFailure, type ClusterLink } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 import { FollowSession } from "./session.ts";
-import { connectSource, requireSource, sourceAccessOptions } from "./source.ts";
+import { connectSource, requireRecordedSource, sourceAccessOptions } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { FenceWatch } from "./takeover/fence-watch.ts";
 import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUsers } from "./maintenance.ts";
 
-const POLL_MS = 250;
+const STATE_POLL_INTERVAL_MS = 250;
 /**
  * If the active agent writes nothing to the standby for this long, another agent replaces it as the writer. The timeout
  * is longer during a takeover.
@@ -41,13 +41,13 @@ const STOP_TIMEOUT_MS = 1000;
  * The agent assumes that it is being restarted in a loop if the rate limiter for logins at the source needs more than
  * this time to refill. Logins are limited because each adds an entry to the source's log.
  */
-const RESTART_LOOP_THRESHOLD_MS = 20_000;
+const CRASH_LOOP_BUCKET_LEVEL_MS = 20_000;
 
 export class StandbyAgent {
   readonly #dependencies: FollowDependencies;
   readonly #standby: StandbyClient;
-  readonly #condition: ConditionVariable;
-  readonly #failures: FailureLog;
+  readonly #stopCondition: ConditionVariable;
+  readonly #failureLog: FailureLog;
   readonly #fenceWatch = new FenceWatch();
   #writer: StandbyWriter | null = null;
   #source: ClusterLink | null = null;
@@ -55,8 +55,8 @@ export class StandbyAgent {
   constructor(parts: FollowDependencies) {
     this.#dependencies = parts;
     this.#standby = new StandbyClient(parts);
-    this.#condition = new ConditionVariable(parts.clock);
-    this.#failures = new FailureLog(parts.clock, parts.log, "follow the source");
+    this.#stopCondition = new ConditionVariable(parts.clock);
+    this.#failureLog = new FailureLog(parts.clock, parts.log, "follow the source");
   }
 
   /**
@@ -71,16 +71,16 @@ export class StandbyAgent {
         return await this.#tryToInitializeStandby();
       } catch (error) {
         const restMs = backoffMs(STARTUP_BACKOFF, attempts);
-        if (!isTransientFailure(error) || this.#condition.hasEnded() || clock.nowMs() + restMs >= endMs)
+        if (!isTransientFailure(error) || this.#stopCondition.hasEnded() || clock.nowMs() + restMs >= endMs)
           throw error;
-        await this.#condition.pause(restMs);
+        await this.#stopCondition.pause(restMs);
       }
     }
   }
 
   async #tryToInitializeStandby(): Promise<void> {
     const parts = this.#dependencies;
-    const { state } = await this.#standby.read();
+    const { state } = await this.#standby.readState();
     const { addresses: followed, advertisedAddresses } = readStandbyNotes(state).source;
     const { rateLimiterState } = readStandbyNotes(state).agent;
     const isKnown = [...followed, ...advertisedAddresses].some((address) =>
@@ -94,11 +94,11 @@ export class StandbyAgent {
     if (
       isKnown &&
       rateLimiterState &&
-      (rateLimiterState.sessionsMs > 0 || rateLimiterState.logEntriesMs > RESTART_LOOP_THRESHOLD_MS)
+      (rateLimiterState.sessionsMs > 0 || rateLimiterState.logEntriesMs > CRASH_LOOP_BUCKET_LEVEL_MS)
     )
       return;
     // A standby with an alarm or a full disk cannot store data, so the agent does not call the source.
-    if (isKnown && (await this.#standby.call(STATUS_CALL, {})).errors.length > 0) return;
+    if (isKnown && (await this.#standby.call(STATUS_RPC, {})).errors.length > 0) return;
     using source = await connectSource(parts.source, parts.clock).catch((error: unknown) => {
       if (isTransientFailure(error) && isKnown) return null;
       throw error;
@@ -107,7 +107,8 @@ export class StandbyAgent {
     await requireRoot(source);
     if ((await this.#standby.etcdClusterId()) === source.clusterId)
       throw new RaftKvError("invalidArgument", "the source and the standby are the same cluster");
-    if (state !== null && state.loads > 0) await requireSource(parts, source, state, "elsewhere", "copy");
+    if (state !== null && state.loads > 0)
+      await requireRecordedSource(parts, source, state, "elsewhere", "copy");
     if (state !== null) return;
     try {
       const notes = { source: { addresses: parts.source.addresses, clusterId: source.clusterId } };
@@ -116,41 +117,44 @@ export class StandbyAgent {
       if (hasErrorName(error, "notEmpty"))
         throw notEmptyError("is not empty: it has keys, a history, leases or users");
       // The error is harmless if another agent has made the cluster a standby at the same time.
-      if ((await this.#standby.read()).state === null) throw error;
+      if ((await this.#standby.readState()).state === null) throw error;
     }
   }
 
   /** Follows the source, and retries after failures. Resolves after `stop`, or when the standby has taken over. */
   async run(): Promise<void> {
     const { source, log } = this.#dependencies;
-    source.budget.isThrottled = true;
+    source.budget.throttlesAllCalls = true;
     void this.#fenceWatch.run(
       this.#dependencies,
       fenceAlarmMemberId(this.#standby.clusterId),
-      this.#condition,
+      this.#stopCondition,
     );
-    while (!this.#condition.hasEnded()) {
+    while (!this.#stopCondition.hasEnded()) {
       try {
         const state = await this.#waitUntilNoOtherWriter();
         if (state.isOpen) break;
         await this.#follow(state);
       } catch (error) {
-        if (this.#condition.hasEnded()) return;
-        const restMs = this.#failures.recordFailure(error);
+        if (this.#stopCondition.hasEnded()) return;
+        const restMs = this.#failureLog.recordFailure(error);
         // End the backoff early if the source's fence is lifted. The source can then get new writes, and the agent must
         // record this in the standby before a takeover completes without those writes.
-        await this.#condition.until(() => this.#fenceWatch.isFenceLifted, restMs);
-        if (this.#fenceWatch.isFenceLifted) await this.#condition.pause(POLL_MS);
+        await this.#stopCondition.until(() => this.#fenceWatch.isFenceLifted, restMs);
+        if (this.#fenceWatch.isFenceLifted) await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
       }
     }
-    if (!this.#condition.hasEnded()) log.info("the standby has taken over, so there is nothing to follow");
+    if (!this.#stopCondition.hasEnded())
+      log.info("the standby has taken over, so there is nothing to follow");
     await this.stop();
   }
 
   async stop(): Promise<void> {
-    this.#condition.end();
+    this.#stopCondition.end();
     const timer = this.#dependencies.clock.setTimer(STOP_TIMEOUT_MS, () => this.#standby[Symbol.dispose]());
-    const releasing = this.#writer?.release({ agent: { fault: '"raftkv follow run" was stopped' } });
+    const releasing = this.#writer?.release({
+      agent: { notFollowingReason: '"raftkv follow run" was stopped' },
+    });
     this.#source?.[Symbol.dispose]();
     await releasing;
     timer.cancel();
@@ -159,14 +163,14 @@ export class StandbyAgent {
 
   async #waitUntilNoOtherWriter(): Promise<StandbyState> {
     const { clock, log } = this.#dependencies;
-    for (let [seen, seenMs] = ["", 0]; ; await this.#condition.pause(POLL_MS)) {
+    for (let [seen, seenMs] = ["", 0]; ; await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS)) {
       const askedMs = clock.nowMs();
-      const { state } = await this.#standby.read();
+      const { state } = await this.#standby.readState();
       const isSlow = clock.nowMs() - askedMs > WRITER_FAILOVER_TIMEOUT_MS / 3;
-      if (state === null || this.#condition.hasEnded())
+      if (state === null || this.#stopCondition.hasEnded())
         throw new RaftKvError("unavailable", "the cluster is no standby");
       const { hasReleasedWriteAccess, reportedAtMs } = readStandbyNotes(state).agent;
-      this.#fenceWatch.state = state;
+      this.#fenceWatch.standbyState = state;
       if (phaseOf(state).name !== "sealed") this.#fenceWatch.isFenceLifted = false;
       if (this.#fenceWatch.isFenceLifted) {
         this.#writer?.[Symbol.dispose]();
@@ -205,21 +209,21 @@ export class StandbyAgent {
         budget.reconnectWaitMs > 0 &&
         writer.failure === null &&
         !this.#fenceWatch.isFenceLifted &&
-        !this.#condition.hasEnded()
+        !this.#stopCondition.hasEnded()
       )
-        await this.#condition.pause(POLL_MS);
+        await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
       await writer.requireFreeSpace();
       using source = (this.#source = await connectSource(
         sourceAccessOptions(parts, state),
         parts.clock,
-        this.#condition,
+        this.#stopCondition,
       ));
       budget.recordConnection();
       await writer.saveNotes();
-      const { watchAfterRevision, prepare } = await planCatchUp({ parts, source, writer });
-      const session = new FollowSession({ parts, source, writer }, watchAfterRevision);
+      const { watchAfterRevision, initialTask } = await planCatchUp({ dependencies: parts, source, writer });
+      const session = new FollowSession({ dependencies: parts, source, writer }, watchAfterRevision);
       await session.run(
-        prepare,
+        initialTask,
         pollLeases,
         pollUsers,
         pollSourceMembers,
@@ -228,19 +232,19 @@ export class StandbyAgent {
         async () => {
           parts.log.info("following the source", { member: source.address, revision: writer.state.revision });
           await session.pause(WRITER_FAILOVER_TIMEOUT_MS);
-          this.#failures.recordSuccess();
+          this.#failureLog.recordSuccess();
           await session.pause(Infinity);
         },
       );
     } catch (error) {
-      if (await this.#storeFailure(writer, expectedError(error))) throw error;
+      if (await this.#storeFailure(writer, raftKvErrorOrRethrow(error))) throw error;
     }
   }
 
   /** Stores the error and the unsaved progress in the standby. Resolves to false if another agent has become the standby's writer. */
   async #storeFailure(writer: StandbyWriter, error: RaftKvError): Promise<boolean> {
     const fault = error.message;
-    if (await writer.release({ agent: { fault } })) return true;
+    if (await writer.release({ agent: { notFollowingReason: fault } })) return true;
     const now = await this.#standby.requireState();
     if (now.agent !== writer.agentId) return false;
     const next = (this.#writer = await StandbyWriter.acquire(this.#dependencies, this.#standby, now));
@@ -253,8 +257,10 @@ export class StandbyAgent {
     // The standby returns "misfit" if a copied key's revisions or version do not follow from the data that the standby
     // has. So the two clusters differ.
     if (hasErrorName(error, "misfit"))
-      next.updateNotes({ comparison: { differentRevision: now.revision, mismatchAddress: "" } });
-    await next.release({ agent: { fault, lastConnectionError: writer.notes.agent.lastConnectionError } });
+      next.updateNotes({ comparison: { mismatchRevision: now.revision, mismatchAddress: "" } });
+    await next.release({
+      agent: { notFollowingReason: fault, lastConnectionError: writer.notes.agent.lastConnectionError },
+    });
     return true;
   }
 }

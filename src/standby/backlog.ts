@@ -6,13 +6,13 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
-import { revisionSize, type RevisionChanges } from "./rpc/changes.ts";
+import { revisionByteLength, type RevisionChanges } from "./rpc/changes.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 
 const BATCHES_IN_MEMORY = 8;
 const MAX_SPILL_FILE_BYTES = 1024 ** 3;
-const REVISION_FIELD = 1;
-const ITEM_FIELD = 2;
+const REVISION_FIELD_NUMBER = 1;
+const ITEM_FIELD_NUMBER = 2;
 
 /** The revisions that are written to the standby together. */
 interface Batch {
@@ -24,13 +24,13 @@ interface Batch {
 
 /** A queue of revisions that overflows into a temporary file. Its methods fail with RaftKvError. */
 export class Backlog implements AsyncDisposable {
-  readonly #dependencies: Pick<FollowDependencies, "maxWriteBytes" | "createScratch">;
+  readonly #dependencies: Pick<FollowDependencies, "maxWriteBytes" | "createScratchFile">;
   readonly #batches: Batch[] = [];
   /** The batch that `closeBatch` has closed, which accepts no more revisions. */
   #closedBatch: Batch | undefined;
-  #file: ScratchFile | null = null;
+  #spillFile: ScratchFile | null = null;
 
-  constructor(parts: Pick<FollowDependencies, "maxWriteBytes" | "createScratch">) {
+  constructor(parts: Pick<FollowDependencies, "maxWriteBytes" | "createScratchFile">) {
     this.#dependencies = parts;
   }
 
@@ -40,7 +40,7 @@ export class Backlog implements AsyncDisposable {
 
   /** Appends one revision. Calls must not overlap. */
   async add(changes: RevisionChanges): Promise<void> {
-    const [last, bytes] = [this.#batches.at(-1), revisionSize(changes)];
+    const [last, bytes] = [this.#batches.at(-1), revisionByteLength(changes)];
     if (
       last !== undefined &&
       last !== this.#closedBatch &&
@@ -65,24 +65,24 @@ export class Backlog implements AsyncDisposable {
     const batch = this.#batches.shift();
     if (batch === undefined || batch.offset === null) return batch?.changes ?? [];
     const bytes = Buffer.allocUnsafe(batch.bytes);
-    if (this.#file?.readInto(bytes, 0, bytes.length, batch.offset) !== bytes.length)
+    if (this.#spillFile?.readInto(bytes, 0, bytes.length, batch.offset) !== bytes.length)
       throw new RaftKvError("io", "a temporary file does not have what was written");
     const cursor = new MessageCursor(bytes);
     for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-      if (tag === integerTag(REVISION_FIELD))
-        batch.changes.push({ revision: cursor.wideInteger(), items: [] });
-      else batch.changes.at(-1)?.items.push(cursor.view());
+      if (tag === integerTag(REVISION_FIELD_NUMBER))
+        batch.changes.push({ revision: cursor.readLongVarint(), items: [] });
+      else batch.changes.at(-1)?.items.push(cursor.readBytes());
     }
     return batch.changes;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#file?.close();
-    this.#file = null;
+    await this.#spillFile?.close();
+    this.#spillFile = null;
   }
 
   async #spill(batch: Batch): Promise<void> {
-    const file = (this.#file ??= await this.#dependencies.createScratch());
+    const file = (this.#spillFile ??= await this.#dependencies.createScratchFile());
     if (file.size > MAX_SPILL_FILE_BYTES)
       throw new RaftKvError(
         "unavailable",
@@ -95,5 +95,5 @@ export class Backlog implements AsyncDisposable {
 }
 
 function revisionToProtobufFields({ revision, items }: RevisionChanges): readonly Field[] {
-  return [[REVISION_FIELD, revision], ...items.map((item): Field => [ITEM_FIELD, item])];
+  return [[REVISION_FIELD_NUMBER, revision], ...items.map((item): Field => [ITEM_FIELD_NUMBER, item])];
 }

@@ -5,14 +5,14 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { latestRevision, followPreconditionError } from "./rpc/calls.ts";
-import { corruptAlarmIds, fenceAlarmMemberId } from "./rpc/fence.ts";
+import { corruptAlarmMemberIds, fenceAlarmMemberId } from "./rpc/fence.ts";
 import type { FollowContext } from "./claim.ts";
 import { compareHistories } from "./continuation.ts";
 import { catchUpFromSnapshot, stopFollowing, followingStoppedError, loadSourceSnapshot } from "./loading.ts";
 import { estimateBacklogBytes, hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 import type { FollowTask } from "./session.ts";
 import { snapshotWaitMs } from "./snapshot.ts";
-import { requireSource } from "./source.ts";
+import { requireRecordedSource } from "./source.ts";
 import { invalidateAuthVersion, hasUsers } from "./users.ts";
 
 const DIVERGED_MESSAGE = "the source has another history than before, as after a restore";
@@ -23,31 +23,37 @@ const DIVERGED_MESSAGE = "the source has another history than before, as after a
  */
 interface CatchUpPlan {
   readonly watchAfterRevision: Revision;
-  readonly prepare: FollowTask;
+  readonly initialTask: FollowTask;
 }
 
 /** Checks the source's history, and chooses how to catch up. Rejects with RaftKvError if the standby cannot follow now. */
 export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> {
-  const { parts, source, writer } = context;
+  const { dependencies, source, writer } = context;
   if (writer.state.loads === 0)
-    return planWithSnapshot(context, (session) => loadSourceSnapshot(session, "first"));
+    return planSnapshotCatchUp(context, (session) => loadSourceSnapshot(session, "first"));
   const isMember = (address: string): boolean => writer.notes.source.advertisedAddresses.includes(address);
   // An unexpected cluster id usually suggests that the source was restored. But if this address is unknown and the
   // operator listed it next to known members of the source, treat the address as a mistake.
-  const isListedWithMembers = !isMember(source.address) && parts.source.addresses.some(isMember);
-  await requireSource(parts, source, writer.state, "elsewhere", isListedWithMembers ? "source" : "stranger");
+  const isListedWithMembers = !isMember(source.address) && dependencies.source.addresses.some(isMember);
+  await requireRecordedSource(
+    dependencies,
+    source,
+    writer.state,
+    "elsewhere",
+    isListedWithMembers ? "source" : "stranger",
+  );
   const latest = await latestRevision(source);
   if (latest !== writer.state.revision) await writer.saveNotes({}, { kind: "changed" });
   const verdict = await compareHistories(source, writer);
   // Make sure that this is the real source. A copy, such as one restored for a drill, must not make the standby stop
   // following or reload its data.
-  if (verdict !== "continued") await requireSource(parts, source, writer.state, "stranger");
-  if (verdict === "continued" ? await hasLostUsers(context) : latest === 1)
+  if (verdict !== "continued") await requireRecordedSource(dependencies, source, writer.state, "stranger");
+  if (verdict === "continued" ? await hasSourceLostAllUsers(context) : latest === 1)
     throw stopFollowing(writer, "the source has come back empty");
   if (verdict === "parted") throw stopFollowing(writer, DIVERGED_MESSAGE);
   if (verdict === "different") {
     writer.updateNotes({
-      comparison: { differentRevision: writer.state.revision, mismatchAddress: source.address },
+      comparison: { mismatchRevision: writer.state.revision, mismatchAddress: source.address },
     });
     throw stopFollowing(writer, `the source at ${source.address} has the same changes, but other keys`);
   }
@@ -60,33 +66,34 @@ async function planAfterCompaction(context: FollowContext): Promise<CatchUpPlan>
   const { phase } = writer;
   if (phase.name === "held")
     throw phase.reason ? followPreconditionError(phase.reason) : stopFollowing(writer, DIVERGED_MESSAGE);
-  if (writer.notes.comparison.differentRevision > 0)
+  if (writer.notes.comparison.mismatchRevision > 0)
     throw followingStoppedError("a comparison has found a difference");
-  return planWithSnapshot(context, (session) => loadSourceSnapshot(session, "compacted"));
+  return planSnapshotCatchUp(context, (session) => loadSourceSnapshot(session, "compacted"));
 }
 
 async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> {
-  const { parts, source, writer } = context;
-  const { position, meanRevisionBytes } = writer.notes.progress;
+  const { dependencies, source, writer } = context;
+  const { sourcePosition, meanRevisionBytes } = writer.notes.progress;
   const [own, now] = [writer.state.revision, await readSourcePosition(source)];
   writer.applyPhaseEvent({ kind: "continued" });
   // If the source is still fenced for this standby, a takeover is unfinished. Record that again, because the record is
   // lost whenever the standby stops following (phase "held").
-  if ((await corruptAlarmIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
+  if ((await corruptAlarmMemberIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
     writer.applyPhaseEvent({ kind: "fencing" });
-  writer.updateNotes({ source: { addresses: parts.source.addresses } });
-  if (writer.phase.name === "following" && !hasSameLeader(position, now)) invalidateAuthVersion(context);
-  const bytes = estimateBacklogBytes(position, now, now.revision - own, meanRevisionBytes);
-  if (bytes > parts.source.budget.loadLimits.maxWatchBacklogBytes)
-    return planWithSnapshot(context, catchUpFromSnapshot);
+  writer.updateNotes({ source: { addresses: dependencies.source.addresses } });
+  if (writer.phase.name === "following" && !hasSameLeader(sourcePosition, now))
+    invalidateAuthVersion(context);
+  const bytes = estimateBacklogBytes(sourcePosition, now, now.revision - own, meanRevisionBytes);
+  if (bytes > dependencies.source.budget.loadLimits.maxWatchBacklogBytes)
+    return planSnapshotCatchUp(context, catchUpFromSnapshot);
   // Copy the users first. Otherwise a user whose permission was revoked at the source could read the new revisions from
   // the standby.
-  return { watchAfterRevision: own, prepare: (session) => session.copyUsers("quick") };
+  return { watchAfterRevision: own, initialTask: (session) => session.copyUsers("quick") };
 }
 
-async function planWithSnapshot(context: FollowContext, prepare: FollowTask): Promise<CatchUpPlan> {
+async function planSnapshotCatchUp(context: FollowContext, prepare: FollowTask): Promise<CatchUpPlan> {
   const waitMs = await snapshotWaitMs(context, "keys");
-  if (waitMs <= 0) return { watchAfterRevision: await latestRevision(context.source), prepare };
+  if (waitMs <= 0) return { watchAfterRevision: await latestRevision(context.source), initialTask: prepare };
   const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s, unless you run "raftkv follow run --reload"`;
   const { lastConnectionError } = context.writer.notes.agent;
   throw new RaftKvError(
@@ -96,6 +103,6 @@ async function planWithSnapshot(context: FollowContext, prepare: FollowTask): Pr
 }
 
 /** Resolves to whether the source has lost all users. If it never had keys, that is the only sign that it was wiped. */
-async function hasLostUsers({ source, writer }: FollowContext): Promise<boolean> {
+async function hasSourceLostAllUsers({ source, writer }: FollowContext): Promise<boolean> {
   return writer.state.revision === 1 && (await hasUsers(writer.standby)) && !(await hasUsers(source));
 }

@@ -9,7 +9,7 @@
  */
 import { ConditionVariable } from "../backup/agent/condition.ts";
 import { assert, defined } from "../base/assert.ts";
-import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
+import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import { hasErrorName } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { encodeLeaseItem } from "../engine/kv/standby/items.ts";
@@ -28,7 +28,7 @@ import { nextPhase, type PhaseEvent, type Phase } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
 
 const STANDBY_WRITE_RPC = typedRpc("raft.Standby", "TakeStep");
-const HEARTBEAT_MS = 1000;
+const HEARTBEAT_INTERVAL_MS = 1000;
 /**
  * A large write is uploaded in chunks, and its timeout grows by this much per chunk. The standby does not answer the
  * agent's writes until it has applied all chunks.
@@ -42,7 +42,7 @@ type StandbyWrite = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
 
 /** What copying needs: a connection to the source, and the standby's exclusive writer. */
 export interface FollowContext<C = StandbyWriter> {
-  readonly parts: FollowDependencies;
+  readonly dependencies: FollowDependencies;
   readonly source: ClusterLink;
   readonly writer: C;
 }
@@ -56,18 +56,18 @@ export class StandbyWriter implements Disposable {
   /** Why this agent may no longer write to the standby, or null while it may. */
   failure: RaftKvError | null = null;
   readonly #dependencies: FollowDependencies;
-  readonly #heartbeatWait: ConditionVariable;
+  readonly #heartbeatCondition: ConditionVariable;
   #state: StandbyState | null = null;
   #notes: Notes = readStandbyNotes(null);
   /** The standby's wall-clock time minus the local clock. */
-  #clockOffsetMs = 0;
+  #standbyClockOffsetMs = 0;
   #lastWrite: Promise<unknown> = Promise.resolve();
 
   private constructor(parts: FollowDependencies, standby: StandbyClient) {
     this.#dependencies = parts;
     this.standby = standby;
     this.agentId = parts.newAgentId();
-    this.#heartbeatWait = new ConditionVariable(parts.clock);
+    this.#heartbeatCondition = new ConditionVariable(parts.clock);
   }
 
   /**
@@ -88,7 +88,7 @@ export class StandbyWriter implements Disposable {
       parts.source.budget.restoreState(rateLimiterState, Math.max(0, writer.standbyTimeMs - reportedAtMs));
     writer.updateNotes({ agent: { hasReleasedWriteAccess: false } });
     await writer.saveNotes(update, { kind: "loadGivenUp" });
-    void writer.#sendHeartbeats().catch(nullIfExpected);
+    void writer.#sendHeartbeats().catch(nullIfRaftKvError);
     return writer;
   }
 
@@ -124,7 +124,7 @@ export class StandbyWriter implements Disposable {
 
   /** The standby's time of day. */
   get standbyTimeMs(): number {
-    return Math.floor(this.#dependencies.clock.nowMs() + this.#clockOffsetMs);
+    return Math.floor(this.#dependencies.clock.nowMs() + this.#standbyClockOffsetMs);
   }
 
   updateNotes(update: NotesUpdate): void {
@@ -159,7 +159,7 @@ export class StandbyWriter implements Disposable {
       if (!hasErrorName(error, "noSpace")) throw error;
       const advice =
         'Raise its quota or free its disk. If the source has shrunk, run "raftkv follow run --reload"';
-      throw new RaftKvError("failedPrecondition", `${expectedError(error).message}. ${advice}`);
+      throw new RaftKvError("failedPrecondition", `${raftKvErrorOrRethrow(error).message}. ${advice}`);
     }
   }
 
@@ -177,7 +177,7 @@ export class StandbyWriter implements Disposable {
       "an opening and its phase are stored together",
     );
     const taken = this.#lastWrite.then(() => this.#sendWrite(step, outcome, phaseEvent));
-    this.#lastWrite = taken.catch((error: unknown) => (this.failure ??= expectedError(error)));
+    this.#lastWrite = taken.catch((error: unknown) => (this.failure ??= raftKvErrorOrRethrow(error)));
     return taken;
   }
 
@@ -206,15 +206,15 @@ export class StandbyWriter implements Disposable {
     update: NotesUpdate = {},
     phaseEvent: PhaseEvent = { kind: "loadGivenUp" },
   ): Promise<boolean> {
-    this.#heartbeatWait.end();
+    this.#heartbeatCondition.end();
     this.updateNotes(update);
     const saving = this.saveNotes({ agent: { hasReleasedWriteAccess: true } }, phaseEvent);
     this.#lastWrite = this.#lastWrite.then(() => this[Symbol.dispose]());
-    return (await saving.catch(nullIfExpected)) !== null;
+    return (await saving.catch(nullIfRaftKvError)) !== null;
   }
 
   [Symbol.dispose](): void {
-    this.#heartbeatWait.end();
+    this.#heartbeatCondition.end();
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
@@ -229,7 +229,7 @@ export class StandbyWriter implements Disposable {
     const phase = phaseEvent ? nextPhase(this.phase, phaseEvent) : this.phase;
     // The write that registers the agent ("claim") stores no progress, so it must not mark the rate limiter's state as
     // saved.
-    const cost = step.action === "claim" ? null : source.budget.save();
+    const cost = step.action === "claim" ? null : source.budget.saveState();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
     const notes = raftCodecOf("raft.StandbyNotes")
       .encode({ ...stored, cost, reportedMs: this.standbyTimeMs })
@@ -248,7 +248,7 @@ export class StandbyWriter implements Disposable {
     if (state?.agent !== agentId)
       throw new RaftKvError("failedPrecondition", "another agent has claimed the standby");
     this.#state = state;
-    this.#clockOffsetMs = state.timeMs - clock.nowMs();
+    this.#standbyClockOffsetMs = state.timeMs - clock.nowMs();
     this.updateNotes(outcome);
     this.applyPhaseEvent(phaseEvent);
   }
@@ -256,8 +256,8 @@ export class StandbyWriter implements Disposable {
   async #sendHeartbeats(): Promise<void> {
     for (;;) {
       const { sequence } = this.state;
-      await this.#heartbeatWait.pause(HEARTBEAT_MS);
-      if (this.#heartbeatWait.hasEnded()) return;
+      await this.#heartbeatCondition.pause(HEARTBEAT_INTERVAL_MS);
+      if (this.#heartbeatCondition.hasEnded()) return;
       if (sequence === this.state.sequence) await this.saveNotes();
     }
   }

@@ -5,7 +5,7 @@
 import type { Revision } from "../engine/kv/key-version.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST, type RpcTarget } from "./rpc/calls.ts";
-import { keyReadCost, isResponseTooLarge, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
+import { keyReadCostBytes, isResponseTooLarge, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
 const MAX_PAGE_BYTES = 512 * 1024;
 const MAX_PAGE_KEYS = 2048;
@@ -64,9 +64,12 @@ export class KeyspaceComparison {
     };
     // A page is limited to the bytes that the agent may read in one second. A larger page would delay other clients
     // that share the source's rate limit.
-    const rate = this.#source.budget?.allowedReadRates({ ...page, range_end: endAfter(found.length) }).bytes;
+    const rate = this.#source.rateLimiter?.allowedReadRates({
+      ...page,
+      range_end: endAfter(found.length),
+    }).bytes;
     let bytesLeft = Math.min(MAX_PAGE_BYTES, rate ?? Infinity);
-    const own = found.filter((each, at) => (bytesLeft -= keyReadCost(each)) >= 0 || at === 0);
+    const own = found.filter((each, at) => (bytesLeft -= keyReadCostBytes(each)) >= 0 || at === 0);
     const end = endAfter(own.length);
     const theirs = await this.#source.readRangeThrottled({ ...page, range_end: end, limit: own.length + 1 });
     let same = 0;

@@ -18,9 +18,9 @@ import type { ClusterLink } from "./rpc/link.ts";
 import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 
 /** The number of the standby's last revisions whose changes are compared with the source. */
-const COMPARED_REVISIONS = 64;
+const COMPARED_REVISION_COUNT = 64;
 /** Several keys of each revision are compared, because different transactions can share one key, such as a counter. */
-const KEYS_PER_REVISION = 4;
+const COMPARED_KEYS_PER_REVISION = 4;
 /**
  * The time limit for comparing the standby's last revisions with the source. Large values or a rate limit can make this
  * slow. If the source has a new leader, it may have been restored from a backup. `otherLeader` therefore allows time
@@ -48,7 +48,7 @@ export async function compareHistories(source: ClusterLink, writer: StandbyWrite
   const latest = await latestRevision(source);
   if (source.clusterId !== notes.source.clusterId || latest < state.revision) return "parted";
   const now = await readSourcePosition(source);
-  const isSuspect = writer.phase.name === "held" || !hasSameLeader(notes.progress.position, now);
+  const isSuspect = writer.phase.name === "held" || !hasSameLeader(notes.progress.sourcePosition, now);
   const overlap = await compareLastChanges(
     source,
     writer,
@@ -64,14 +64,14 @@ export async function compareHistories(source: ClusterLink, writer: StandbyWrite
     if (!isCompacted(error)) throw error;
     const hasGoneBack =
       now.index - latest < notes.progress.indexMinusRevision ||
-      now.term < (notes.progress.position?.term ?? 0);
+      now.term < (notes.progress.sourcePosition?.term ?? 0);
     return hasGoneBack ? "parted" : "compacted";
   }
 }
 
 /**
  * Compares the standby's last changes with the source. If they match, resolves to "long", or to "short" if fewer than
- * `COMPARED_REVISIONS` revisions were available.
+ * `COMPARED_REVISION_COUNT` revisions were available.
  *
  * The keys are read one by one, because a watch of these revisions would make etcd decode all later revisions too.
  */
@@ -92,9 +92,9 @@ async function compareLastChanges(
     const outcome =
       isSame ?? (await isKeyEqualAtRevision(source, writer, { key, revision: writer.state.revision }));
     if (outcome === false) return "differs";
-    if (outcome === null || (count >= COMPARED_REVISIONS / 8 && writer.standbyTimeMs > endMs)) break;
+    if (outcome === null || (count >= COMPARED_REVISION_COUNT / 8 && writer.standbyTimeMs > endMs)) break;
   }
-  return hasHitCompaction || new Set(changed.map(({ revision }) => revision)).size < COMPARED_REVISIONS
+  return hasHitCompaction || new Set(changed.map(({ revision }) => revision)).size < COMPARED_REVISION_COUNT
     ? "short"
     : "long";
 }
@@ -120,13 +120,13 @@ async function isKeyEqualAtRevision(
 
 /** Resolves to some keys of each of the standby's last revisions, the newest first. */
 export function lastChangedKeys({ standby, state }: StandbyWriter): Promise<readonly ChangedKey[]> {
-  const after = Math.max(1, state.revision - COMPARED_REVISIONS, state.compactedRevision);
+  const after = Math.max(1, state.revision - COMPARED_REVISION_COUNT, state.compactedRevision);
   return standby.withMemberConnection(async (link) => {
     const changed: ChangedKey[] = [];
     if (after >= state.revision) return changed;
     try {
       for await (const { revision, items } of changesAfter(link, after, true)) {
-        for (const item of decodeStepItems(Buffer.concat(items.slice(-KEYS_PER_REVISION))))
+        for (const item of decodeStepItems(Buffer.concat(items.slice(-COMPARED_KEYS_PER_REVISION))))
           if ("key" in item) changed.unshift({ key: Buffer.from(item.key, "latin1"), revision });
         if (revision >= state.revision) break;
       }

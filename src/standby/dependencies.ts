@@ -18,9 +18,9 @@ export interface FollowDependencies {
   /** The approximate size limit of one write to the standby. */
   readonly maxWriteBytes: number;
   /** Creates a temporary file. Rejects with RaftKvError if there is no free disk space for `bytes`. */
-  readonly createScratch: (bytes?: number) => Promise<ScratchFile>;
+  readonly createScratchFile: (bytes?: number) => Promise<ScratchFile>;
   readonly probePort: (address: string) => Promise<PortState>;
   /** Returns a random number above 0. */
   readonly newAgentId: () => number;
-  readonly newSecret: () => string;
+  readonly newTokenKey: () => string;
 }

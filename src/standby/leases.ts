@@ -8,10 +8,10 @@ import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
 const LIST_LEASES_RPC = typedRpc("etcdserverpb.Lease", "LeaseLeases");
 const LEASE_TTL_RPC = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
-const PARALLEL_CALLS = 32;
+const MAX_PARALLEL_TTL_CALLS = 32;
 const MAX_LEASES_PER_WRITE = 32_768;
 /** On average, at most one cached TTL is fetched again in this interval. */
-const TTL_REFRESH_MS = 10;
+const MIN_TTL_REFETCH_SPACING_MS = 10;
 /** A prime multiplier that spreads the refresh times of consecutive lease ids over the refresh period. */
 const ID_HASH_PRIME = 2_654_435_761n;
 
@@ -35,7 +35,7 @@ export async function fetchSourceLeases(
 /** Resolves to the standby's leases with their TTLs. Rejects with RaftKvError. */
 export async function fetchStandbyLeases({ standby }: StandbyWriter): Promise<TtlSecondsByLease> {
   const ttls: TtlSecondsByLease = new Map();
-  for (const item of decodeStepItems((await standby.read(true)).leases))
+  for (const item of decodeStepItems((await standby.readState(true)).leases))
     if ("id" in item) ttls.set(item.id, item.ttlSeconds);
   return ttls;
 }
@@ -51,8 +51,8 @@ export function expireCachedTtls(
   minPeriodMs: number,
 ): void {
   // The period grows only by doubling, because each change moves the refresh times of all leases.
-  let periodMs = Math.max(TTL_REFRESH_MS, Math.ceil(minPeriodMs));
-  while (periodMs < known.size * TTL_REFRESH_MS) periodMs *= 2;
+  let periodMs = Math.max(MIN_TTL_REFETCH_SPACING_MS, Math.ceil(minPeriodMs));
+  while (periodMs < known.size * MIN_TTL_REFETCH_SPACING_MS) periodMs *= 2;
   for (const id of known.keys()) {
     const refreshAtMs = Number((id * ID_HASH_PRIME) % BigInt(periodMs));
     if (Math.floor((toMs - refreshAtMs) / periodMs) > Math.floor((fromMs - refreshAtMs) / periodMs))
@@ -73,7 +73,7 @@ export async function fetchLeasesOfKeys(
     for (const item of decodeStepItems(bytes))
       if ("lease" in item && item.lease !== NO_LEASE) ids.add(item.lease);
   if (ids.size === 0) return [];
-  const asked = [...ids].slice(0, source.budget?.availableCallCount);
+  const asked = [...ids].slice(0, source.rateLimiter?.availableCallCount);
   return Array.from(await fetchLeaseTtls(source, asked, new Map()), ([id, ttlSeconds]) =>
     encodeLeaseItem({ id, ttlSeconds }),
   );
@@ -93,7 +93,7 @@ async function fetchLeaseTtls(
       if (ttlSeconds > 0) ttls.set(ID, ttlSeconds);
     }
   };
-  await Promise.all(Array.from({ length: PARALLEL_CALLS }, ask));
+  await Promise.all(Array.from({ length: MAX_PARALLEL_TTL_CALLS }, ask));
   return ttls;
 }
 

@@ -38,8 +38,8 @@ export function stopFollowing(writer: StandbyWriter, why: string): RaftKvError {
 
 /** Copies the missing revisions from a snapshot, which costs etcd far less than a watch that is behind. Rejects with RaftKvError. */
 export async function catchUpFromSnapshot(session: FollowSession): Promise<void> {
-  const { parts, writer } = session;
-  parts.log.info("the standby is far behind, so it catches up from a snapshot");
+  const { dependencies, writer } = session;
+  dependencies.log.info("the standby is far behind, so it catches up from a snapshot");
   const position = await readSourcePosition(session.source);
   const usersMark = (await readAuthVersion(session)) ?? "";
   await using snapshot = await SourceSnapshot.download(session);
@@ -47,8 +47,8 @@ export async function catchUpFromSnapshot(session: FollowSession): Promise<void>
   if (snapshot.compactedRevision > writer.state.revision)
     throw session.source.unavailableError("it has just compacted revisions that the standby lacks");
   for await (const batch of snapshot.changesAfter(writer.state.revision)) await session.copyRevisions(batch);
-  writer.updateNotes({ progress: { position, meanRevisionBytes: 0 } });
-  parts.source.budget.recordSnapshotUsed();
+  writer.updateNotes({ progress: { sourcePosition: position, meanRevisionBytes: 0 } });
+  dependencies.source.budget.recordSnapshotUsed();
 }
 
 /** Replaces the standby's data with a new snapshot of the source. Rejects with RaftKvError. */
@@ -56,7 +56,7 @@ export async function loadSourceSnapshot(
   context: FollowContext,
   reason: keyof typeof SNAPSHOT_LOAD_REASONS,
 ): Promise<void> {
-  const { parts, source, writer } = context;
+  const { dependencies, source, writer } = context;
   const [loadReason, formerRevision, currentMs] = [
     SNAPSHOT_LOAD_REASONS[reason],
     writer.state.revision,
@@ -69,35 +69,40 @@ export async function loadSourceSnapshot(
   const keepsUsers =
     (await mayBeUnsafelyFenced(context)) || (writer.notes.users.isCopyingDisabled && reason !== "asked");
   const ancestry = reason === "compacted" ? await checkSnapshotAncestry(snapshot, writer) : "kin";
-  if (ancestry === "unproven" && !hasSameLeader(writer.notes.progress.position, position))
+  if (ancestry === "unproven" && !hasSameLeader(writer.notes.progress.sourcePosition, position))
     throw stopFollowing(writer, UNPROVEN_ANCESTRY_MESSAGE);
   if (ancestry === "other")
     throw stopFollowing(
       writer,
       "the source does not continue the standby: it has lost writes, or is another cluster",
     );
-  parts.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
+  dependencies.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,
   });
-  await writer.saveNotes({ load: { reason: loadReason }, agent: { fault: "" } }, { kind: "loadBegun" });
-  const { users, usersDigest } = await snapshot.users();
-  const staged = await writer.uploadInChunks(snapshot.items());
+  await writer.saveNotes(
+    { snapshotLoad: { reason: loadReason }, agent: { notFollowingReason: "" } },
+    { kind: "loadBegun" },
+  );
+  const { users, usersDigest } = await snapshot.readEncodedUsers();
+  const staged = await writer.uploadInChunks(snapshot.encodedLeasesAndVersions());
   const { revision, compactedRevision } = snapshot;
   const { notes } = writer;
   const outcome: NotesUpdate = {
     source: {
-      addresses: parts.source.addresses,
+      addresses: dependencies.source.addresses,
       clusterId: source.clusterId,
       advertisedAddresses: advertised,
     },
     progress: {
       sourceRevision: revision,
-      currentMs,
-      position,
+      upToDateAsOfMs: currentMs,
+      sourcePosition: position,
       indexMinusRevision: position.index - position.revision,
     },
-    load: { revisionBeforeLoad: Math.max(notes.load.revisionBeforeLoad, notes.progress.sourceRevision) },
-    comparison: { lastMatchAtMs: 0, lastMatchRevision: 0, differentRevision: 0, deadlineMs: 0 },
+    snapshotLoad: {
+      revisionBeforeLoad: Math.max(notes.snapshotLoad.revisionBeforeLoad, notes.progress.sourceRevision),
+    },
+    comparison: { lastMatchAtMs: 0, lastMatchRevision: 0, mismatchRevision: 0, nextOverdueAtMs: 0 },
     users: keepsUsers
       ? { isCopyPending: usersDigest !== notes.users.digest }
       : { digest: usersDigest, authVersion: usersMark, isCopyingDisabled: false, isCopyPending: false },
@@ -107,9 +112,9 @@ export async function loadSourceSnapshot(
     outcome,
     { kind: "loaded" },
   );
-  parts.source.budget.recordSnapshotUsed();
-  parts.source.budget.resetReconnectBackoff();
-  parts.log.info("the snapshot is loaded", { revision, formerRevision });
+  dependencies.source.budget.recordSnapshotUsed();
+  dependencies.source.budget.resetReconnectBackoff();
+  dependencies.log.info("the snapshot is loaded", { revision, formerRevision });
 }
 
 /**
@@ -129,7 +134,7 @@ export async function reloadStandbyFromSource(parts: FollowDependencies): Promis
     throw followPreconditionError("the source is empty: to follow it, create a new standby");
   const writer = await StandbyWriter.acquireWithRetries(parts, standby);
   try {
-    await loadSourceSnapshot({ parts, source, writer }, "asked");
+    await loadSourceSnapshot({ dependencies: parts, source, writer }, "asked");
   } finally {
     await writer.release();
   }

@@ -1,8 +1,8 @@
 /** The agent's periodic tasks: copying leases and users, tracking the source's members and fence, and comparing keys. */
 import { isCompacted } from "../client-core/classify.ts";
-import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
+import { UNKNOWN_LEASE_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { KeyspaceComparison } from "./comparison.ts";
-import { corruptAlarmIds, fenceAlarmMemberId } from "./rpc/fence.ts";
+import { corruptAlarmMemberIds, fenceAlarmMemberId } from "./rpc/fence.ts";
 import { reconcileLeases, expireCachedTtls, fetchSourceLeases, fetchStandbyLeases } from "./leases.ts";
 import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
@@ -29,7 +29,7 @@ async function runPeriodically(
   everyMs: number,
   work: (isThorough: boolean) => Promise<void>,
 ): Promise<void> {
-  const { clock, compareEveryMs } = session.parts;
+  const { clock, compareEveryMs } = session.dependencies;
   for (let [thoroughMs, formerMs] = [-Infinity, 0]; ;) {
     const startMs = clock.nowMs();
     const isThorough = startMs >= thoroughMs;
@@ -44,21 +44,21 @@ async function runPeriodically(
 }
 
 export async function pollLeases(session: FollowSession): Promise<void> {
-  const { source, writer, parts } = session;
+  const { source, writer, dependencies } = session;
   let known = await fetchStandbyLeases(writer);
-  for (const [id, ttlSeconds] of known) if (ttlSeconds === PLACEHOLDER_TTL_SECONDS) known.delete(id);
+  for (const [id, ttlSeconds] of known) if (ttlSeconds === UNKNOWN_LEASE_TTL_SECONDS) known.delete(id);
   let formerMs = writer.standbyTimeMs;
   let isLogged = false;
   return runPeriodically(session, LEASES_POLL_MS, async () => {
     // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
     const { standbyTimeMs } = writer;
     if (known.size <= MAX_LEASES_WITHOUT_CACHING) known.clear();
-    else expireCachedTtls(known, formerMs, standbyTimeMs, parts.compareEveryMs);
+    else expireCachedTtls(known, formerMs, standbyTimeMs, dependencies.compareEveryMs);
     formerMs = standbyTimeMs;
     known = await fetchSourceLeases(source, known);
     if (known.size > MAX_LEASES_WITHOUT_CACHING && !isLogged) {
       isLogged = true;
-      parts.log.info(
+      dependencies.log.info(
         `the source has more than ${MAX_LEASES_WITHOUT_CACHING} leases, so a reused id without keys keeps its old TTL until its turn comes`,
         { leases: known.size },
       );
@@ -81,7 +81,7 @@ export function pollSourceMembers(session: FollowSession): Promise<void> {
   const { source, writer } = session;
   return runPeriodically(session, USERS_POLL_MS, async () => {
     writer.updateNotes({ source: { advertisedAddresses: await advertisedAddresses(source) } });
-    if (source.isRaftKv) await adoptSourceRateLimits(session.parts.source, source);
+    if (source.isRaftKv) await adoptSourceRateLimits(session.dependencies.source, source);
   });
 }
 
@@ -91,7 +91,7 @@ export function pollFence(session: FollowSession): Promise<void> {
   return runPeriodically(session, FENCE_POLL_MS, async () => {
     if (
       !isTakingOver(writer.phase) ||
-      (await corruptAlarmIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId))
+      (await corruptAlarmMemberIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId))
     )
       return;
     await returnToFollowing(session);
@@ -99,8 +99,8 @@ export function pollFence(session: FollowSession): Promise<void> {
 }
 
 export async function comparePeriodically(session: FollowSession): Promise<void> {
-  const { writer, parts } = session;
-  const { compareEveryMs } = parts;
+  const { writer, dependencies } = session;
+  const { compareEveryMs } = dependencies;
   let waitMs = Math.min(
     compareEveryMs,
     writer.notes.comparison.lastMatchAtMs + compareEveryMs - writer.standbyTimeMs,
@@ -108,7 +108,7 @@ export async function comparePeriodically(session: FollowSession): Promise<void>
   for (; ; waitMs = compareEveryMs) {
     if (waitMs > 0)
       writer.updateNotes({
-        comparison: { deadlineMs: Math.ceil(writer.standbyTimeMs + waitMs + COMPARISON_GRACE_MS) },
+        comparison: { nextOverdueAtMs: Math.ceil(writer.standbyTimeMs + waitMs + COMPARISON_GRACE_MS) },
       });
     await session.pause(Math.max(0, waitMs));
     await compareAllKeys(session);
@@ -121,7 +121,7 @@ export async function comparePeriodically(session: FollowSession): Promise<void>
  */
 export async function compareAllKeys(session: FollowSession): Promise<void> {
   const { writer, source } = session;
-  const { clock, log } = session.parts;
+  const { clock, log } = session.dependencies;
   const comparison = new KeyspaceComparison(source, writer.standby);
   const [equalMs, startMs] = [writer.standbyTimeMs, clock.nowMs()];
   let { revision } = writer.state;
@@ -132,9 +132,10 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
       // extension, so a comparison that keeps restarting is reported as overdue.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARISON_GRACE_MS);
       const last = writer.notes.comparison;
-      const dueMs = last.lastMatchAtMs === 0 ? equalMs : last.lastMatchAtMs + session.parts.compareEveryMs;
+      const dueMs =
+        last.lastMatchAtMs === 0 ? equalMs : last.lastMatchAtMs + session.dependencies.compareEveryMs;
       writer.updateNotes({
-        comparison: { deadlineMs: Math.max(last.deadlineMs, Math.ceil(dueMs) + 2 * allowedMs) },
+        comparison: { nextOverdueAtMs: Math.max(last.nextOverdueAtMs, Math.ceil(dueMs) + 2 * allowedMs) },
       });
     } catch (error) {
       if (!isCompacted(error)) throw error;
@@ -149,7 +150,7 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
       key: key.toString(),
       member: source.address,
     });
-    return writer.saveNotes({ comparison: { differentRevision: revision, mismatchAddress: source.address } });
+    return writer.saveNotes({ comparison: { mismatchRevision: revision, mismatchAddress: source.address } });
   }
   const isFirst = writer.notes.comparison.lastMatchAtMs === 0;
   log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
@@ -160,7 +161,7 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
     comparison: {
       lastMatchAtMs: equalMs,
       lastMatchRevision: revision,
-      ...(isResolved && { differentRevision: 0 }),
+      ...(isResolved && { mismatchRevision: 0 }),
     },
   });
 }

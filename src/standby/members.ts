@@ -3,10 +3,10 @@
  * may lead to another server from this machine.
  */
 import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
-import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
+import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
 import { RPCS } from "../client-core/rpcs.ts";
-import { STATUS_CALL, parseEtcdVersion } from "./rpc/calls.ts";
+import { STATUS_RPC, parseEtcdVersion } from "./rpc/calls.ts";
 import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
 
 export const IDENTIFY_TIMEOUT_MS = 1000;
@@ -14,7 +14,7 @@ export const IDENTIFY_TIMEOUT_MS = 1000;
 /** The identity that a server reports. A field is "" if the server has refused to reveal it. */
 interface ReportedIdentity {
   readonly clusterId: string;
-  readonly id: string;
+  readonly memberId: string;
   readonly version: string;
 }
 
@@ -54,7 +54,7 @@ export async function identifyServerAt(
   how: "call" | "callOnce",
 ): Promise<ReportedIdentity | null> {
   using link = new ClusterLink(cluster, address);
-  const status = await link[how](STATUS_CALL, {}, IDENTIFY_TIMEOUT_MS).catch(expectedError);
+  const status = await link[how](STATUS_RPC, {}, IDENTIFY_TIMEOUT_MS).catch(raftKvErrorOrRethrow);
   if (status instanceof RaftKvError)
     return isTransientFailure(status) ? null : await identifyByWatch(cluster, link);
   return identityFromHeader(status.header, status.version);
@@ -67,7 +67,7 @@ export async function identifyServerAt(
 async function identifyByWatch({ dialer }: ClusterAccess, link: ClusterLink): Promise<ReportedIdentity> {
   const timer = dialer.network.clock.setTimer(IDENTIFY_TIMEOUT_MS, () => link[Symbol.dispose]());
   const answers = link.stream(RPCS.watch, { create_request: { key: Buffer.from("health") } });
-  const first = await answers.next().catch(nullIfExpected);
+  const first = await answers.next().catch(nullIfRaftKvError);
   timer.cancel();
   return identityFromHeader(first?.value ? RPCS.watch.responseDeserialize(first.value).header : null, "");
 }
@@ -78,7 +78,7 @@ function identityFromHeader(
 ): ReportedIdentity {
   return {
     clusterId: header?.cluster_id.toString(16) ?? "",
-    id: header?.member_id.toString(16) ?? "",
+    memberId: header?.member_id.toString(16) ?? "",
     version,
   };
 }
@@ -92,17 +92,19 @@ export async function allMembersHaveMinVersion(
   source: ClusterLink,
   minor: number,
 ): Promise<boolean> {
-  const { version, header } = await source.call(STATUS_CALL, {});
+  const { version, header } = await source.call(STATUS_RPC, {});
   if (parseEtcdVersion(version).minor !== minor) return parseEtcdVersion(version).minor > minor;
   const isAsNew = async ({ id, clientAddresses }: SourceMember): Promise<boolean> => {
     if (id === header?.member_id.toString(16)) return true;
     const answers = await Promise.all(
       clientAddresses.map((address) => identifyServerAt(cluster, address, "call")),
     );
-    return answers.some((answer) => answer?.id === id && parseEtcdVersion(answer.version).minor >= minor);
+    return answers.some(
+      (answer) => answer?.memberId === id && parseEtcdVersion(answer.version).minor >= minor,
+    );
   };
-  source.hasNoOlderPeer ??= (await Promise.all((await advertisedMembers(source)).map(isAsNew))).every(
-    Boolean,
-  );
-  return source.hasNoOlderPeer;
+  source.hasClustersLowestMinorVersion ??= (
+    await Promise.all((await advertisedMembers(source)).map(isAsNew))
+  ).every(Boolean);
+  return source.hasClustersLowestMinorVersion;
 }

@@ -28,9 +28,9 @@ interface ProgressNotes {
   /** The highest revision that an agent has seen at the source. */
   readonly sourceRevision: Revision;
   /** The standby has every revision that the source had at this time. */
-  readonly currentMs: number;
+  readonly upToDateAsOfMs: number;
   /** The source's term, applied index, revision and database size at `currentMs`. */
-  readonly position: SourcePosition | null;
+  readonly sourcePosition: SourcePosition | null;
   /** How far the standby was behind the source at the last measurement: the time since `currentMs`. */
   readonly lagMs: number;
   /**
@@ -54,11 +54,11 @@ interface ComparisonNotes {
   readonly lastMatchAtMs: number;
   readonly lastMatchRevision: Revision;
   /** The revision at which the clusters were found to differ, or 0 if no difference is known. */
-  readonly differentRevision: Revision;
+  readonly mismatchRevision: Revision;
   /** The address of the source's member that differed. */
   readonly mismatchAddress: string;
   /** The time after which the next comparison is reported as overdue. */
-  readonly deadlineMs: number;
+  readonly nextOverdueAtMs: number;
 }
 
 interface UsersNotes {
@@ -85,7 +85,7 @@ interface AgentNotes {
   /** Whether the agent has given up its exclusive right to write, so that another agent may take it at once. */
   readonly hasReleasedWriteAccess: boolean;
   /** Why the agent does not follow the source. Empty while it follows. */
-  readonly fault: string;
+  readonly notFollowingReason: string;
   /** The error that ended the last connection to the source. It is kept while the agent waits for its next snapshot. */
   readonly lastConnectionError: string;
   /** When the notes were stored. */
@@ -98,7 +98,7 @@ export interface Notes {
   readonly phase: Phase;
   readonly source: SourceNotes;
   readonly progress: ProgressNotes;
-  readonly load: SnapshotLoadNotes;
+  readonly snapshotLoad: SnapshotLoadNotes;
   readonly comparison: ComparisonNotes;
   readonly users: UsersNotes;
   readonly agent: AgentNotes;
@@ -112,7 +112,7 @@ export function updatedNotes(notes: Notes, update: NotesUpdate): Notes {
     phase: notes.phase,
     source: { ...notes.source, ...update.source },
     progress: { ...notes.progress, ...update.progress },
-    load: { ...notes.load, ...update.load },
+    snapshotLoad: { ...notes.snapshotLoad, ...update.snapshotLoad },
     comparison: { ...notes.comparison, ...update.comparison },
     users: { ...notes.users, ...update.users },
     agent: { ...notes.agent, ...update.agent },
@@ -137,19 +137,19 @@ export function readStandbyNotes(state: StandbyState | null): Notes {
     },
     progress: {
       sourceRevision: stored.sourceRevision,
-      currentMs: stored.currentMs,
-      position: stored.position,
+      upToDateAsOfMs: stored.currentMs,
+      sourcePosition: stored.position,
       lagMs: stored.lagMs,
       indexMinusRevision: stored.surplusEntries,
       meanRevisionBytes: stored.revisionBytes,
     },
-    load: { reason: stored.loadReason, revisionBeforeLoad: stored.formerRevision },
+    snapshotLoad: { reason: stored.loadReason, revisionBeforeLoad: stored.formerRevision },
     comparison: {
       lastMatchAtMs: stored.equalMs,
       lastMatchRevision: stored.equalRevision,
-      differentRevision: stored.differentRevision,
+      mismatchRevision: stored.differentRevision,
       mismatchAddress: stored.differentMember,
-      deadlineMs: stored.compareByMs,
+      nextOverdueAtMs: stored.compareByMs,
     },
     users: {
       authVersion: stored.usersMark,
@@ -159,7 +159,7 @@ export function readStandbyNotes(state: StandbyState | null): Notes {
     },
     agent: {
       hasReleasedWriteAccess: stored.isIdle,
-      fault: stored.fault,
+      notFollowingReason: stored.fault,
       lastConnectionError: stored.sessionFault,
       reportedAtMs: stored.reportedMs,
       rateLimiterState: stored.cost,
@@ -168,7 +168,7 @@ export function readStandbyNotes(state: StandbyState | null): Notes {
 }
 
 export function toStoredNotes(notes: Notes): StandbyNotes {
-  const { phase, source, progress, load, comparison, users, agent } = notes;
+  const { phase, source, progress, snapshotLoad, comparison, users, agent } = notes;
   return {
     isLoading: phase.name === "loading",
     hasParted: phase.name === "held",
@@ -182,24 +182,24 @@ export function toStoredNotes(notes: Notes): StandbyNotes {
     advertised: source.advertisedAddresses,
     members: source.members,
     sourceRevision: progress.sourceRevision,
-    currentMs: progress.currentMs,
-    position: progress.position,
+    currentMs: progress.upToDateAsOfMs,
+    position: progress.sourcePosition,
     lagMs: progress.lagMs,
     surplusEntries: progress.indexMinusRevision,
     revisionBytes: progress.meanRevisionBytes,
-    loadReason: load.reason,
-    formerRevision: load.revisionBeforeLoad,
+    loadReason: snapshotLoad.reason,
+    formerRevision: snapshotLoad.revisionBeforeLoad,
     equalMs: comparison.lastMatchAtMs,
     equalRevision: comparison.lastMatchRevision,
-    differentRevision: comparison.differentRevision,
+    differentRevision: comparison.mismatchRevision,
     differentMember: comparison.mismatchAddress,
-    compareByMs: comparison.deadlineMs,
+    compareByMs: comparison.nextOverdueAtMs,
     usersMark: users.authVersion,
     usersDigest: users.digest,
     awaitsUsers: users.isCopyPending,
     hasFrozenUsers: users.isCopyingDisabled,
     isIdle: agent.hasReleasedWriteAccess,
-    fault: agent.fault,
+    fault: agent.notFollowingReason,
     sessionFault: agent.lastConnectionError,
     reportedMs: agent.reportedAtMs,
     cost: agent.rateLimiterState,

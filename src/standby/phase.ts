@@ -9,9 +9,9 @@
  * - open: The standby has taken over, and accepts writes.
  */
 import { assert } from "../base/assert.ts";
-import { standbyPhaseOf, type Phase } from "../health/standby-phase.ts";
+import { standbyPhaseOf, type StandbyPhase } from "../health/standby-phase.ts";
 
-export { standbyPhaseOf as phaseOf, type Phase };
+export { standbyPhaseOf as phaseOf, type StandbyPhase as Phase };
 
 export type PhaseEvent =
   | { readonly kind: "loadBegun" | "loadGivenUp" | "loaded" }
@@ -29,7 +29,7 @@ export type PhaseEvent =
  * The next phase for each phase and event. An event that is not listed leaves the phase unchanged. Only
  * --source-is-lost lets a standby accept writes ("open") without a complete copy ("sealed").
  */
-const TRANSITIONS: Record<Phase["name"], Partial<Record<PhaseEvent["kind"], Phase["name"]>>> = {
+const TRANSITIONS: Record<StandbyPhase["name"], Partial<Record<PhaseEvent["kind"], StandbyPhase["name"]>>> = {
   loading: { loaded: "following", loadGivenUp: "following", parted: "held" },
   following: { loadBegun: "loading", parted: "held", fencing: "fenced", opened: "open" },
   held: { loaded: "following", continued: "following", parted: "held", opened: "open" },
@@ -45,7 +45,7 @@ const TRANSITIONS: Record<Phase["name"], Partial<Record<PhaseEvent["kind"], Phas
   open: {},
 };
 
-export function nextPhase(phase: Phase, phaseEvent: PhaseEvent): Phase {
+export function nextPhase(phase: StandbyPhase, phaseEvent: PhaseEvent): StandbyPhase {
   const name = TRANSITIONS[phase.name][phaseEvent.kind];
   if (name === undefined) return phase;
   if (name === "held") {
@@ -68,6 +68,6 @@ export function nextPhase(phase: Phase, phaseEvent: PhaseEvent): Phase {
   return { name };
 }
 
-export function isTakingOver({ name }: Phase): boolean {
+export function isTakingOver({ name }: StandbyPhase): boolean {
   return name === "fenced" || name === "sealed";
 }

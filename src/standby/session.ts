@@ -3,7 +3,7 @@
  * two histories have not diverged.
  */
 import { ConditionVariable } from "../backup/agent/condition.ts";
-import { expectedError, nullIfExpected } from "../base/errors.ts";
+import { raftKvErrorOrRethrow, nullIfRaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { SourcePosition } from "../net/wire/wire.ts";
 import { Backlog } from "./backlog.ts";
@@ -24,7 +24,7 @@ import {
   hasAuthEnabled,
   copyUsers,
   invalidateAuthVersion,
-  hasCurrentUsers,
+  usersSeemUpToDate,
   usersCheckPauseMs,
   type UsersCheckDepth,
 } from "./users.ts";
@@ -36,10 +36,10 @@ const BATCH_DELAY_MS = 20;
 export type FollowTask = (session: FollowSession) => Promise<void>;
 
 export class FollowSession implements FollowContext {
-  readonly parts: FollowDependencies;
+  readonly dependencies: FollowDependencies;
   readonly source: ClusterLink;
   readonly writer: StandbyWriter;
-  readonly #condition: ConditionVariable;
+  readonly #progressCondition: ConditionVariable;
   readonly #backlog: Backlog;
   readonly #watchLagMonitor: WatchLagMonitor;
   #receivedRevision: Revision;
@@ -48,15 +48,15 @@ export class FollowSession implements FollowContext {
   #lastUsersCopy: Promise<void> = Promise.resolve();
 
   /** The watch delivers the revisions after `start`. */
-  constructor({ parts, source, writer }: FollowContext, start: Revision = writer.state.revision) {
-    this.parts = parts;
+  constructor({ dependencies, source, writer }: FollowContext, start: Revision = writer.state.revision) {
+    this.dependencies = dependencies;
     this.source = source;
     this.writer = writer;
-    this.#condition = new ConditionVariable(parts.clock);
-    this.#backlog = new Backlog(parts);
+    this.#progressCondition = new ConditionVariable(dependencies.clock);
+    this.#backlog = new Backlog(dependencies);
     this.#watchLagMonitor = new WatchLagMonitor(
-      parts.clock,
-      parts.source.budget.loadLimits.maxWatchBacklogBytes,
+      dependencies.clock,
+      dependencies.source.budget.loadLimits.maxWatchBacklogBytes,
     );
     this.#receivedRevision = start;
   }
@@ -69,21 +69,21 @@ export class FollowSession implements FollowContext {
   async run(prepare: FollowTask, ...others: readonly FollowTask[]): Promise<void> {
     await using _ = this.#backlog;
     const prepared = prepare(this);
-    const later = [() => this.#runCopyLoop(), () => this.#measureLag(), ...others];
+    const later = [() => this.#runCopyLoop(), () => this.#measureLagPeriodically(), ...others];
     // If the watch fails, `prepare` still finishes, so that a snapshot download is not wasted.
     const watching = [this.#readWatch(), this.#monitorWatchLag()].map((task) => task.finally(() => prepared));
     const tasks = [...watching, ...later.map((task) => prepared.then(() => task(this)))];
     try {
       await Promise.race(tasks);
     } catch (error) {
-      this.#usersMayBeStale ||= expectedError(error).code === "permissionDenied";
-      this.writer.updateNotes({ agent: { lastConnectionError: expectedError(error).message } });
+      this.#usersMayBeStale ||= raftKvErrorOrRethrow(error).code === "permissionDenied";
+      this.writer.updateNotes({ agent: { lastConnectionError: raftKvErrorOrRethrow(error).message } });
       throw error;
     } finally {
-      this.#condition.end();
+      this.#progressCondition.end();
       this.source[Symbol.dispose]();
-      await Promise.all(tasks.map((task) => task.catch(nullIfExpected)));
-      await this.#flushBacklog().catch(nullIfExpected);
+      await Promise.all(tasks.map((task) => task.catch(nullIfRaftKvError)));
+      await this.#flushBacklog().catch(nullIfRaftKvError);
     }
   }
 
@@ -94,16 +94,16 @@ export class FollowSession implements FollowContext {
 
   /** Waits for `ms`. Rejects with RaftKvError if the session ends. */
   async pause(ms: number): Promise<void> {
-    await this.#until(() => false, ms);
+    await this.#waitUntil(() => false, ms);
   }
 
   /** Resolves to whether the standby reaches the revision within the timeout. Rejects with RaftKvError if the session ends. */
   waitForRevision(revision: Revision, timeoutMs?: number): Promise<boolean> {
-    return this.#until(() => this.writer.state.revision >= revision, timeoutMs);
+    return this.#waitUntil(() => this.writer.state.revision >= revision, timeoutMs);
   }
 
   /** Resolves to the latest revision of the source. */
-  async sourceRevision(): Promise<Revision> {
+  async refreshSourceRevision(): Promise<Revision> {
     const revision = await latestRevision(this.source);
     this.writer.recordSourceRevision(revision);
     return revision;
@@ -130,14 +130,14 @@ export class FollowSession implements FollowContext {
       throw this.source.unavailableError(`revision ${writer.state.revision + 1} has not arrived`);
     const versions = lacking.flatMap(({ items }) => items);
     // Errors are ignored here, because the revisions must be stored even if the source has just failed.
-    const leases = (await fetchLeasesOfKeys(this.source, versions).catch(nullIfExpected)) ?? [];
+    const leases = (await fetchLeasesOfKeys(this.source, versions).catch(nullIfRaftKvError)) ?? [];
     await writer.write(await writer.uploadInChunks([...leases, ...versions]));
-    this.#condition.notifyAll();
+    this.#progressCondition.notifyAll();
   }
 
-  async #until(holds: () => boolean, timeoutMs?: number): Promise<boolean> {
-    const isTrue = await this.#condition.until(holds, timeoutMs);
-    if (this.#condition.hasEnded()) throw this.source.unavailableError("the connection has ended");
+  async #waitUntil(holds: () => boolean, timeoutMs?: number): Promise<boolean> {
+    const isTrue = await this.#progressCondition.until(holds, timeoutMs);
+    if (this.#progressCondition.hasEnded()) throw this.source.unavailableError("the connection has ended");
     return isTrue;
   }
 
@@ -151,7 +151,7 @@ export class FollowSession implements FollowContext {
           );
         this.#receivedRevision = changes.revision;
         await this.#backlog.add(changes);
-        this.#condition.notifyAll();
+        this.#progressCondition.notifyAll();
         const fault = this.#watchLagMonitor.recordDelivery(changes);
         if (fault !== null) throw this.source.unavailableError(fault);
       }
@@ -178,13 +178,13 @@ export class FollowSession implements FollowContext {
   }
 
   async #runCopyLoop(): Promise<void> {
-    const { clock } = this.parts;
+    const { clock } = this.dependencies;
     this.#usersMayBeStale = false;
     for (;;) {
-      await this.#until(() => this.#backlog.batchCount > 0);
+      await this.#waitUntil(() => this.#backlog.batchCount > 0);
       const startMs = clock.nowMs();
       const steps = this.#backlog.closeBatch();
-      this.#usersMayBeStale = !(await hasCurrentUsers(this));
+      this.#usersMayBeStale = !(await usersSeemUpToDate(this));
       if (this.#usersMayBeStale) await this.copyUsers("quick");
       this.#usersMayBeStale = false;
       for (let step = 0; step < steps; step++) await this.copyRevisions(this.#backlog.take());
@@ -218,26 +218,27 @@ export class FollowSession implements FollowContext {
    * Measures and stores the lag every second. The linearizable reads also end the session if the source's member has
    * lost its leader.
    */
-  async #measureLag(): Promise<void> {
+  async #measureLagPeriodically(): Promise<void> {
     const { writer, source } = this;
-    const seen: { readonly currentMs: number; readonly position: SourcePosition }[] = [];
+    const seen: { readonly upToDateAsOfMs: number; readonly sourcePosition: SourcePosition }[] = [];
     for (;;) {
       const [timeMs, own] = [writer.standbyTimeMs, writer.state.revision];
       const now = await readSourcePosition(source);
       if (now.revision < own) throw source.unavailableError("its revision has gone back");
       writer.recordSourceRevision(now.revision);
-      seen.push({ currentMs: timeMs, position: now });
+      seen.push({ upToDateAsOfMs: timeMs, sourcePosition: now });
       const isCurrent = await this.waitForRevision(now.revision, LAG_MEASUREMENT_INTERVAL_MS);
-      const count = seen.findLastIndex(({ position }) => position.revision <= writer.state.revision) + 1;
+      const count =
+        seen.findLastIndex(({ sourcePosition }) => sourcePosition.revision <= writer.state.revision) + 1;
       writer.updateNotes({ progress: { ...seen.splice(0, count).at(-1) } });
-      if (isCurrent) this.parts.source.budget.resetReconnectBackoff();
+      if (isCurrent) this.dependencies.source.budget.resetReconnectBackoff();
       await writer.saveNotes({
         progress: {
-          lagMs: Math.max(0, writer.standbyTimeMs - writer.notes.progress.currentMs),
+          lagMs: Math.max(0, writer.standbyTimeMs - writer.notes.progress.upToDateAsOfMs),
           indexMinusRevision: now.index - now.revision,
           meanRevisionBytes: Math.ceil(this.#watchLagMonitor.meanRevisionBytes),
         },
-        agent: { fault: "", lastConnectionError: "" },
+        agent: { notFollowingReason: "", lastConnectionError: "" },
       });
       if (isCurrent) await this.pause(LAG_MEASUREMENT_INTERVAL_MS);
     }

@@ -17,7 +17,7 @@ import { readRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { SNAPSHOT_HASH_BYTES } from "../etcd-files/schema.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import type { SnapshotPurpose } from "./rpc/budget.ts";
-import { requireRoot, STATUS_CALL } from "./rpc/calls.ts";
+import { requireRoot, STATUS_RPC } from "./rpc/calls.ts";
 import type { RevisionChanges } from "./rpc/changes.ts";
 import type { FollowContext } from "./claim.ts";
 import type { ClusterLink } from "./rpc/link.ts";
@@ -29,21 +29,21 @@ const TIME_SLICE_MS = 20;
  * Snapshot downloads are throttled, because a download at full speed uses a whole CPU core of the etcd server and
  * delays other clients.
  */
-const DOWNLOAD_BYTES_PER_MS = 40_000;
+const MAX_DOWNLOAD_BYTES_PER_MS = 40_000;
 const THROTTLE_TOLERANCE_MS = 2;
 
 type SnapshotKeyVersion = ReturnType<typeof readKeyVersions> extends Iterable<infer Each> ? Each : never;
 
 /** Resolves to how long the agent must wait before its rate limiter allows another snapshot download. */
 export async function snapshotWaitMs(
-  { parts, source }: FollowContext,
+  { dependencies, source }: FollowContext,
   use: SnapshotPurpose,
 ): Promise<number> {
-  return parts.source.budget.snapshotWaitMs(await expectedSnapshotBytes(source), use);
+  return dependencies.source.budget.snapshotWaitMs(await expectedSnapshotBytes(source), use);
 }
 
 async function expectedSnapshotBytes(source: ClusterLink): Promise<number> {
-  const { dbSize, dbSizeInUse } = await source.call(STATUS_CALL, {});
+  const { dbSize, dbSizeInUse } = await source.call(STATUS_RPC, {});
   // etcd's snapshot includes the free pages of its database, and RaftKV's does not.
   return Number(source.isRaftKv ? dbSizeInUse : dbSize);
 }
@@ -64,22 +64,22 @@ export class SourceSnapshot implements AsyncDisposable {
     this.revision = Math.max(1, this.compactedRevision);
   }
 
-  static async download({ parts, source, writer }: FollowContext): Promise<SourceSnapshot> {
+  static async download({ dependencies, source, writer }: FollowContext): Promise<SourceSnapshot> {
     const bytes = await expectedSnapshotBytes(source);
-    const file = await parts.createScratch(bytes);
+    const file = await dependencies.createScratchFile(bytes);
     try {
       await requireRoot(source);
-      parts.source.budget.chargeSnapshot(bytes);
+      dependencies.source.budget.chargeSnapshot(bytes);
       // Store the rate limiter's state in the standby first, so that this download counts even if the agent crashes
       // during it.
       await writer.saveNotes();
-      await downloadInto(file, source, parts.clock).catch((error: unknown) => {
-        parts.source.budget.refundUnsentBytes(bytes, file.size);
+      await downloadInto(file, source, dependencies.clock).catch((error: unknown) => {
+        dependencies.source.budget.refundUnsentBytes(bytes, file.size);
         throw error;
       });
       return new SourceSnapshot(
         new BoltReader(`the snapshot of the source at ${source.address}`, file),
-        parts,
+        dependencies,
       );
     } catch (error) {
       await file.close();
@@ -88,7 +88,7 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 
   /** Resolves to the snapshot's users and roles, encoded for the standby, and to a digest for detecting changes. */
-  async users(): Promise<{ readonly users: string; readonly usersDigest: string }> {
+  async readEncodedUsers(): Promise<{ readonly users: string; readonly usersDigest: string }> {
     const imported = importUsers(this.bolt);
     // A snapshot from RaftKV holds the users twice: in etcd's format and in RaftKV's. Prefer RaftKV's format, because
     // etcd's cannot represent every password hash.
@@ -97,12 +97,12 @@ export class SourceSnapshot implements AsyncDisposable {
     const textWith = (key: string): string =>
       encodeAuthStateJson(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
     return {
-      users: textWith(this.#dependencies.newSecret()),
+      users: textWith(this.#dependencies.newTokenKey()),
       usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),
     };
   }
 
-  *items(): Generator<Buffer, void, void> {
+  *encodedLeasesAndVersions(): Generator<Buffer, void, void> {
     for (const lease of readEtcdLeases(this.bolt)) yield encodeLeaseItem(lease);
     for (const version of readKeyVersions(this.bolt)) {
       this.revision = Math.max(this.revision, version[0].modRevision);
@@ -167,7 +167,8 @@ async function downloadInto(file: ScratchFile, source: ClusterLink, clock: Clock
     hash.update(content);
     file.append(content);
     tail = bytes.subarray(content.length);
-    dueMs = Math.max(dueMs, clock.nowMs() - THROTTLE_TOLERANCE_MS) + message.length / DOWNLOAD_BYTES_PER_MS;
+    dueMs =
+      Math.max(dueMs, clock.nowMs() - THROTTLE_TOLERANCE_MS) + message.length / MAX_DOWNLOAD_BYTES_PER_MS;
     if (dueMs > clock.nowMs() + THROTTLE_TOLERANCE_MS) await pause(clock, dueMs - clock.nowMs());
   }
   if (!hash.digest().equals(tail)) throw source.unavailableError("its snapshot does not match its SHA-256");

@@ -1,7 +1,7 @@
 /** Connects to a member of the source, and verifies that it belongs to the cluster that this standby follows. */
 import type { ConditionVariable } from "../backup/agent/condition.ts";
 import { askAll } from "../base/ask-all.ts";
-import { nullIfExpected, RaftKvError } from "../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import { hasErrorName, isUnimplemented } from "../client-core/classify.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import { majorityClusterAnswers } from "../net/target-cluster.ts";
@@ -33,7 +33,7 @@ export async function connectSource(
     const addresses =
       cluster.remembered?.addresses.filter((address) => !cluster.addresses.includes(address)) ?? [];
     if (addresses.length === 0) throw error;
-    const link = await connectToAny({ ...cluster, addresses }, clock, until).catch(nullIfExpected);
+    const link = await connectToAny({ ...cluster, addresses }, clock, until).catch(nullIfRaftKvError);
     if (link !== null && link.clusterId === cluster.remembered?.clusterId) return link;
     link?.[Symbol.dispose]();
     throw error;
@@ -108,15 +108,15 @@ async function connectToAny(
  * well below them.
  */
 export async function adoptSourceRateLimits(
-  { budget, logins, certificateName }: ClusterAccess,
+  { budget, loadAccounts, certificateName }: ClusterAccess,
   link: ClusterLink,
 ): Promise<void> {
   try {
     const { limits } = await link.call(LIST_LIMITS_RPC, { local: true });
-    const users = new Set(["", "root", certificateName, ...(await logins()).map(({ name }) => name)]);
+    const users = new Set(["", "root", certificateName, ...(await loadAccounts()).map(({ name }) => name)]);
     link.isRaftKv = true;
     if (budget)
-      budget.limits = limits.flatMap(({ limit }) =>
+      budget.sourceRateLimits = limits.flatMap(({ limit }) =>
         limit && !limit.dryRun && users.has(limit.user) ? limit : [],
       );
   } catch (error) {
@@ -156,7 +156,7 @@ async function matchAgainstRecordedSource(
  * Rejects with RaftKvError unless the connected cluster is the standby's source. `tolerated` lists the kinds of
  * mismatch that are accepted too.
  */
-export async function requireSource(
+export async function requireRecordedSource(
   parts: FollowDependencies,
   link: ClusterLink,
   state: StandbyState,
@@ -176,7 +176,10 @@ export async function requireSource(
 }
 
 /** Resolves to a warning if the former source runs again after a takeover, and to null otherwise. */
-export async function checkFormerSource(cluster: ClusterAccess, state: StandbyState): Promise<string | null> {
+export async function fetchFormerSourceWarning(
+  cluster: ClusterAccess,
+  state: StandbyState,
+): Promise<string | null> {
   const { clusterId, addresses: source, advertisedAddresses: advertised } = readStandbyNotes(state).source;
   const addresses = [...new Set([...source, ...advertised])];
   const answerers = await Promise.all(addresses.map((address) => identifyServerAt(cluster, address, "call")));

@@ -5,7 +5,7 @@ import { pause } from "../base/clock.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { followPreconditionError, STATUS_CALL } from "./rpc/calls.ts";
+import { followPreconditionError, STATUS_RPC } from "./rpc/calls.ts";
 import { LINK_CALL_TIMEOUT_MS, isTransientFailure, ClusterLink, LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 
@@ -25,7 +25,7 @@ export class StandbyClient implements Disposable {
     this.#dependencies = parts;
   }
 
-  read(withLeases: boolean = false): Promise<StandbyReply> {
+  readState(withLeases: boolean = false): Promise<StandbyReply> {
     return this.call(
       READ_STANDBY_RPC,
       { withLeases },
@@ -35,7 +35,7 @@ export class StandbyClient implements Disposable {
 
   /** Resolves to the standby's state. Rejects with RaftKvError if the cluster has never been a standby. */
   async requireState(): Promise<StandbyState> {
-    const { state } = await this.read();
+    const { state } = await this.readState();
     if (state === null)
       throw followPreconditionError('the cluster at --address is no standby: begin with "raftkv follow run"');
     return state;
@@ -43,7 +43,7 @@ export class StandbyClient implements Disposable {
 
   /** Resolves to the standby's cluster id in etcd's API, in hexadecimal. */
   async etcdClusterId(): Promise<string> {
-    return (await this.call(STATUS_CALL, {})).header?.cluster_id.toString(16) ?? "";
+    return (await this.call(STATUS_RPC, {})).header?.cluster_id.toString(16) ?? "";
   }
 
   call<Request, Response extends object>(

@@ -15,7 +15,7 @@ import type { FollowContext, ReadOnlyFollowContext } from "./claim.ts";
 import { allMembersHaveMinVersion } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
-import { corruptAlarmIds } from "./rpc/fence.ts";
+import { corruptAlarmMemberIds } from "./rpc/fence.ts";
 
 const AUTH_STATUS_RPC = typedRpc("etcdserverpb.Auth", "AuthStatus");
 /**
@@ -41,14 +41,14 @@ const INITIAL_AUTH_REVISION = 1;
 const UNVERIFIED_AUTH_VERSION_PREFIX = "doubted ";
 
 /** The minimum pause between checks of users through /metrics. etcd renders all its metrics for each request, in about 5 ms. */
-const METRICS_CHECK_PAUSE_MS = 400;
+const AUTH_METRIC_CHECK_PAUSE_MS = 400;
 /**
  * The minimum pause between checks for changed users, if each check adds an entry to etcd's log. The agent's rate
  * limiter allows one entry a second, and `pollUsers` uses half of that.
  */
 const AUTH_STATUS_CHECK_PAUSE_MS = 2000;
 
-export const FROZEN_USERS_MESSAGE =
+export const USERS_NOT_COPIED_MESSAGE =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
 
 /**
@@ -62,7 +62,7 @@ export async function readAuthVersion(
   context: ReadOnlyFollowContext,
   mayLog: boolean = false,
 ): Promise<string | null> {
-  const { parts, source, writer } = context;
+  const { dependencies, source, writer } = context;
   const revision = source.isRaftKv ? null : await source.fetchMetric("etcd_debugging_auth_revision");
   if (revision !== null) {
     // Disabling authentication increments etcd's auth revision, but enabling it does not. So if the revision is
@@ -74,7 +74,8 @@ export async function readAuthVersion(
   }
   if (!source.isRaftKv) {
     if (!mayLog && !(await probeAuthEnabled(source))) return null;
-    if (!(await allMembersHaveMinVersion(parts.source, source, MIN_ETCD_MINOR_FOR_AUTH_STATUS))) return null;
+    if (!(await allMembersHaveMinVersion(dependencies.source, source, MIN_ETCD_MINOR_FOR_AUTH_STATUS)))
+      return null;
   }
   const { enabled, authRevision } = await source.call(AUTH_STATUS_RPC, {});
   return `${enabled} ${authRevision}`;
@@ -104,18 +105,19 @@ function allowsAnonymousCalls({ source, writer }: FollowContext): boolean {
   return !source.isRaftKv && source.isAnonymous && !writer.notes.users.authVersion.includes("true");
 }
 
-/** Returns the least time between two calls of `hasCurrentUsers`. */
+/** Returns the least time between two calls of `usersSeemUpToDate`. */
 export function usersCheckPauseMs(context: FollowContext): number {
-  const { parts, source } = context;
-  if (source.isRaftKv || allowsAnonymousCalls(context) || !parts.source.budget.isThrottled) return 0;
-  return source.hasMetrics ? METRICS_CHECK_PAUSE_MS : AUTH_STATUS_CHECK_PAUSE_MS;
+  const { dependencies, source } = context;
+  if (source.isRaftKv || allowsAnonymousCalls(context) || !dependencies.source.budget.throttlesAllCalls)
+    return 0;
+  return source.didLastMetricFetchSucceed ? AUTH_METRIC_CHECK_PAUSE_MS : AUTH_STATUS_CHECK_PAUSE_MS;
 }
 
 /**
  * Resolves to true unless there is a sign that the source's users or permissions differ from the standby's. Rejects
  * with RaftKvError.
  */
-export async function hasCurrentUsers(context: FollowContext): Promise<boolean> {
+export async function usersSeemUpToDate(context: FollowContext): Promise<boolean> {
   if (allowsAnonymousCalls(context)) {
     // If authentication has been enabled, this read makes the connection log in, so that it is no longer anonymous.
     await latestRevision(context.source);
@@ -173,7 +175,7 @@ export async function copyUsers(context: FollowContext, depth: UsersCheckDepth):
   if (waitMs <= 0) {
     await using snapshot = await SourceSnapshot.download(context);
     await copyUsersFromSnapshot(context, snapshot, usersMark ?? "");
-    context.parts.source.budget.recordSnapshotUsed();
+    context.dependencies.source.budget.recordSnapshotUsed();
   } else if (holdsKeys) {
     const wait = `the snapshot with its users, which comes in ${Math.ceil(waitMs / 1000)} s`;
     throw source.unavailableError(`it has enabled authentication, so new keys wait for ${wait}`);
@@ -194,32 +196,35 @@ export async function copyUsersFromSnapshot(
   snapshot: SourceSnapshot,
   usersMark: string,
 ): Promise<void> {
-  const { parts, writer } = context;
-  const { users, usersDigest } = await snapshot.users();
+  const { dependencies, writer } = context;
+  const { users, usersDigest } = await snapshot.readEncodedUsers();
   if (usersDigest === writer.notes.users.digest) {
     await writer.saveNotes({ users: { authVersion: usersMark, isCopyPending: false } });
   } else if (writer.notes.users.isCopyingDisabled || (await mayBeUnsafelyFenced(context))) {
     await writer.saveNotes({ users: { isCopyingDisabled: true } });
-    parts.log.warn(FROZEN_USERS_MESSAGE);
+    dependencies.log.warn(USERS_NOT_COPIED_MESSAGE);
   } else {
     await writer.write(
       { users },
       { users: { authVersion: usersMark, digest: usersDigest, isCopyPending: false } },
     );
-    parts.log.info("the users and roles of the source are copied");
+    dependencies.log.info("the users and roles of the source are copied");
   }
 }
 
 /** Resolves to whether fencing this source would let unauthorized clients change its users. */
 export async function fenceDisablesPermissionChecks(
-  { parts, source }: Omit<FollowContext, "writer">,
+  { dependencies, source }: Omit<FollowContext, "writer">,
   standby: RpcTarget,
 ): Promise<boolean> {
-  return (await hasUnsafeFence(parts.source, source)) && hasAuthEnabled(standby);
+  return (await mayRunEtcdWithUnsafeFence(dependencies.source, source)) && hasAuthEnabled(standby);
 }
 
 /** Resolves to whether a member may run etcd before 3.6, which checks no permissions while it is fenced. */
-export async function hasUnsafeFence(cluster: ClusterAccess, source: ClusterLink): Promise<boolean> {
+export async function mayRunEtcdWithUnsafeFence(
+  cluster: ClusterAccess,
+  source: ClusterLink,
+): Promise<boolean> {
   return (
     !source.isRaftKv && !(await allMembersHaveMinVersion(cluster, source, MIN_ETCD_MINOR_FOR_SAFE_FENCE))
   );
@@ -228,7 +233,7 @@ export async function hasUnsafeFence(cluster: ClusterAccess, source: ClusterLink
 /** Resolves to whether the source may be fenced now, in a way that lets unauthorized clients change its users. */
 export async function mayBeUnsafelyFenced(context: FollowContext): Promise<boolean> {
   const { source, writer } = context;
-  const mayBeFenced = isTakingOver(writer.phase) || (await corruptAlarmIds(source)).length > 0;
+  const mayBeFenced = isTakingOver(writer.phase) || (await corruptAlarmMemberIds(source)).length > 0;
   return mayBeFenced && writer.state.loads > 0 && fenceDisablesPermissionChecks(context, writer.standby);
 }
 
@@ -241,7 +246,7 @@ export async function returnToFollowing(context: FollowContext): Promise<void> {
   if (!isTakingOver(writer.phase)) return;
   await writer.saveNotes({}, { kind: "changed" });
   const isSuspect =
-    (await fenceDisablesPermissionChecks(context, writer.standby)) && !(await hasSameUsers(context));
+    (await fenceDisablesPermissionChecks(context, writer.standby)) && !(await areUsersProvenEqual(context));
   await writer.saveNotes(isSuspect ? { users: { isCopyingDisabled: true } } : {}, { kind: "unfenced" });
 }
 
@@ -249,14 +254,14 @@ export async function returnToFollowing(context: FollowContext): Promise<void> {
  * Resolves to whether the source's users are known to equal the standby's. Resolves to false if the check needs a
  * snapshot, and the rate limiter allows none now.
  */
-async function hasSameUsers(context: FollowContext): Promise<boolean> {
+async function areUsersProvenEqual(context: FollowContext): Promise<boolean> {
   const { authVersion: usersMark, digest: usersDigest } = context.writer.notes.users;
   const mark = await readAuthVersion(context, true);
   if (mark !== null && usersMark !== "") return mark === usersMark;
   if ((await snapshotWaitMs(context, "users")) > 0) return false;
   await using snapshot = await SourceSnapshot.download(context);
-  context.parts.source.budget.recordSnapshotUsed();
-  return (await snapshot.users()).usersDigest === usersDigest;
+  context.dependencies.source.budget.recordSnapshotUsed();
+  return (await snapshot.readEncodedUsers()).usersDigest === usersDigest;
 }
 
 export async function hasUsers(cluster: RpcTarget): Promise<boolean> {

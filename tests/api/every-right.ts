@@ -6,5 +6,5 @@ export const EVERY_RIGHT = {
   permissionErrorFor: () => null,
   authorOf: () => "",
   waitForLatestPermissions: async () => {},
-  onChange: () => () => {},
+  onPermissionsChanged: () => () => {},
 } as unknown as Authorizer;

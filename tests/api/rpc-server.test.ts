@@ -25,7 +25,7 @@ afterEach(async () => {
 async function serve(handlers: Partial<Handlers<"KeyValueStore">>) {
   const port = await freePorts(1);
   const server = new RpcServer();
-  server.add("KeyValueStore", handlers as Handlers<"KeyValueStore">);
+  server.addService("KeyValueStore", handlers as Handlers<"KeyValueStore">);
   await server.listen(["127.0.0.1"], port);
   closers.push(() => server.close());
   return { server, port };

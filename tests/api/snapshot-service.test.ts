@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { snapshotMethod, type SnapshotContext } from "../../src/api/etcd/cluster/snapshot-service.ts";
-import type { Readiness } from "../../src/engine/node/linearizable-reads.ts";
-import type { RaftStatus } from "../../src/engine/raft/raft.ts";
+import type { ReadReadiness } from "../../src/engine/node/linearizable-reads.ts";
+import type { RaftStatus } from "../../src/engine/raft/status.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { TurnQueue } from "../../src/net/grpc/server/turn-queue.ts";
 import { put } from "../engine/kv/command-arbitrary.ts";
@@ -21,7 +21,7 @@ interface Situation extends Partial<RaftStatus> {
 async function outcomeIn(situation: Situation): Promise<string> {
   const { isReady = false, isCatchingUp = false, isDrained = true, needsLeader = false } = situation;
   const status = { role: "follower", leaderId: null, diskFull: false, configuration: MEMBERS, ...situation };
-  const readiness: Readiness = isReady ? { kind: "ready" } : { kind: "notLeader", leaderId: null };
+  const readiness: ReadReadiness = isReady ? { kind: "ready" } : { kind: "notLeader", leaderId: null };
   const machine = machineAfter([put("a", "1")]);
   const events: string[] = [];
   let nowMs = 0;
@@ -31,10 +31,10 @@ async function outcomeIn(situation: Situation): Promise<string> {
     queue: new TurnQueue(),
     hasLeader: () => status.leaderId !== null,
     node: {
-      read: async () => readiness,
+      awaitLinearizableRead: async () => readiness,
       status: () => status,
       termAt: () => 1,
-      feed: { awaitsStandbyLoad: false },
+      logFeed: { awaitsStandbyLoad: false },
     },
     rights: { isCatchingUp, check() {}, authorOf: () => "" },
     audit: { recordDownload() {} },
@@ -56,7 +56,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     remainingMs: null,
     connection: {},
     header: () => `${needsLeader}`,
-    beginWork() {},
+    markHandlerRunning() {},
     send() {},
     sendPart() {
       const [pressure, afterMs = 0] = situation.pressed ?? [];

@@ -16,7 +16,7 @@ import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, recordListenStart } from "../../src/auth/cluster-secret.ts";
 import { AuthGuard, NO_USERS, type UserAuthView, type GuardOptions } from "../../src/auth/guard.ts";
-import { identityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
+import { cachedIdentityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
 import {
   PRIVILEGE_CLASS_BY_PATH,
   REQUIRED_PRIVILEGES,
@@ -26,10 +26,10 @@ import { freePorts } from "../harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
 import { longTest } from "../long-test.ts";
 
-const CERTIFICATES: Readonly<Record<string, Omit<CertificateSubject, "days">>> = {
-  server: { name: "server", hosts: ["127.0.0.1"] },
-  alice: { name: "alice", hosts: [] },
-  root: { name: "root", hosts: [] },
+const CERTIFICATES: Readonly<Record<string, Omit<CertificateSubject, "validityDays">>> = {
+  server: { commonName: "server", hosts: ["127.0.0.1"] },
+  alice: { commonName: "alice", hosts: [] },
+  root: { commonName: "root", hosts: [] },
 };
 
 /** Users whose tokens are their names. */
@@ -55,7 +55,7 @@ beforeAll(async () => {
   const ca = await createCa();
   await Bun.write(at("ca.crt"), ca.cert);
   for (const [name, subject] of Object.entries(CERTIFICATES)) {
-    const { cert, key } = await createCertificate(ca, { ...subject, days: 1 });
+    const { cert, key } = await createCertificate(ca, { ...subject, validityDays: 1 });
     await Bun.write(at(`${name}.crt`), cert);
     await Bun.write(at(`${name}.key`), key);
     const files = { ca: at("ca.crt"), cert: at(`${name}.crt`), key: at(`${name}.key`) };
@@ -211,11 +211,13 @@ test("callers that are refused learn why, and so does the log of the server", as
 
 test("a call that is passed on has the rights of its client, and no others", async () => {
   const identities: CallerIdentity[] = [];
-  const last = await serve({ getAuthState: () => USERS }, (served) => identities.push(identityOf(served)));
+  const last = await serve({ getAuthState: () => USERS }, (served) =>
+    identities.push(cachedIdentityOf(served)),
+  );
   const toLast = clientOf(last, "server");
   const relayed: Promise<unknown>[] = [];
   const pass = (served: ServerCall): void => {
-    const metadata = authenticator.credentialsOf(served)(`127.0.0.1:${last}`);
+    const metadata = authenticator.forwardingCredentialsOf(served)(`127.0.0.1:${last}`);
     relayed.push(call(toLast, KEYS, "", { metadata }));
   };
   const first = await serve({ checkedLater: new Set([KEYS]) }, pass);

@@ -37,8 +37,8 @@ test("a file that is no secret is not copied", () => {
 
 test("a given secret counts between machines, but only at the member that was called", () => {
   const addresses = ["m1.test:7"];
-  const secret = new ClusterSecret(null, { text: "a".repeat(32), addresses });
-  const other = new ClusterSecret(null, { text: "b".repeat(32), addresses });
+  const secret = new ClusterSecret(null, { text: "a".repeat(32), advertisedAddresses: addresses });
+  const other = new ClusterSecret(null, { text: "b".repeat(32), advertisedAddresses: addresses });
   recordListenStart(7);
   const proofs = [secret.proofFor("m1.test:7"), secret.proofFor("m2.test:7"), other.proofFor("m1.test:7")];
   expect(proofs.map((proof) => secret.verifyProof(proof ?? "", "10.0.0.1", 7))).toEqual([true, false, false]);

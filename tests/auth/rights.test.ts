@@ -8,7 +8,7 @@ import { AuthGuard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { WriteCaller } from "../../src/routing/pending-writes.ts";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { StoreAccess, type StoreCaller } from "../../src/api/etcd/store-access.ts";
 import { createUserAuthView, readPermissionsFor, Authorizer } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
@@ -35,7 +35,7 @@ const ANN = {
   record: new CallRecord(),
   remainingMs: null,
 } as unknown as StoreCaller;
-NO_AUTHENTICATOR.identify(ANN as never, () => "ann");
+PLAIN_AUTHENTICATOR.identify(ANN as never, () => "ann");
 
 /**
  * Returns a server that has applied these changes after `WRITER`. `missing` was acknowledged by others, and it applies that when it
@@ -51,8 +51,8 @@ function serverAfter(
   const written: unknown[] = [];
   const node = {
     status: () => ({ role, noopIndex, currentTerm: 1 }),
-    hasResumed: true,
-    read: async () => {
+    hasCaughtUpAfterRestart: true,
+    awaitLinearizableRead: async () => {
       applyAll(machine, missing.map(authCommand));
       return { kind: "ready" };
     },
@@ -60,15 +60,15 @@ function serverAfter(
   const writes = {
     // As routing does when the leader has refused a check of old rights: see write-routing.test.ts.
     write: async (_: unknown, writer: WriteCaller) => {
-      if (writer.isAllowed()) applyAll(machine, missing.map(authCommand));
-      if (!writer.isAllowed()) return { kind: "denied" };
+      if (writer.hasPermission()) applyAll(machine, missing.map(authCommand));
+      if (!writer.hasPermission()) return { kind: "denied" };
       written.push(writer.author);
       return { kind: "done", result: { kind: "applied", answer: { revision: 1, response: "" } } };
     },
   };
   const refusals: string[] = [];
   const guard = {
-    authenticator: NO_AUTHENTICATOR,
+    authenticator: PLAIN_AUTHENTICATOR,
     // A token counts once this server knows that authentication is enabled.
     identityOf: () => (machine.auth.isEnabled ? { kind: "user", name: "ann" } : { kind: "anonymous" }),
     allows: () => true,
@@ -82,7 +82,7 @@ function serverAfter(
   const headers = new ResponseHeaders("c", 0, () => 1);
   const access = new StoreAccess(
     node,
-    { mayHaveForgotten: () => false },
+    { mayHaveEvictedCall: () => false },
     { writes } as unknown as Routing,
     headers,
     new VirtualClock(),
@@ -135,9 +135,9 @@ test("a follower that is behind does not read for a user whose right was revoked
 test("a follower that has missed AuthEnable catches up before a watch with a token begins", async () => {
   const { rights } = serverAfter([{ kind: "disable" }], [{ kind: "enable", tokenKey: "k" }], "follower");
   await rights.waitForLatestPermissions({ ...ANN, header: () => null });
-  expect(rights.isEnabled).toBe(false);
+  expect(rights.isAuthEnabled).toBe(false);
   await rights.waitForLatestPermissions(ANN);
-  expect(rights.isEnabled).toBe(true);
+  expect(rights.isAuthEnabled).toBe(true);
 });
 
 test("a caller that was checked loses its right with its role, and with a new password", () => {
@@ -145,7 +145,7 @@ test("a caller that was checked loses its right with its role, and with a new pa
     const { rights, refusals, change } = serverAfter([], [], "leader");
     const holder = rights.check(ANN, needs);
     let changes = 0;
-    const forget = rights.onChange(() => (changes += 1));
+    const forget = rights.onPermissionsChanged(() => (changes += 1));
     rights.onEntriesApplied();
     expect([rights.permissionErrorFor(holder, needs), changes, refusals]).toEqual([null, 0, []]);
     change(loss);
@@ -174,7 +174,7 @@ test("a stream from before authentication was enabled goes on if its certificate
   const authority = createUserAuthView(machine, () => "");
   const guard = new AuthGuard({
     isEncrypted: true,
-    authenticator: NO_AUTHENTICATOR,
+    authenticator: PLAIN_AUTHENTICATOR,
     getAuthState: () => authority,
   });
   const rights = new Authorizer(guard, { status: () => ({}) } as Node, machine, machine);

@@ -29,7 +29,7 @@ test.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"])
     const { store } = backup.state;
     const versions = Array.from(store.versionsAt(FULL_KEY_RANGE, store.revision));
     expect(await readAll(keys)).toEqual(versions.filter((version) => version !== null).map(contentOf));
-    expect(await countLiveKeys(keys)).toBe(store.size);
+    expect(await countLiveKeys(keys)).toBe(store.keyCount);
   },
 );
 

@@ -30,7 +30,7 @@ test("shuffle keeps every element, and skewed stays within its bounds", () => {
   const random = new Random(5);
   const list = Array.from({ length: 20 }, (_, i) => i);
   expect(random.shuffle(list).toSorted((a, b) => a - b)).toEqual(list);
-  const latencies = Array.from({ length: 500 }, () => random.skewed(10, 20));
+  const latencies = Array.from({ length: 500 }, () => random.intSkewedToMin(10, 20));
   expect(Math.min(...latencies)).toBeGreaterThanOrEqual(10);
   expect(Math.max(...latencies)).toBeLessThanOrEqual(20);
 });

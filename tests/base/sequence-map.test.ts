@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { SequenceMap } from "../../src/base/sequence-map.ts";
+import { SequentialIdMap } from "../../src/base/sequence-map.ts";
 
 // Close together, a power of two apart so that they want the same slot, and beyond 32 bits.
 const key = fc
@@ -10,7 +10,7 @@ const key = fc
 test("behaves as a Map, and lists its values in the order of the keys", () => {
   fc.assert(
     fc.property(fc.array(fc.tuple(fc.boolean(), key), { maxLength: 200, size: "max" }), (steps) => {
-      const map = new SequenceMap<number>();
+      const map = new SequentialIdMap<number>();
       const model = new Map<number, number>();
       for (const [at, [isSet, each]] of steps.entries()) {
         for (const target of [map, model]) {

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { array, assert, constantFrom, integer, property, string, uint8Array } from "fast-check";
-import { decodeText, encodeText, isText } from "../../src/base/text.ts";
+import { decodeText, encodeText, isWtf8 } from "../../src/base/text.ts";
 import { longTest } from "../long-test.ts";
 
 describe("keys and values", () => {
@@ -57,7 +57,7 @@ test("I2: bytes are text exactly if they can be decoded", () => {
   assert(
     property(parts, (hex) => {
       const bytes = Buffer.from(hex.join(""), "hex");
-      expect(isText(bytes)).toBe(decodeText(bytes) !== null);
+      expect(isWtf8(bytes)).toBe(decodeText(bytes) !== null);
     }),
     { numRuns: 2000 },
   );

@@ -3,12 +3,12 @@
  * largest growth of the heap after a collection. In the resident memory of a real member, garbage and connections would hide it.
  */
 import { heapStats } from "bun:jsc";
-import { Accounting } from "../../src/api/load/accounting.ts";
-import { FinishedCalls, type CallingClient } from "../../src/api/load/finished-calls.ts";
+import { LoadAccounting } from "../../src/api/load/accounting.ts";
+import { FinishedCallPublisher, type CallingClient } from "../../src/api/load/finished-calls.ts";
 import type { Authenticator } from "../../src/auth/identity.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
-import { MAX_TOP_SECONDS } from "../../src/net/wire/arguments.ts";
+import { MAX_TOP_SAMPLING_SECONDS } from "../../src/net/wire/arguments.ts";
 import type { GoalResult } from "./scale-table.ts";
 import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 
@@ -20,7 +20,7 @@ const SECONDS = 40;
 const ANSWER_BYTES = 64 * 1024;
 const BOUND_MB = 20;
 
-class ManyClients extends FinishedCalls {
+class ManyClients extends FinishedCallPublisher {
   number = 0;
 
   override clientOf(): CallingClient {
@@ -56,8 +56,8 @@ const calls = new ManyClients({ authenticator: null as unknown as Authenticator 
 const timers: (() => void)[] = [];
 let nowMs = 0;
 const beforeMb = heapMb();
-const accounting = new Accounting({
-  calls,
+const accounting = new LoadAccounting({
+  finishedCalls: calls,
   clock: {
     setTimer(_delayMs, action) {
       timers.push(action);
@@ -79,11 +79,11 @@ for (let index = 0; index < PREFIXES; index++) {
   if (nowMs % 1000 === 0) for (const action of timers.splice(0)) action();
 }
 
-const counted = accounting.read(MAX_TOP_SECONDS).tables.total.calls;
+const counted = accounting.recentLoad(MAX_TOP_SAMPLING_SECONDS).tables.total.calls;
 const row: GoalResult = {
   what: "heap of the accounting, with 10,000 clients and a million distinct prefixes",
   goal: `≤ ${BOUND_MB} MB`,
-  measured: `${grownMb.toFixed(1)} MB, with ${counted} calls in the last ${MAX_TOP_SECONDS} s`,
-  isMet: grownMb <= BOUND_MB && counted === (PREFIXES / SECONDS) * MAX_TOP_SECONDS,
+  measured: `${grownMb.toFixed(1)} MB, with ${counted} calls in the last ${MAX_TOP_SAMPLING_SECONDS} s`,
+  isMet: grownMb <= BOUND_MB && counted === (PREFIXES / SECONDS) * MAX_TOP_SAMPLING_SECONDS,
 };
 process.stdout.write(`${JSON.stringify(row)}\n`);

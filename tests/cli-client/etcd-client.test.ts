@@ -5,7 +5,7 @@ import { frameMessage } from "../../src/net/grpc/message.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { RPC } from "../../src/net/methods.ts";
-import { NOT_PROPOSED } from "../../src/net/wire/etcd-errors.ts";
+import { NOT_PROPOSED_ERROR } from "../../src/net/wire/etcd-errors.ts";
 import { RPCS } from "../../src/client-core/rpcs.ts";
 import { closeAll, startServer } from "../net/grpc/serving.ts";
 
@@ -59,9 +59,9 @@ test.each(CLUSTER_IDS)("a command continues at the standby that has taken over f
 });
 
 test.each([
-  ["RaftKV", "unavailable", NOT_PROPOSED],
-  ["etcd", "unknownOutcome", new GrpcError(STATUS.deadlineExceeded, NOT_PROPOSED.message)],
-  ["etcd's proxy", "unknownOutcome", new GrpcError(STATUS.unknown, NOT_PROPOSED.message)],
+  ["RaftKV", "unavailable", NOT_PROPOSED_ERROR],
+  ["etcd", "unknownOutcome", new GrpcError(STATUS.deadlineExceeded, NOT_PROPOSED_ERROR.message)],
+  ["etcd's proxy", "unknownOutcome", new GrpcError(STATUS.unknown, NOT_PROPOSED_ERROR.message)],
 ])("a put whose deadline is exceeded at %s fails as %s", async (_server, code, error) => {
   const { port } = await startServer({ [RPC.KV.Put.path]: unary((_, call) => call.fail(error)) });
   using client = new EtcdClient(`127.0.0.1:${port}`, 60_000);

@@ -26,7 +26,7 @@ export async function fakeFrontend(
   write: Write = missing,
 ): Promise<FakeFrontend> {
   const server = new RpcServer();
-  server.add("FrontEnd", {
+  server.addService("FrontEnd", {
     StartRaft: missing,
     NewCluster: missing,
     StartServer: missing,

@@ -12,7 +12,7 @@ export async function fakeServer(
   port?: number,
 ): Promise<FakeServer> {
   const server = new RpcServer();
-  server.add("KeyValueStore", {
+  server.addService("KeyValueStore", {
     ping: missing,
     GetState: missing,
     Get: missing,

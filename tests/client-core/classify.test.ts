@@ -2,7 +2,12 @@ import { expect, test } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { errorNameOf, type ErrorName } from "../../src/client-core/error-names.ts";
 import { classify, errorStatusOf, hasErrorName } from "../../src/client-core/classify.ts";
-import { ETCD_ERRORS, etcdError, NOT_PROPOSED, type EtcdErrorText } from "../../src/net/wire/etcd-errors.ts";
+import {
+  ETCD_ERRORS,
+  etcdError,
+  NOT_PROPOSED_ERROR,
+  type EtcdErrorText,
+} from "../../src/net/wire/etcd-errors.ts";
 import { statusOf } from "../sdk/sessions/scripted-servers.ts";
 
 test.each<[string, ErrorName | null]>([
@@ -40,8 +45,7 @@ test("the status among the causes decides, unless an earlier attempt is in doubt
 });
 
 test("C2: only from RaftKV does an exceeded deadline show that a write was not proposed", () => {
-  expect([true, false].map((isRaftKv) => classify(errorStatusOf(NOT_PROPOSED), isRaftKv).effect)).toEqual([
-    "none",
-    "unknown",
-  ]);
+  expect(
+    [true, false].map((isRaftKv) => classify(errorStatusOf(NOT_PROPOSED_ERROR), isRaftKv).effect),
+  ).toEqual(["none", "unknown"]);
 });

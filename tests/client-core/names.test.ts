@@ -41,10 +41,10 @@ test.each(["keeps", "rotates"])(
     const connection: FailoverConnection = new FailoverConnection({
       grpc,
       dial: (address, round) =>
-        new SocketChannel(grpc, address, { lookUp, tlsHandshake: null, dialRound: round }),
+        new SocketChannel(grpc, address, { lookUp, tlsHandshake: null, previousDialCount: round }),
       metadataFor: () => ({}),
       addresses: [`members:${port}`],
-      login: null,
+      account: null,
       timeoutMs: 60_000,
     });
     stack.defer(() => connection.close());

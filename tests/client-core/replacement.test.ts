@@ -11,13 +11,13 @@ test.each([
   ["connection refused", true],
 ])("after %p, a foreign cluster counts as the replacement: %p", (details, isReplaced) => {
   const detector = new ClusterReplacementDetector(["a", "b"]);
-  detector.recordOwnCluster("a");
-  expect(detector.recordOtherCluster("a", 0)).toBe(false);
+  detector.recordOwnClusterAnswer("a");
+  expect(detector.recordOtherClusterAnswer("a", 0)).toBe(false);
   const cause = Object.assign(new Error(details), {
     code: STATUS.unavailable,
     details,
     metadata: new Metadata(),
   });
-  detector.recordFailure(toAttemptFailure(cause, { address: "b", isRaftKv: true }).error);
-  expect(detector.recordOtherCluster("a", 5000)).toBe(isReplaced);
+  detector.resetIfNoLeaderError(toAttemptFailure(cause, { address: "b", isRaftKv: true }).error);
+  expect(detector.recordOtherClusterAnswer("a", 5000)).toBe(isReplaced);
 });

@@ -12,7 +12,7 @@ import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { CreateBucketCommand, ListMultipartUploadsCommand } from "@aws-sdk/client-s3";
 import { generateX25519Identity } from "age-encryption";
-import { objectBytes } from "../../src/backup/objects/object-store.ts";
+import { contentToBuffer } from "../../src/backup/objects/object-store.ts";
 import { createS3Client, type S3Settings } from "../../src/backup/objects/s3/s3-client.ts";
 import { S3Store } from "../../src/backup/objects/s3/s3-store.ts";
 import { createCa, createCertificate } from "../../src/cli/shared/certificates.ts";
@@ -49,7 +49,11 @@ class Minio implements AsyncDisposable {
 
   async createCertificates(): Promise<void> {
     const ca = await createCa();
-    const { cert, key } = await createCertificate(ca, { name: "minio", hosts: ["127.0.0.1"], days: 1 });
+    const { cert, key } = await createCertificate(ca, {
+      commonName: "minio",
+      hosts: ["127.0.0.1"],
+      validityDays: 1,
+    });
     await Bun.write(this.settings.caFile, ca.cert);
     await Bun.write(join(this.#directory, "certs/public.crt"), cert);
     await Bun.write(join(this.#directory, "certs/private.key"), key);
@@ -104,7 +108,7 @@ async function checkPages({ settings }: Minio): Promise<void> {
 
 async function checkRefusals({ settings }: Minio): Promise<void> {
   const absent = await S3Store.open("s3://absent/a", settings);
-  await rejects(objectBytes(absent.get("a")), { code: "failedPrecondition", message: /NoSuchBucket/ });
+  await rejects(contentToBuffer(absent.get("a")), { code: "failedPrecondition", message: /NoSuchBucket/ });
   const untrusting = await S3Store.open(`s3://${BUCKET}`, { ...settings, caFile: null });
   await rejects(untrusting.list(""), /--s3-ca/);
   process.env["AWS_SECRET_ACCESS_KEY"] = "wrong";

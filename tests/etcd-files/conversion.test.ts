@@ -76,8 +76,8 @@ describe.each([...VERSIONS])("data directories of etcd %s", (version) => {
       },
       { name: "", peerUrls: ["http://127.0.0.1:23804"], clientUrls: [], isLearner: true },
     ]);
-    expect(clusters[0]?.origin).toStartWith("revision 14, ");
-    expect((await clusterIn(fs, "/behind")).origin).toStartWith("revision 13, ");
+    expect(clusters[0]?.sourceDescription).toStartWith("revision 14, ");
+    expect((await clusterIn(fs, "/behind")).sourceDescription).toStartWith("revision 13, ");
     expect((await clusterIn(fs, "/c", true)).identity.members).toEqual([
       { id: 0, address: "127.0.0.1:23803", voter: true },
     ]);
@@ -86,7 +86,7 @@ describe.each([...VERSIONS])("data directories of etcd %s", (version) => {
   test("that a restore has made have its members, not those of the snapshot", async () => {
     const { identity, state } = await clusterIn((await etcdDisk(version, "/restored")).mount(), "/restored");
     expect(identity.members).toEqual([{ id: 0, address: "localhost:2380", voter: true }]);
-    expect(state.store.size).toBe(93);
+    expect(state.store.keyCount).toBe(93);
   });
 
   test("are refused if only the log has a write, or if the log is not found", async () => {
@@ -103,13 +103,15 @@ describe("a conversion", async () => {
   const original = await etcdFilesIn(before.mount(), "/b/member");
 
   longTest("O3 survives a crash at every step, and leaves etcd's files unchanged", async () => {
-    const whole = before.durableCopy().mount();
+    const whole = before.copyDurableState().mount();
     await convert(whole, "/b");
     for (let step = 0; step < whole.operationCount; step++) {
-      const [disk, random] = [before.durableCopy(), new Random(step)];
+      const [disk, random] = [before.copyDurableState(), new Random(step)];
       // The names of a copy are not durable yet.
       disk.crash(() => true);
-      const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      const dying = disk.mount(({ sequenceNumber }) =>
+        sequenceNumber === step ? { kind: "die", when: "after" } : null,
+      );
       await convert(dying, "/b").catch(() => {});
       // This disk decides on each name by itself, but a rename is atomic.
       const isRenamed = random.chance(0.5);
@@ -122,7 +124,7 @@ describe("a conversion", async () => {
   });
 
   test("O3 makes the new name of etcd's files durable before the mark takes the old one", async () => {
-    const disk = before.durableCopy();
+    const disk = before.copyDurableState();
     disk.crash(() => true);
     const dying = disk.mount(({ name, path }) =>
       name === "rename" && path === "/b/converting" ? { kind: "die", when: "after" } : null,
@@ -135,7 +137,7 @@ describe("a conversion", async () => {
   test.each([0, 100, 10_000, 25_000])(
     "O3 with only %d free bytes leaves nothing, and can be repeated",
     async (bytes) => {
-      const disk = before.durableCopy();
+      const disk = before.copyDurableState();
       const fs = disk.mount();
       disk.capacityBytes = disk.usedBytes + bytes;
       await expect(convert(fs, "/b")).rejects.toMatchObject({ code: "diskFull" });
@@ -147,32 +149,32 @@ describe("a conversion", async () => {
   );
 
   test("O5 is refused if only the log has the end of a lease, whose id was then granted again", async () => {
-    const fs = before.durableCopy().mount();
-    const { state, origin } = await clusterIn(fs, "/b");
+    const fs = before.copyDurableState().mount();
+    const { state, sourceDescription } = await clusterIn(fs, "/b");
     const { id } = defined(state.store.leases.all().next().value, "the recording has a lease");
     await appendToLog(fs, `/b/member/${LOG}`, [grant(77n), revoke(77n)]);
-    expect((await clusterIn(fs, "/b")).origin).toBe(origin);
+    expect((await clusterIn(fs, "/b")).sourceDescription).toBe(sourceDescription);
     await appendToLog(fs, `/b/member/${LOG}`, [revoke(id), grant(id)]);
     await expect(clusterIn(fs, "/b")).rejects.toThrow("has a write that its database lacks (entry 1000;");
   });
 
   test("W5 gives a lease its whole time, because another member may know of a renewal", async () => {
-    await using etcd = await openEtcdDirectory(before.durableCopy().mount(), "/b");
+    await using etcd = await openEtcdDirectory(before.copyDurableState().mount(), "/b");
     const imported = await etcd.readState(() => {});
     imported.store.leases.grant(77n, 900);
-    imported.store.leases.setRemaining(77n, 10);
+    imported.store.leases.setRemainingSeconds(77n, 10);
     const { state } = convertedCluster(etcd, convertedMembers(etcd, false), imported);
     expect(state.store.leases.get(77n)).toMatchObject({ ttlSeconds: 900, remainingSeconds: null });
   });
 
   test("does not promise that etcd starts on damaged files", async () => {
-    const fs = before.durableCopy().mount();
+    const fs = before.copyDurableState().mount();
     await fs.writeFile("/b/member/snap/db", (await bytesOf(fs, "/b/member/snap/db")).subarray(0, 9000));
     await expect(convert(fs, "/b")).rejects.toThrow(/etcd may not start on them either.*a sound member/);
   });
 
   test("is undone if etcd writes meanwhile", async () => {
-    const fs = before.durableCopy().mount();
+    const fs = before.copyDurableState().mount();
     const log = await bytesOf(fs, `/b/member/${LOG}`);
     const grow = (): Promise<void> =>
       fs.writeFile(`/b/member/${LOG}`, log.fill(1, log.indexOf(Buffer.alloc(64), 64)));
@@ -181,7 +183,7 @@ describe("a conversion", async () => {
   });
 
   test("is undone if etcd begins another file of its log meanwhile", async () => {
-    const fs = before.durableCopy().mount();
+    const fs = before.copyDurableState().mount();
     const begin = (): Promise<void> =>
       fs.writeFile("/b/member/wal/0000000000000001-0000000000001000.wal", Buffer.alloc(64));
     await expect(convert(fs, "/b", begin)).rejects.toThrow("etcd is still writing");
@@ -189,7 +191,7 @@ describe("a conversion", async () => {
   });
 
   test("is undone if etcd commits to its database meanwhile", async () => {
-    const fs = before.durableCopy().mount();
+    const fs = before.copyDurableState().mount();
     const database = await bytesOf(fs, "/b/member/snap/db");
     const meta = database.subarray(PAGE_HEADER_BYTES);
     meta.writeBigUInt64LE(meta.readBigUInt64LE(META_OFFSETS.transaction) + 2n, META_OFFSETS.transaction);
@@ -203,8 +205,10 @@ describe("a conversion", async () => {
     const small = await etcdDisk("3.7.4", "/b/member/snap/db");
     const etcd = { path: "/b", requireUnchanged: () => Promise.reject(new Error("etcd is still writing")) };
     for (let step = 0, isDone = false; !isDone; step++) {
-      const disk = small.durableCopy();
-      const fs = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      const disk = small.copyDurableState();
+      const fs = disk.mount(({ sequenceNumber }) =>
+        sequenceNumber === step ? { kind: "die", when: "after" } : null,
+      );
       const create = (): Promise<void> =>
         createServerStorage(fs, "/b", { clusterId: "c", serverId: 1, members: [] });
       await expect(replaceEtcdFiles(fs, etcd, create)).rejects.toThrow();
@@ -215,7 +219,7 @@ describe("a conversion", async () => {
   });
 
   test("is refused if the log ends before its first snapshot record", async () => {
-    const fs = before.durableCopy().mount();
+    const fs = before.copyDurableState().mount();
     const log = await bytesOf(fs, `/b/member/${LOG}`);
     const after = (start: number): number =>
       start + 8 + log.readUInt32LE(start) + (log.readUInt8(start + 7) & 7);
@@ -225,13 +229,13 @@ describe("a conversion", async () => {
   });
 
   test("is refused if a file in the middle of the log is missing", async () => {
-    const fs = before.durableCopy().mount();
+    const fs = before.copyDurableState().mount();
     await fs.writeFile("/b/member/wal/0000000000000002-0000000000001000.wal", Buffer.alloc(64));
     await expect(convert(fs, "/b")).rejects.toThrow("a file of the log is missing");
   });
 
   test("is not repeated when etcd's files are put back beside the server's", async () => {
-    const fs = before.durableCopy().mount();
+    const fs = before.copyDurableState().mount();
     await convert(fs, "/b");
     await fs.removeFile("/b/member");
     await fs.rename("/b/member.before-raftkv", "/b/member");
@@ -240,8 +244,8 @@ describe("a conversion", async () => {
   });
 
   longTest("refuses a log with random damage, unless that changes nothing", async () => {
-    const fs = before.durableCopy().mount();
-    const [{ origin }, log] = [await clusterIn(fs, "/b"), await bytesOf(fs, `/b/member/${LOG}`)];
+    const fs = before.copyDurableState().mount();
+    const [{ sourceDescription }, log] = [await clusterIn(fs, "/b"), await bytesOf(fs, `/b/member/${LOG}`)];
     let refused = 0;
     for (let seed = 1; seed <= 100; seed++) {
       const random = new Random(seed);
@@ -249,7 +253,9 @@ describe("a conversion", async () => {
       await fs.writeFile(`/b/member/${LOG}`, log.with(at, (log[at] ?? 0) ^ (1 << random.int(0, 7))));
       const outcome = await clusterIn(fs, "/b").catch((error: unknown) => error);
       refused += Number(outcome instanceof Error);
-      expect(outcome).toMatchObject(outcome instanceof Error ? { code: "failedPrecondition" } : { origin });
+      expect(outcome).toMatchObject(
+        outcome instanceof Error ? { code: "failedPrecondition" } : { origin: sourceDescription },
+      );
     }
     expect(refused).toBeGreaterThan(80);
   });

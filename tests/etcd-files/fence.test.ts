@@ -41,7 +41,7 @@ describe.each(["3.4.23", "3.7.4"])("a fence of etcd %s", async (version) => {
 
   /** `log` has names of REQUESTS, and "|" at the index of the database. `alarmed`: the ids of its alarms CORRUPT. */
   async function open(log: string, alarmed: readonly bigint[] = [FENCE]): Promise<EtcdDirectory> {
-    const fs = disk.durableCopy().mount();
+    const fs = disk.copyDurableState().mount();
     const words = log.split(" ");
     const requests = words.filter((word) => word !== "|").map((word) => defined(REQUESTS[word], word));
     await appendToLog(fs, `${MEMBER}/member/${LOG}`, requests);

@@ -49,7 +49,8 @@ describe.each(["3.4.23", "3.5.16", "3.6.5", "3.7.4"])("etcd %s", async (version)
         expect(listOf(etcd)).toEqual(listed);
         expect(voters.toSorted()).toEqual([...(await votersIn(fs, etcd.path))]);
         origins.add(
-          convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {})).origin,
+          convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {}))
+            .sourceDescription,
         );
       }
       expect(origins.size).toBe(1);
@@ -101,5 +102,5 @@ test("a snapshot of 3.5.16 has its keys, and none of the members of its stale bu
   const fs = (await etcdDisk("members-3.5.16", "/snapshot.db")).mount();
   await using backup = await readBackupAndBumpRevision(fs, "/snapshot.db", 0);
   const { state, configuration } = backup;
-  expect([state.store.size > 10, configuration, state.clusterInfo.members.size]).toEqual([true, [], 0]);
+  expect([state.store.keyCount > 10, configuration, state.clusterInfo.members.size]).toEqual([true, [], 0]);
 });

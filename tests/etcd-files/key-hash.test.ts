@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { crc32c } from "../../src/base/crc/crc32c.ts";
 import type { Command } from "../../src/engine/kv/commands/command.ts";
-import { indexHash } from "../../src/engine/kv/state/index-hash.ts";
+import { keyIndexHash } from "../../src/engine/kv/state/index-hash.ts";
 import { runAllSteps, WorkBudget } from "../../src/engine/kv/steps.ts";
 import { keyBucketEntries } from "../../src/etcd-files/key-entries.ts";
 import { computeEtcdHashKv } from "../../src/etcd-files/key-hash.ts";
@@ -60,7 +60,7 @@ test("the hash of the index tells every change of a key, but not what is freed",
   const hashAfter = (...last: Command[]): number => {
     const machine = machineAfter([...LOG, many, ...last]);
     tidy(machine.store);
-    return runAllSteps(indexHash(machine, machine.revision, new WorkBudget(7)));
+    return runAllSteps(keyIndexHash(machine, machine.revision, new WorkBudget(7)));
   };
   const changes = ["f", "k7", "k99", "z"].flatMap((key) => [put(key, "1"), put(key, "2")]);
   expect(new Set(changes.map((change) => hashAfter(change))).size).toBe(changes.length);

@@ -28,7 +28,7 @@ export async function appendToLog(
   let [end, checksum] = [0, 0];
   while (end < log.length && log.readUInt32LE(end) > 0) {
     const record = log.subarray(end + 8, end + 8 + log.readUInt32LE(end));
-    checksum = findProtoField(record, integerTag(2))?.integer() ?? 0;
+    checksum = findProtoField(record, integerTag(2))?.readInteger() ?? 0;
     end += 8 + record.length + (log.readUInt8(end + 7) & 7);
   }
   const frames = requests.flatMap((request, at) => {

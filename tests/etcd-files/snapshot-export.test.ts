@@ -22,7 +22,7 @@ import { BUCKETS, CLUSTER_KEYS } from "../../src/etcd-files/schema.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import { findProtoField } from "../../src/etcd-files/items.ts";
-import { etcdSnapshot } from "../../src/etcd-files/snapshot-export.ts";
+import { streamEtcdSnapshot } from "../../src/etcd-files/snapshot-export.ts";
 import { inspectSnapshot } from "../../src/backup/inspection.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { stateDigest } from "../../src/sim/checks/state-digest.ts";
@@ -98,7 +98,7 @@ function take(machine: KvStateMachine, step: Command | number | "bump"): void {
 function exported(machine: KvStateMachine, meanwhile: () => void = () => {}): Buffer {
   const state = machine.freezeWithHistory();
   const chunks: FileChunk[] = [];
-  for (const chunk of etcdSnapshot(
+  for (const chunk of streamEtcdSnapshot(
     { ...HEADER, position: { index: machine.appliedIndex, term: 2 } },
     state,
   )) {
@@ -107,7 +107,7 @@ function exported(machine: KvStateMachine, meanwhile: () => void = () => {}): Bu
   }
   state.store.release();
   const file = Buffer.concat(chunks.map(({ bytes }) => bytes));
-  expect(chunks[0]?.remainingBytes).toBe(file.length - 32 - (chunks[0]?.bytes.length ?? 0));
+  expect(chunks[0]?.remainingFileBytes).toBe(file.length - 32 - (chunks[0]?.bytes.length ?? 0));
   expect(file.subarray(-32).toString("hex")).toBe(hash("sha256", file.subarray(0, -32)));
   return file;
 }
@@ -158,7 +158,7 @@ longTest(
           ...(hasUsers ? USERS : []),
         ]);
         for (const step of before) take(machine, step);
-        machine.store.leases.setRemaining(7n, 30);
+        machine.store.leases.setRemainingSeconds(7n, 30);
         const [digest, expected] = [stateDigest(machine), visible(machine.store)];
         const rest = [...later];
         const file = exported(machine, () => {
@@ -220,8 +220,8 @@ test("an inspection names the users who need a new password for etcd", async () 
 test("only a user without a password has etcd's option no_password", async () => {
   const bolt = await readerOf(exported(machineAfter(USERS)));
   const options = Array.from(bolt.items(BUCKETS.users), ({ key, value }) => {
-    const fields = findProtoField(value, bytesTag(4))?.view() ?? Buffer.alloc(0);
-    return `${key} ${findProtoField(fields, integerTag(1))?.integer() ?? 0}`;
+    const fields = findProtoField(value, bytesTag(4))?.readBytes() ?? Buffer.alloc(0);
+    return `${key} ${findProtoField(fields, integerTag(1))?.readInteger() ?? 0}`;
   });
   expect(options).toEqual(["ann 1", "root 0"]);
 });
@@ -311,5 +311,5 @@ test("B8, H3: a snapshot keeps times and authors, also those of keys from before
   const restored = new Stamped();
   restored.restore((await imported(exported(machine, () => machine.put("later", "", 500)))).state);
   expect(seenIn(restored)).toEqual(expected);
-  expect([restored.timeMs, restored.store.stamps.at(2)?.author]).toEqual([399, "10.0.0.1 ann"]);
+  expect([restored.clusterTimeMs, restored.store.stamps.at(2)?.author]).toEqual([399, "10.0.0.1 ann"]);
 });

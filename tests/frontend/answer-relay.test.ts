@@ -1,22 +1,22 @@
 /** A frontend takes large answers from its servers only when their clients have room. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { retryReadRevisionOf } from "../../src/api/etcd/kv/repeated-read.ts";
+import { revisionOfRetriedRead } from "../../src/api/etcd/kv/repeated-read.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { routerKeyHandlers, Router } from "../../src/frontend/router.ts";
 import type { ClientCall } from "../../src/net/grpc/client/client-call.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
-import { frameMessage, PREFIX_BYTES, lengthPrefixOf } from "../../src/net/grpc/message.ts";
+import { frameMessage, LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { streaming } from "../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { OK_REPLY } from "../../src/leader-proxy/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
-import { ANSWER_LOST, etcdError } from "../../src/net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR, etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster } from "./fake-store.ts";
@@ -42,14 +42,14 @@ let madeBytes: number;
 beforeEach(async () => {
   fakes = await FakeCluster.start(2);
   fakes.store(0).lead(1);
-  current = new CurrentCluster(NO_AUTHENTICATOR);
+  current = new CurrentCluster(PLAIN_AUTHENTICATOR);
   current.set(fakes.cluster);
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: MIB };
   frontend = new RpcServer();
   const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 60_000 });
   frontend.addMethods(etcdRoutes(router, current, frontend.queue));
   const { Get } = routerKeyHandlers(router);
-  frontend.add("FrontEnd", { Get } as Handlers<"FrontEnd">);
+  frontend.addService("FrontEnd", { Get } as Handlers<"FrontEnd">);
   const port = await freePorts(1);
   await frontend.listen(["127.0.0.1"], port);
   address = `127.0.0.1:${port}`;
@@ -95,13 +95,13 @@ class SlowCall {
     if (this.#isReading) this.call.replenishWindow();
   }
 
-  ended({ error }: { readonly error: Error | null }): void {
+  onCallEnded({ error }: { readonly error: Error | null }): void {
     this.#ended.resolve(error?.message ?? null);
   }
 
-  message(): void {}
+  onMessage(): void {}
 
-  drained(): void {}
+  onDrained(): void {}
 }
 
 function responseOf(bytes: number, memberId = 1, filler = "0123456"): Buffer {
@@ -178,7 +178,7 @@ longTest("I4: unread gets of the original API wait for room, and are all answere
   await waitFor("an answer begins", () => begun() > 0);
 
   const reply = services.FrontEnd["Get"]?.frameResponse({ ...OK_REPLY, value, found: true }) ?? KEY;
-  const expected = Buffer.from(reply.subarray(PREFIX_BYTES));
+  const expected = Buffer.from(reply.subarray(LENGTH_PREFIX_BYTES));
   expect(await new SlowCall(connect(), "/raft.FrontEnd/Get", KEY).read(expected)).toBe("whole");
   expect(begun()).toBeLessThan(calls.length);
   expect(await Promise.all(calls.map((call) => call.read(expected)))).toEqual(calls.map(() => "whole"));
@@ -231,14 +231,14 @@ test("an answer of up to 4 MiB comes from the next leader if the first is lost w
 
 longTest.each([
   ["continues at the next leader, at the same revision", "0123456", "whole"],
-  ["fails if the next leader sends other bytes", "x", ANSWER_LOST.message],
+  ["fails if the next leader sends other bytes", "x", ANSWER_LOST_ERROR.message],
 ])("a long range %s", async (_, filler, outcome) => {
   const response = responseOf(6 * MIB);
   failAfter(3 * MIB, RANGE, response);
   const revisions: number[] = [];
   const method = unary((request, call) => {
     const cursor = new MessageCursor(request);
-    revisions.push(cursor.find(integerTag(4)) ? cursor.integer() : 0);
+    revisions.push(cursor.seekToTag(integerTag(4)) ? cursor.readInteger() : 0);
     sendInPieces(call, responseOf(6 * MIB, 1000, filler));
     call.end();
   });
@@ -251,7 +251,7 @@ longTest("a long transaction that reads continues at the next leader, at the sam
   const response = responseOf(6 * MIB);
   failAfter(3 * MIB, TXN, response);
   const method = unary((request, call) => {
-    sendInPieces(call, responseOf(retryReadRevisionOf(request) === 42 ? 6 * MIB : 0, 1000));
+    sendInPieces(call, responseOf(revisionOfRetriedRead(request) === 42 ? 6 * MIB : 0, 1000));
     call.end();
   });
   fakes.store(1).addMethods([[TXN, method]]);
@@ -271,7 +271,7 @@ longTest("I3: such a read is not gathered beyond 64 MiB, so it fails with its se
   const response = responseOf(64 * MIB);
   failAfter(3 * MIB, path, response);
   serve(1, path, response);
-  expect(await new SlowCall(connect(), path, Buffer.alloc(0)).read(response)).toBe(ANSWER_LOST.message);
+  expect(await new SlowCall(connect(), path, Buffer.alloc(0)).read(response)).toBe(ANSWER_LOST_ERROR.message);
 });
 
 longTest("a long range continues at the next leader if its server falls silent", async () => {
@@ -294,5 +294,5 @@ longTest("a long range continues at the next leader if its server falls silent",
 test("C2: a long answer to a write that is cut off is an unknown outcome", async () => {
   const response = responseOf(6 * MIB);
   failAfter(3 * MIB, TXN, response);
-  expect(await new SlowCall(connect(), TXN, WRITING_TXN).read(response)).toBe(ANSWER_LOST.message);
+  expect(await new SlowCall(connect(), TXN, WRITING_TXN).read(response)).toBe(ANSWER_LOST_ERROR.message);
 });

@@ -1,6 +1,6 @@
 /** How calls of etcd's clients reach the leader, and what the clients get when there is none. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { isServing } from "../../src/api/http/probes.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
@@ -39,7 +39,7 @@ let client: EtcdApi;
 beforeEach(async () => {
   fakes = await FakeCluster.start(2);
   fakes.store(0).lead(1);
-  current = new CurrentCluster(NO_AUTHENTICATOR);
+  current = new CurrentCluster(PLAIN_AUTHENTICATOR);
   current.set(fakes.cluster);
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 };
   const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 1000 });
@@ -177,7 +177,7 @@ test("a read gets its refusal also after a lost attempt", async () => {
 
 test("C7: a follower does not relay the 'leader changed' of an earlier release", async () => {
   serve(0, PUT, (call) => call.fail(etcdError("leader changed")));
-  const leader = new OldLeader(NO_AUTHENTICATOR, current.connection?.client(0)?.address ?? "");
+  const leader = new OldLeader(PLAIN_AUTHENTICATOR, current.connection?.client(0)?.address ?? "");
   const caller = { connection: null, header: () => null, remainingMs: null };
   const outcome = await leader.call(caller, [PUT, Buffer.alloc(0)], 7000);
   leader.close();

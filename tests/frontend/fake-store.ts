@@ -52,7 +52,7 @@ export class FakeStore {
   }
 
   async listen(port: number): Promise<void> {
-    this.#server.add("KeyValueStore", {
+    this.#server.addService("KeyValueStore", {
       ping: async () => ({ success: true }),
       GetState: never,
       AppendEntries: never,

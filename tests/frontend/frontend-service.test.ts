@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { frontEndService, refusingServerManager } from "../../src/api/native/frontend-service.ts";
-import { Membership } from "../../src/leader-proxy/membership.ts";
+import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
 import { routerKeyHandlers, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";
@@ -18,7 +18,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     await using fakes = await FakeCluster.start(2);
     fakes.store(0).lead(1);
     fakes.store(0).onRemove = async () => ({ success: true });
-    const current = new CurrentCluster(NO_AUTHENTICATOR);
+    const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
     current.set(fakes.cluster);
     const service = frontEndService({
       timeline: journalService(current, null).Timeline,
@@ -27,13 +27,13 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
       keyHandlers: routerKeyHandlers(
         new Router({ currentCluster: current, limits, requestTimeoutMs: PATIENT_MS }),
       ),
-      membership: new Membership(current),
-      servers: {
+      membership: new MembershipProxy(current),
+      serverManager: {
         ...refusingServerManager("frontend"),
         stopRemovedServer: () => Promise.reject(new RaftKvError(code, "it does not end")),
       },
       version: "test",
-      authorizeStart: async () => {},
+      authorizeServerControl: async () => {},
       rightsFromUserFiles: () => Promise.reject(new Error("unexpected call")),
     });
     const reply = await service.RemoveMember({ arg: 1 }, anonymousCall(PATIENT_MS));

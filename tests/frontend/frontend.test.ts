@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontend, type Frontend } from "../../src/frontend/frontend.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
@@ -47,11 +47,11 @@ async function start(initialServers: number | null, its: Config = config): Promi
   const frontend = await startFrontend({
     config: its,
     tls: null,
-    authenticator: NO_AUTHENTICATOR,
+    authenticator: PLAIN_AUTHENTICATOR,
     initialServerCount: initialServers,
     version: "test",
     command: FAKE_COMMAND,
-    timings: { startRaftMs: PATIENT_MS },
+    timings: { startRaftTimeoutMs: PATIENT_MS },
   });
   running.push(frontend);
   return frontend;

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import type { FrontendReply } from "../../src/leader-proxy/frontend-reply.ts";
-import { Membership } from "../../src/leader-proxy/membership.ts";
+import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
 import type { Member } from "../../src/engine/raft/entry.ts";
 import type { GenericResponse } from "../../src/net/wire/wire.ts";
 import { longTest } from "../long-test.ts";
@@ -23,16 +23,16 @@ const REFUSAL: Partial<GenericResponse> = {
 /** A cluster of servers 0 and 1, of which server 0 leads. Server 2 runs and can be added. */
 class Scene implements AsyncDisposable {
   readonly fakes: FakeCluster;
-  readonly membership: Membership;
+  readonly membership: MembershipProxy;
   /** What onMembers was called with. */
   readonly reported: Cluster[] = [];
-  readonly current = new CurrentCluster(NO_AUTHENTICATOR, {
+  readonly current = new CurrentCluster(PLAIN_AUTHENTICATOR, {
     onMembers: (cluster) => this.reported.push(cluster),
   });
 
   private constructor(fakes: FakeCluster) {
     this.fakes = fakes;
-    this.membership = new Membership(this.current);
+    this.membership = new MembershipProxy(this.current);
   }
 
   static async create(): Promise<Scene> {
@@ -135,9 +135,9 @@ describe("a membership change", () => {
   });
 
   test("without a cluster is answered at once", async () => {
-    const current = new CurrentCluster(NO_AUTHENTICATOR);
+    const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
     current.set(null);
-    expect(codeOf(await new Membership(current).add(ADD, null))).toEqual([true, "NO_CLUSTER"]);
+    expect(codeOf(await new MembershipProxy(current).add(ADD, null))).toEqual([true, "NO_CLUSTER"]);
   });
 
   test("C2: whose outcome the leader does not know is not sent again", async () => {
@@ -168,10 +168,10 @@ describe("a leadership transfer", () => {
       scene.store(1).lead(2);
       return { success: true, leaderId: 1 };
     };
-    const reply = await scene.membership.transfer(null, PATIENT_MS);
+    const reply = await scene.membership.transferLeadership(null, PATIENT_MS);
     expect([codeOf(reply), reply.value?.toString()]).toEqual([[false, "OK"], "1"]);
     scene.store(1).onTransfer = async ({ to }) => ({ success: true, leaderId: to ?? 9 });
-    expect((await scene.membership.transfer(0, PATIENT_MS)).value?.toString()).toBe("0");
+    expect((await scene.membership.transferLeadership(0, PATIENT_MS)).value?.toString()).toBe("0");
     expect(asked).toEqual([undefined]);
   });
 
@@ -182,7 +182,7 @@ describe("a leadership transfer", () => {
       scene.store(1).lead(2);
       return new Promise(() => {});
     };
-    const reply = await scene.membership.transfer(1, PATIENT_MS);
+    const reply = await scene.membership.transferLeadership(1, PATIENT_MS);
     expect([codeOf(reply), reply.value?.toString()]).toEqual([[false, "OK"], "1"]);
   });
 
@@ -193,7 +193,7 @@ describe("a leadership transfer", () => {
       attempts += 1;
       return { code: "UNAVAILABLE", error: "no other server became the leader in time" };
     };
-    const reply = await scene.membership.transfer(1, PATIENT_MS);
+    const reply = await scene.membership.transferLeadership(1, PATIENT_MS);
     expect([codeOf(reply), reply.error]).toEqual([
       [true, "UNAVAILABLE"],
       "no other server became the leader in time",

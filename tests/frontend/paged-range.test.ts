@@ -1,7 +1,7 @@
 import { afterEach, expect } from "bun:test";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { KEY_VALUE, RANGE_REQUEST, RANGE_RESPONSE } from "../../src/engine/kv/txn/etcd-fields.ts";
-import { pagedRange } from "../../src/frontend/paged-range.ts";
+import { pagedRangeMethod } from "../../src/frontend/paged-range.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import { closeAll, newClient, startServer } from "../net/grpc/serving.ts";
@@ -22,7 +22,7 @@ longTest("streams that wait for room on one connection get all their pages", asy
     [RANGE_RESPONSE.more, 1],
   ]);
   const { port } = await startServer(
-    { [path]: pagedRange(async () => page) },
+    { [path]: pagedRangeMethod(async () => page) },
     { maxHeldBytes: 16 * 2 ** 20 },
   );
   const client = newClient(port);

@@ -1,6 +1,6 @@
 /** A frontend that only routes (raftkv --servers). */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { RaftKvError } from "../../src/base/errors.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startRoutingFrontend, type Frontend } from "../../src/frontend/frontend.ts";
@@ -52,7 +52,7 @@ async function point(...seeds: readonly Seed[]): Promise<void> {
   frontend = await startRoutingFrontend({
     config,
     tls: null,
-    authenticator: NO_AUTHENTICATOR,
+    authenticator: PLAIN_AUTHENTICATOR,
     seeds,
     version: "test",
   });

@@ -84,10 +84,10 @@ function decodedNotice(response: Buffer): object {
   const cursor = new MessageCursor(response);
   const notice = { id: 0, created: 0, canceled: 0, reason: "" };
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(2)) notice.id = cursor.integer();
-    else if (tag === integerTag(3)) notice.created = cursor.integer();
-    else if (tag === integerTag(4)) notice.canceled = cursor.integer();
-    else if (tag === bytesTag(6)) notice.reason = cursor.text();
+    if (tag === integerTag(2)) notice.id = cursor.readInteger();
+    else if (tag === integerTag(3)) notice.created = cursor.readInteger();
+    else if (tag === integerTag(4)) notice.canceled = cursor.readInteger();
+    else if (tag === bytesTag(6)) notice.reason = cursor.readText();
     else cursor.skip(tag & 7);
   }
   return notice;

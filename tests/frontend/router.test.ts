@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { serverSideTimeoutMs } from "../../src/base/deadline.ts";
 import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { MAX_CALLS, Router } from "../../src/frontend/router.ts";
+import { MAX_IN_FLIGHT_CALLS, Router } from "../../src/frontend/router.ts";
 import type { FrontendReply } from "../../src/leader-proxy/frontend-reply.ts";
 import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
 import { freePorts } from "../harness/free-ports.ts";
@@ -18,7 +18,7 @@ const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 
 
 /** A router with its current cluster. */
 class Routing {
-  readonly current = new CurrentCluster(NO_AUTHENTICATOR);
+  readonly current = new CurrentCluster(PLAIN_AUTHENTICATOR);
   readonly #router = new Router({ currentCluster: this.current, limits, requestTimeoutMs: PATIENT_MS });
 
   routeTo(cluster: Cluster | "changing" | null): void {
@@ -240,7 +240,7 @@ describe("when the cluster's members change", () => {
     const before = members.map((member) => (member.id === 2 ? { ...member, address: nowhere } : member));
     const router = new Routing();
     router.routeTo({ clusterId, members: before });
-    const idle = new CurrentCluster(NO_AUTHENTICATOR);
+    const idle = new CurrentCluster(PLAIN_AUTHENTICATOR);
     idle.set({ clusterId, members: before });
     expect(meaning(await router.put(putOf(), PATIENT_MS))).toEqual(SERVED);
     expect(fakes.store(2).puts).toHaveLength(1);
@@ -350,7 +350,7 @@ describe("outcomes", () => {
       },
     };
     const router = new Router({
-      currentCluster: new CurrentCluster(NO_AUTHENTICATOR),
+      currentCluster: new CurrentCluster(PLAIN_AUTHENTICATOR),
       limits: broken,
       requestTimeoutMs: PATIENT_MS,
     });
@@ -429,7 +429,7 @@ describe("without asking a server", () => {
 
   test("I3: the number and the bytes of calls in flight are limited", async () => {
     const router = new Routing();
-    const waiting = Array.from({ length: MAX_CALLS }, () => router.get(getOf(), null));
+    const waiting = Array.from({ length: MAX_IN_FLIGHT_CALLS }, () => router.get(getOf(), null));
     expect((await router.get(getOf(), null)).code).toBe("OVERLOADED");
     router.routeTo(null);
     const codes = new Set((await Promise.all(waiting)).map(({ code }) => code));

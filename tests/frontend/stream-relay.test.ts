@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { LeaderStreams } from "../../src/frontend/leader-streams.ts";
+import type { LeaderStreamRelay } from "../../src/frontend/leader-streams.ts";
 import { RelayedRenewals } from "../../src/frontend/relayed-renewals.ts";
 import { relayStream } from "../../src/frontend/stream-relay.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
@@ -21,22 +21,22 @@ test("I4: the frontend keeps no further requests of a client that does not read 
     record: new CallRecord(),
     isDrained: false,
     remainingMs: null,
-    beginWork() {},
+    markHandlerRunning() {},
     chargeMemory() {},
     replenishWindow() {},
     end() {},
   };
   const renewals = new RelayedRenewals();
   const handler = relayStream(
-    leaders as unknown as LeaderStreams,
+    leaders as unknown as LeaderStreamRelay,
     "/",
     () => renewals,
   )(call as unknown as ServerCall);
-  for (let n = 0; n < 3; n += 1) handler.message(Buffer.alloc(0));
+  for (let n = 0; n < 3; n += 1) handler.onMessage(Buffer.alloc(0));
   await new Promise((resolve) => setImmediate(resolve));
   expect(renewals.requestsForResume()).toHaveLength(0);
   call.isDrained = true;
-  handler.drained();
+  handler.onDrained();
   await waitFor("the requests are passed on", () => renewals.requestsForResume().length === 3);
   end.resolve({ done: true });
 });

@@ -6,7 +6,7 @@ import { isIP } from "node:net";
 import * as x509 from "../../src/cli/shared/x509.ts";
 import {
   createCertificate,
-  type Certificate,
+  type CertificateWithKey,
   type CertificateSubject,
 } from "../../src/cli/shared/certificates.ts";
 import { clientTlsFilesIn } from "../../src/base/config/tls.ts";
@@ -99,17 +99,17 @@ export const SERVER_HOSTS = ["localhost", "127.0.0.1"];
 /** Writes the files that --tls needs into `directory`. */
 export async function writeCertificate(
   directory: string,
-  ca: Certificate,
-  subject: Omit<CertificateSubject, "days">,
+  ca: CertificateWithKey,
+  subject: Omit<CertificateSubject, "validityDays">,
   trusted = ca.cert,
 ): Promise<void> {
-  const { cert, key } = await createCertificate(ca, { ...subject, days: 1 });
+  const { cert, key } = await createCertificate(ca, { ...subject, validityDays: 1 });
   const files = { "ca.crt": trusted, "tls.crt": cert, "tls.key": key };
   for (const [name, text] of Object.entries(files)) await Bun.write(join(directory, name), text);
 }
 
 /** Returns the PEM texts in `directory`, as `fetch` takes them. */
-export function certificateIn(directory: string): Certificate & { readonly ca: string } {
+export function certificateIn(directory: string): CertificateWithKey & { readonly ca: string } {
   const read = (file: string): string => readFileSync(join(directory, file), "utf8");
   return { ca: read("ca.crt"), cert: read("tls.crt"), key: read("tls.key") };
 }

@@ -171,9 +171,9 @@ ${settings}`;
     const ca = await createCa();
     const ofMembers = [...Array(MAX_MEMBERS).keys()].flatMap((n) => [this.#ip(n), this.#host(n)]);
     const hosts = [...new Set([...SERVER_HOSTS, this.#frontendIp, ...ofMembers])];
-    await writeCertificate(join(this.directory, "server"), ca, { name: "server", hosts });
+    await writeCertificate(join(this.directory, "server"), ca, { commonName: "server", hosts });
     for (const name of ["root", "alice", "guest"])
-      await writeCertificate(join(this.directory, name), ca, { name, hosts: [] });
+      await writeCertificate(join(this.directory, name), ca, { commonName: name, hosts: [] });
   }
 
   // Command lines

@@ -41,8 +41,8 @@ export class TlsClients {
 
   async tokenOf(user: string): Promise<string> {
     const response = new MessageCursor(await this.auth("Authenticate", user, PASSWORD));
-    response.find(bytesTag(2));
-    return response.text();
+    response.seekToTag(bytesTag(2));
+    return response.readText();
   }
 
   pathOf(name: string): string {

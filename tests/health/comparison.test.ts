@@ -7,7 +7,10 @@ import { VirtualClock } from "../engine/node/virtual-clock.ts";
 
 async function statesWith(calls: Partial<ComparisonRpcs>): Promise<string> {
   const clock = new VirtualClock();
-  const equal: ComparisonRpcs = { read: async () => 5, hash: async (_, hash) => ({ hash, basis: 0 }) };
+  const equal: ComparisonRpcs = {
+    readLinearizableRevision: async () => 5,
+    hashKeysAt: async (_, hash) => ({ hash, baseRevisionOrIndex: 0 }),
+  };
   const verdicts = compareMembers([0, 1, 2], { ...equal, ...calls }, clock);
   while (Bun.peek.status(verdicts) === "pending") await clock.advance(100);
   return (await verdicts).map(({ state }) => state).join(" ");
@@ -15,23 +18,33 @@ async function statesWith(calls: Partial<ComparisonRpcs>): Promise<string> {
 
 test("D6: writes and a compaction during the comparison raise no alarm", async () => {
   let [revision, hashes] = [0, 0];
-  const hash: ComparisonRpcs["hash"] = async (_, at) =>
-    hashes++ === 0 ? { hash: 0, basis: 1 } : { hash: at, basis: 2 };
-  expect(await statesWith({ read: async () => ++revision, hash })).toBe("equal equal equal");
+  const hash: ComparisonRpcs["hashKeysAt"] = async (_, at) =>
+    hashes++ === 0 ? { hash: 0, baseRevisionOrIndex: 1 } : { hash: at, baseRevisionOrIndex: 2 };
+  expect(await statesWith({ readLinearizableRevision: async () => ++revision, hashKeysAt: hash })).toBe(
+    "equal equal equal",
+  );
 });
 
 test("D6: another hash and a stale read differ", async () => {
-  expect(await statesWith({ hash: async (id) => ({ hash: id % 2, basis: 0 }) })).toBe("equal differs equal");
-  expect(await statesWith({ hash: async (hash) => ({ hash, basis: 0 }) })).toBe("differs differs differs");
-  expect(await statesWith({ read: async (id) => (id === 2 ? 4 : 5) })).toBe("equal equal differs");
+  expect(await statesWith({ hashKeysAt: async (id) => ({ hash: id % 2, baseRevisionOrIndex: 0 }) })).toBe(
+    "equal differs equal",
+  );
+  expect(await statesWith({ hashKeysAt: async (hash) => ({ hash, baseRevisionOrIndex: 0 }) })).toBe(
+    "differs differs differs",
+  );
+  expect(await statesWith({ readLinearizableRevision: async (id) => (id === 2 ? 4 : 5) })).toBe(
+    "equal equal differs",
+  );
 });
 
 test("D6: a failed read and hashes that cannot be compared are unknown", async () => {
   const error = new RaftKvError("unavailable", "no leader");
-  expect(await statesWith({ read: async (id) => (id === 0 ? Promise.reject(error) : 5) })).toBe(
-    "unknown equal equal",
+  expect(
+    await statesWith({ readLinearizableRevision: async (id) => (id === 0 ? Promise.reject(error) : 5) }),
+  ).toBe("unknown equal equal");
+  expect(await statesWith({ hashKeysAt: async (basis) => ({ hash: 1, baseRevisionOrIndex: basis }) })).toBe(
+    "unknown unknown unknown",
   );
-  expect(await statesWith({ hash: async (basis) => ({ hash: 1, basis }) })).toBe("unknown unknown unknown");
 });
 
 test.each([
@@ -42,11 +55,11 @@ test.each([
 ])(
   "D6: the rest of the state is compared while %d entries pass during a call",
   async (passing, wrong, states) => {
-    const hash: ComparisonRpcs["hash"] = async (id, index) => {
+    const hash: ComparisonRpcs["hashKeysAt"] = async (id, index) => {
       const basis = Math.max(index, 7 + id * passing);
-      return { basis, hash: id === wrong ? 0 : basis };
+      return { baseRevisionOrIndex: basis, hash: id === wrong ? 0 : basis };
     };
-    expect(await statesWith({ rest: { appliedIndex: async () => 7, hash } })).toBe(states);
+    expect(await statesWith({ rest: { appliedIndex: async () => 7, hashKeysAt: hash } })).toBe(states);
   },
 );
 

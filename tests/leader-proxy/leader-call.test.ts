@@ -29,7 +29,7 @@ test.each<[AttemptOutcome, AttemptOutcome]>([
     } as unknown as ClusterConnection;
     const send: SendAttempt = (_client, _timeoutMs, done) =>
       done(outcomes.shift() ?? ATTEMPT_OUTCOME_UNKNOWN);
-    const budget = { ms: 60_000, deadline: deadlineIn(60_000) };
+    const budget = { timeoutMs: 60_000, deadline: deadlineIn(60_000) };
     const result = await callLeader(
       cluster,
       { send, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: true },

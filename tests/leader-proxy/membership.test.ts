@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { deadlineIn } from "../../src/base/deadline.ts";
-import { Membership } from "../../src/leader-proxy/membership.ts";
+import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
 
 test("C2: an admission stays unknown if its last attempt finds no leader", async () => {
   let hasLeader = true;
@@ -17,10 +17,10 @@ test("C2: an admission stays unknown if its last attempt finds no leader", async
   };
   const current = {
     connection,
-    connect: async () => connection,
+    waitForConnection: async () => connection,
     authenticator: { privilegedDialer: { credentials: () => [] } },
   };
-  await expect(new Membership(current as never).ensureVoter(3, deadlineIn(400))).rejects.toMatchObject({
+  await expect(new MembershipProxy(current as never).ensureVoter(3, deadlineIn(400))).rejects.toMatchObject({
     code: "unknownOutcome",
   });
 });

@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import type { PeerReply } from "../../src/engine/node/peer-message.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
@@ -37,7 +37,7 @@ function transportFor(electionTimeoutMs: number): PeerTransport {
     "c",
     ({ address }) => (address === "" ? `127.0.0.1:${port}` : address),
     electionTimeoutMs,
-    NO_AUTHENTICATOR.privilegedDialer,
+    PLAIN_AUTHENTICATOR.privilegedDialer,
   );
 }
 
@@ -107,7 +107,7 @@ longTest(
   "R12: a request outlasts its timeout while the peer reads it, and ends when the peer is silent",
   async () => {
     const peer = new RpcServer({ guard: { check() {} } });
-    peer.add("KeyValueStore", {
+    peer.addService("KeyValueStore", {
       AppendEntries: () => Promise.resolve({ term: 7 }),
     } as unknown as Handlers<"KeyValueStore">);
     await before.close();
@@ -120,7 +120,7 @@ longTest(
       if (steps === silenceAt) proxy.treat("forward", { kind: "hold" });
     };
     const client = new RpcClient("KeyValueStore", `127.0.0.1:${proxy.port}`, undefined, undefined, {
-      pace: { progressed, slow() {} },
+      pace: { progressed, onSlowLink() {} },
     });
     const append = (): Promise<unknown> =>
       client.call("AppendEntries", { clusterId: "c".repeat(150_000) }, 600);

@@ -2,7 +2,7 @@
 import { $ } from "bun";
 import { equal } from "node:assert/strict";
 import { join } from "node:path";
-import { MEMBER_RUNTIME_SETTINGS } from "../../src/base/config/runtime-settings.ts";
+import { MEMBER_BUN_TUNING } from "../../src/base/config/runtime-settings.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 
@@ -47,7 +47,7 @@ export async function tryEmulated(command: readonly string[], directory: string)
   const start = () =>
     Bun.spawn([...command, "etcd", ...urls], {
       cwd: directory,
-      env: MEMBER_RUNTIME_SETTINGS,
+      env: MEMBER_BUN_TUNING,
       stderr: "ignore",
     });
   await using first = start();

@@ -47,12 +47,12 @@ async function start(snapshots = {}) {
   const at = (id: number) => all[id] as (typeof all)[number];
   await cluster.until(() => [0, 1, 2].every((id) => cluster.node(id).appliedIndex > 0));
   const write = (id: number, command: Command, writer: Partial<WriteCaller> = {}) =>
-    at(id).writes.write(command, { deadlineMs: clock.nowMs() + 7000, isAllowed: () => true, ...writer });
+    at(id).writes.write(command, { deadlineMs: clock.nowMs() + 7000, hasPermission: () => true, ...writer });
   const ask = (id: number, isChange: boolean) =>
     at(id).leaderRequests.ask("who", Buffer.alloc(0), {
       deadlineMs: clock.nowMs() + 7000,
       changesState: isChange,
-      isAllowed: () => true,
+      hasPermission: () => true,
     });
   const asked: number[] = [];
   for (const id of [0, 1, 2])
@@ -108,7 +108,7 @@ longTest.each([
     await clock.advance(600);
     const calls = {
       write: () => write(id, put("k")),
-      read: () => cluster.node(id).read(),
+      read: () => cluster.node(id).awaitLinearizableRead(),
       question: () => ask(id, false),
     };
     const durations: number[] = [];
@@ -192,7 +192,7 @@ test.each(["read", "write"])(
   async (kind) => {
     const { cluster, timed, write, resting } = await writingAt(0);
     expect(
-      await timed(kind === "read" ? cluster.node(resting).read() : write(resting, put("k"))),
+      await timed(kind === "read" ? cluster.node(resting).awaitLinearizableRead() : write(resting, put("k"))),
     ).toBeLessThanOrEqual(2);
   },
 );
@@ -283,7 +283,7 @@ test("a member that has not applied a change of rights checks them again", async
   cluster.intercept = (_, to, request) => (to === 1 && forwards.length === 0 ? null : request);
   await cluster.finish(write(0, authCommand({ kind: "addRole", role: "r" })));
   const isAllowed = () => cluster.machines.get(1)?.auth.roles.size === 0;
-  expect(await cluster.finish(write(1, put("k"), { isAllowed }))).toEqual({ kind: "denied" });
+  expect(await cluster.finish(write(1, put("k"), { hasPermission: isAllowed }))).toEqual({ kind: "denied" });
   expect([forwards.length, versionAt(0, "k")]).toEqual([1, undefined]);
 });
 
@@ -291,7 +291,7 @@ test("C8: after a doubt, a refusal is an unknown outcome", async () => {
   const { cluster, forwards, net, write } = await start();
   cluster.intercept = (_, to, request) => (to === 1 ? null : request);
   net.fate = () => "replyLost";
-  expect(await cluster.finish(write(1, put("k"), { isAllowed: () => forwards.length === 0 }))).toEqual({
+  expect(await cluster.finish(write(1, put("k"), { hasPermission: () => forwards.length === 0 }))).toEqual({
     kind: "unknown",
   });
 });
@@ -345,7 +345,7 @@ test("W5: an urgent question is answered while a long entry is applied, unless i
     onRequestArrived: () => void arrivals.push(clock.nowMs()),
     mustWaitForApply: () => urgency.isNeeded,
   });
-  const resume = spyOn(leader, "resume").mockImplementation(() => (clock.stall(1), null));
+  const resume = spyOn(leader, "resumeApply").mockImplementation(() => (clock.stall(1), null));
   void write(0, { kind: "compact", revision: 1, request: null, routed: null });
   await cluster.until(() => leader.isApplying);
   expect(await cluster.finish(ask(1, false))).toEqual(Buffer.from([1]));

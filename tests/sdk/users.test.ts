@@ -38,10 +38,10 @@ longTest.each(["member", "frontend"])(
       return api.call("KV/Put", request, { metadata: { token, [RETRY_IDS_HEADER]: ids } });
     };
     const ids = new WriteIdAllocator();
-    await put("alice", ids.next("alice", 1).header(false));
+    await put("alice", ids.next("alice", 1).headerValue(false));
     const id = ids.next("alice", 1);
     const replay = async () => {
-      for (const header of [id.header(false), id.header(true)]) {
+      for (const header of [id.headerValue(false), id.headerValue(true)]) {
         expect(await put("bob", header).catch(String)).toContain("permission denied");
         for (const user of ["bob", ""]) {
           const answer = await put("bob", header.replace(`/${hex("alice")}/`, `/${hex(user)}/`));
@@ -50,10 +50,10 @@ longTest.each(["member", "frontend"])(
       }
     };
     await replay();
-    const first = await put("alice", id.header(false));
+    const first = await put("alice", id.headerValue(false));
     expect(String(first.prev_kv?.value)).toBe("alice");
     await replay();
-    expect((await put("alice", id.header(true))).prev_kv).toEqual(first.prev_kv);
+    expect((await put("alice", id.headerValue(true))).prev_kv).toEqual(first.prev_kv);
     await using kv = await connect({
       endpoints: cluster.frontendAddress,
       user: "alice",

@@ -13,9 +13,9 @@ test("P14: the hint follows the other members, also after a full disk, and count
     new AbortController().signal,
   );
   const durable = async (clusterId: string): Promise<readonly string[]> => {
-    timeline.next()?.();
+    timeline.advanceToNextAction()?.();
     await Bun.sleep(0);
-    return new PeerAddressFile(disk.durableCopy().mount(), ".", clusterId).read();
+    return new PeerAddressFile(disk.copyDurableState().mount(), ".", clusterId).read();
   };
   expect(await durable("a")).toEqual([]);
   expect(disk.usedBytes).toBe(0);

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { EARLY_RECLAIM_BYTES } from "../../src/engine/node/maintenance/disk-policy.ts";
+import { RECLAIM_BELOW_FREE_BYTES } from "../../src/engine/node/maintenance/disk-policy.ts";
 import { RETIRED_MARKER_FILE } from "../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../src/sim/lifecycle/drive.ts";
 import { longTest } from "../long-test.ts";
@@ -10,7 +10,7 @@ longTest("P15: set-aside files stay on a small disk until their space is needed"
     const [member] = site.machines;
     const { disk, volume } = member.drive;
     const hasSetAside = (): boolean => volume.files().some(({ path }) => path.includes("set-aside-"));
-    disk.capacityBytes = EARLY_RECLAIM_BYTES / 2;
+    disk.capacityBytes = RECLAIM_BELOW_FREE_BYTES / 2;
     await site.bootstrap();
     await member.stop();
     await disk.mount().writeFile(`${DATA_DIRECTORY}/server_0/${RETIRED_MARKER_FILE}`, new Uint8Array());

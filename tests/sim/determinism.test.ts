@@ -29,6 +29,6 @@ longTest(
     expect(hashes.size).toBe(SEEDS);
     const campaign = ["simulate", "--from", `${FIRST_SEED}`, "--seeds", `${SEEDS}`, "--jobs", "2", "--json"];
     const { stdout } = await raftkv(campaign);
-    expect(JSON.parse(stdout)).toMatchObject({ hash: tally.hash });
+    expect(JSON.parse(stdout)).toMatchObject({ hash: tally.combinedTraceHash });
   },
 );

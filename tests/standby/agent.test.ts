@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { mountEmptyVolume } from "../../src/sim/lifecycle/disasters.ts";
-import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
 import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
-import { nestedField, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { nestedField, etcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
 import { planCatchUp } from "../../src/standby/catch-up-plan.ts";
 import { reloadStandbyFromSource } from "../../src/standby/loading.ts";
@@ -21,10 +21,10 @@ import {
   withSource,
 } from "./simulated-pair.ts";
 
-async function addUser(source: Site, name: string): Promise<void> {
-  const add = request("Auth/UserAdd", [1, name], nestedField(3, [1, 1]));
+async function addUser(source: ClusterSite, name: string): Promise<void> {
+  const add = etcdRequest("Auth/UserAdd", [1, name], nestedField(3, [1, 1]));
   await source.requireEventually("a user", async () =>
-    source.isFromExpectedCluster(await source.call(source.machines[0], add)),
+    source.isFromExpectedCluster(await source.callEtcdApi(source.machines[0], add)),
   );
 }
 
@@ -37,8 +37,8 @@ longTest("a standby gets the users of a rolled-back source before its revisions"
     const pair = await following(source);
     const rollBack = prepareRollback(pair);
     await addUser(source, "former");
-    await pair.catchUp();
-    await pair.endAgents();
+    await pair.waitForStandbyCatchUp();
+    await pair.stopOrKillAgents();
     await rollBack();
     // Both histories now have the same number of changes of users.
     await addUser(source, "present");
@@ -46,7 +46,7 @@ longTest("a standby gets the users of a rolled-back source before its revisions"
     const { revision } = standbyState(pair);
     await replaceAgent(pair, (parts) => ({
       ...parts,
-      createScratch: () => source.sleep(2000).then(() => parts.createScratch()),
+      createScratchFile: () => source.sleep(2000).then(() => parts.createScratchFile()),
     }));
     await source.requireEventually("the next revision", () => standbyState(pair).revision > revision);
     expect([hasUser(pair, "former"), hasUser(pair, "present")]).toEqual([false, true]);
@@ -58,19 +58,24 @@ longTest("Y4: a standby without keys keeps its users when the source comes back 
     const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
     await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
     await addUser(source, "kept");
-    await pair.catchUp();
-    await pair.endAgents();
+    await pair.waitForStandbyCatchUp();
+    await pair.stopOrKillAgents();
     const initialCluster = source.machines.map(({ address }) => address);
     for (const machine of source.machines) mountEmptyVolume(source, machine);
     for (const machine of source.machines) {
-      machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
+      machine.flags = {
+        initialCluster,
+        initialClusterState: "new",
+        autoRejoin: false,
+        forceNewCluster: false,
+      };
       machine.start();
     }
     await source.learnClusterIdFrom(source.machines[0]);
     await replaceAgent(pair);
     await source.sleep(8000);
     expect(hasUser(pair, "kept")).toBeTrue();
-    expect(pair.checker.storedProgress?.fault).toContain("the source has come back empty");
+    expect(pair.checker.storedNotes?.fault).toContain("the source has come back empty");
   }),
 );
 
@@ -79,22 +84,22 @@ longTest("Y4: an older copy that SOURCE names beside the members does not replac
     const pair = await following(source);
     const rollBack = prepareRollback(pair);
     await source.requireEventually("a key", () => pair.workload.putPermanentKey());
-    await pair.endAgents();
+    await pair.stopOrKillAgents();
     const addresses = [lookalikeOf(source), source.machines[0].address];
     // The standby notes both addresses while they still lead to its own history.
     expect(await run(pair, (parts) => reloadStandbyFromSource(withSource(parts, ...addresses)))).toBeTrue();
-    const { bulkCopyCount } = pair.checker;
+    const { snapshotLoadCount } = pair.checker;
     await rollBack();
     // The address must lead to the new process.
     lookalikeOf(source);
     await replaceAgent(pair, (parts) => withSource(parts, ...addresses));
     await source.pollUntil(
       () =>
-        pair.checker.bulkCopyCount > bulkCopyCount ||
-        /keeps its data/.test(pair.checker.storedProgress?.fault ?? ""),
+        pair.checker.snapshotLoadCount > snapshotLoadCount ||
+        /keeps its data/.test(pair.checker.storedNotes?.fault ?? ""),
     );
-    expect(pair.checker.bulkCopyCount).toBe(bulkCopyCount);
-    expect(pair.checker.storedProgress?.fault).toContain("another history than before");
+    expect(pair.checker.snapshotLoadCount).toBe(snapshotLoadCount);
+    expect(pair.checker.storedNotes?.fault).toContain("another history than before");
   }),
 );
 
@@ -102,8 +107,8 @@ longTest("a standby that was held during a takeover reports the fence again", ()
   after({ common: "a=1" }, async (pair) => {
     await interruptTakeover(pair);
     await ask(pair, ({ writer }) => writer.release({}, { kind: "parted", reason: "another cluster" }));
-    await pair.catchUp();
-    expect(pair.checker.storedProgress).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
+    await pair.waitForStandbyCatchUp();
+    expect(pair.checker.storedNotes).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
   }),
 );
 
@@ -112,8 +117,8 @@ longTest("another history at a mistaken address does not hold the standby", () =
     const address = lookalikeOf(pair.source);
     const warnings = await replaceAgent(pair, (parts) => withSource(parts, address));
     await pair.source.requireEventually("the agent fails", () => warnings.length > 0);
-    expect(pair.checker.storedProgress?.hasParted).toBeFalse();
-    expect(pair.checker.storedProgress?.fault).toContain(`not at ${address}`);
+    expect(pair.checker.storedNotes?.hasParted).toBeFalse();
+    expect(pair.checker.storedNotes?.fault).toContain(`not at ${address}`);
   }),
 );
 
@@ -122,9 +127,9 @@ longTest("Y4: a held standby stays held when a compaction has removed the eviden
     pair.startAgent();
     await pair.source.requireEventually(
       "the standby is held",
-      () => pair.checker.storedProgress?.hasParted === true,
+      () => pair.checker.storedNotes?.hasParted === true,
     );
-    await pair.endAgents();
+    await pair.stopOrKillAgents();
     await change(pair, "x=1 -x compact");
     expect(await ask(pair, planCatchUp)).toContain("keeps its data");
   }),
@@ -136,8 +141,8 @@ longTest(
     after({ common: "" }, async (pair) => {
       const rollBack = prepareRollback(pair);
       await addUser(pair.source, "kept");
-      await pair.catchUp();
-      await pair.endAgents();
+      await pair.waitForStandbyCatchUp();
+      await pair.stopOrKillAgents();
       await rollBack();
       await change(pair, "a=1");
       expect(await ask(pair, planCatchUp)).toContain("the source has come back empty");
@@ -150,10 +155,10 @@ test.each([
 ])("another cluster %s the standby", (_, isBeside, phase) =>
   after({ common: "a=1" }, async (pair) => {
     const address = isBeside ? lookalikeOf(pair.source) : pair.source.machines[0].address;
-    const outcome = await ask(pair, async ({ parts, writer }) => {
+    const outcome = await ask(pair, async ({ dependencies, writer }) => {
       await writer.saveNotes({ source: { clusterId: "other" } });
-      using source = await connectSource(withSource(parts, address).source, parts.clock);
-      return await planCatchUp({ parts, source, writer }).catch((error) => [
+      using source = await connectSource(withSource(dependencies, address).source, dependencies.clock);
+      return await planCatchUp({ dependencies, source, writer }).catch((error) => [
         error.message,
         writer.phase.name,
       ]);

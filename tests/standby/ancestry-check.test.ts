@@ -47,8 +47,8 @@ longTest.each<[string, number, History]>([
     pair.startAgent();
     await pair.source.requireEventually(
       "a verdict",
-      () => pair.checker.bulkCopyCount > 1 || pair.checker.storedProgress?.hasParted === true,
+      () => pair.checker.snapshotLoadCount > 1 || pair.checker.storedNotes?.hasParted === true,
     );
-    expect(pair.checker.bulkCopyCount).toBe(loads);
+    expect(pair.checker.snapshotLoadCount).toBe(loads);
   }),
 );

@@ -14,7 +14,7 @@ function revisions(count: number): RevisionChanges[] {
 }
 
 function backlogIn(scratch: () => Promise<ScratchFile>): Backlog {
-  return new Backlog({ maxWriteBytes: 2000, createScratch: scratch });
+  return new Backlog({ maxWriteBytes: 2000, createScratchFile: scratch });
 }
 
 async function addAll(backlog: Backlog, count: number): Promise<void> {

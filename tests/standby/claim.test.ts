@@ -5,7 +5,7 @@ import { after, ask } from "./histories.ts";
 
 test("an agent leaves a new claim alone, although that still has the notes of a released one", () =>
   after({ common: "a=1" }, async (pair) => {
-    const answer = await ask(pair, async ({ parts, writer }) => {
+    const answer = await ask(pair, async ({ dependencies, writer }) => {
       const { standby } = writer;
       await writer.release();
       const former = await standby.requireState();
@@ -15,10 +15,10 @@ test("an agent leaves a new claim alone, although that still has the notes of a 
         standby.withMemberConnection = atMember;
         const result = await atMember(use);
         pair.startAgent();
-        await pause(parts.clock, 1500);
+        await pause(dependencies.clock, 1500);
         return result;
       };
-      using taken = await StandbyWriter.acquire(parts, standby, former);
+      using taken = await StandbyWriter.acquire(dependencies, standby, former);
       return taken.notes.agent.hasReleasedWriteAccess;
     });
     expect(answer).toBe(false);

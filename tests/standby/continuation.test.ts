@@ -11,9 +11,11 @@ const HIDDEN = { common: PAGE, lost: "x=1 z=1", later: "x=2 z=1 compact" };
 
 /** Makes the standby remember a term that is so much higher. */
 function shiftTerm({ writer }: FollowContext, by: number): void {
-  const { position } = writer.notes.progress;
+  const { sourcePosition } = writer.notes.progress;
   writer.updateNotes({
-    progress: { position: position && { ...position, term: position.term + by, index: 0 } },
+    progress: {
+      sourcePosition: sourcePosition && { ...sourcePosition, term: sourcePosition.term + by, index: 0 },
+    },
   });
 }
 

@@ -6,7 +6,7 @@ import {
   compactionRequest,
   parseResponseHeader,
   nestedField,
-  request,
+  etcdRequest,
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
 import { StandbyWriter, type FollowContext } from "../../src/standby/claim.ts";
@@ -38,8 +38,8 @@ export function after({ common, lost, later }: History, story: (pair: SourceAndS
       await change(pair, common);
       const rollBack = prepareRollback(pair);
       await change(pair, lost);
-      await pair.catchUp();
-      await pair.endAgents();
+      await pair.waitForStandbyCatchUp();
+      await pair.stopOrKillAgents();
       if (lost !== undefined) await rollBack();
       await change(pair, later);
       await story(pair);
@@ -51,20 +51,22 @@ export function after({ common, lost, later }: History, story: (pair: SourceAndS
 
 export async function change({ source }: SourceAndStandby, changes = ""): Promise<void> {
   const send = async (sent: SimEtcdRequest) => {
-    const answer = await source.call(source.machines[0], sent);
+    const answer = await source.callEtcdApi(source.machines[0], sent);
     if (typeof answer === "string") throw new Error(answer);
     return parseResponseHeader(answer).revision;
   };
   for (const text of changes.split(" ").filter(Boolean))
     await send(
-      text === "compact" ? compactionRequest(await send(request("KV/Range", [1, "any"]))) : requestOf(text),
+      text === "compact"
+        ? compactionRequest(await send(etcdRequest("KV/Range", [1, "any"])))
+        : requestOf(text),
     );
 }
 
 function requestOf(text: string): SimEtcdRequest {
-  if (text.startsWith("-")) return request("KV/DeleteRange", [1, text.slice(1)]);
+  if (text.startsWith("-")) return etcdRequest("KV/DeleteRange", [1, text.slice(1)]);
   const pairs = text.split(",").map((pair) => pair.split("=").map((part, at): Field => [at + 1, part]));
-  return request("KV/Txn", ...pairs.map((pair) => nestedField(2, nestedField(2, ...pair))));
+  return etcdRequest("KV/Txn", ...pairs.map((pair) => nestedField(2, nestedField(2, ...pair))));
 }
 
 /** Resolves to the answer, or to the text of the error. */
@@ -73,7 +75,7 @@ export async function ask(pair: SourceAndStandby, question: (connected: FollowCo
   const refusal = await refusalOf(pair, async (parts) => {
     using claim = await StandbyWriter.acquireWithRetries(parts, new StandbyClient(parts));
     using source = await connectSource(parts.source, parts.clock);
-    answer = await question({ parts, source, writer: claim });
+    answer = await question({ dependencies: parts, source, writer: claim });
   });
   return refusal || answer;
 }

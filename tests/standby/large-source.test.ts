@@ -69,15 +69,15 @@ longTest(
     await waitFor("the load", () => agent.output().includes("the snapshot is loaded"));
     for (const key of "defghijklm") await put(key);
     using client = new StandbyClient({
-      standby: { name: "standby", addresses: [address], dialer: PLAIN_DIALER, logins: async () => [] },
+      standby: { name: "standby", addresses: [address], dialer: PLAIN_DIALER, loadAccounts: async () => [] },
       clock: systemClock,
       retryTimeoutMs: 30_000,
     });
     const callsByAttempt = new Map<number, number | undefined>();
     await waitFor("six refused attempts", async () => {
       const state = await client.requireState();
-      const { fault, rateLimiterState, hasReleasedWriteAccess } = readStandbyNotes(state).agent;
-      if (hasReleasedWriteAccess && /space|full/.test(fault))
+      const { notFollowingReason, rateLimiterState, hasReleasedWriteAccess } = readStandbyNotes(state).agent;
+      if (hasReleasedWriteAccess && /space|full/.test(notFollowingReason))
         callsByAttempt.set(state.agent, rateLimiterState?.calls);
       return callsByAttempt.size >= 6;
     });

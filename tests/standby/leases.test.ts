@@ -11,9 +11,9 @@ import { following, run } from "./simulated-pair.ts";
 longTest("a remembered TTL does not replace that of a lease whose id was granted again", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    await source.call(source.machines[0], leaseGrantRequest(1n, 900));
-    await pair.catchUp();
-    await pair.endAgents();
+    await source.callEtcdApi(source.machines[0], leaseGrantRequest(1n, 900));
+    await pair.waitForStandbyCatchUp();
+    await pair.stopOrKillAgents();
     const remembered = new Map([[1n, 600]]);
     const hasSucceeded = await run(pair, async (parts) => {
       const standby = new StandbyClient(parts);

@@ -1,7 +1,7 @@
 /** The steps of stories about a source and its standby, in virtual time. */
 import { defined } from "../../src/base/assert.ts";
 import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
-import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
 import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
 import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
@@ -9,11 +9,11 @@ import type { FollowDependencies } from "../../src/standby/dependencies.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Takeover } from "../../src/standby/takeover/takeover.ts";
 
-export async function following(source: Site): Promise<SourceAndStandby> {
+export async function following(source: ClusterSite): Promise<SourceAndStandby> {
   const pair = new SourceAndStandby(source, { done: 0, unknown: 0, failed: 0 });
   await Promise.all([source.bootstrap(), pair.standby.bootstrap()]);
   await source.requireEventually("a key", () => pair.workload.putPermanentKey());
-  await pair.catchUp();
+  await pair.waitForStandbyCatchUp();
   return pair;
 }
 
@@ -45,7 +45,7 @@ export async function replaceAgent(
   pair: SourceAndStandby,
   change: (parts: FollowDependencies) => FollowDependencies = (parts) => parts,
 ): Promise<string[]> {
-  await pair.endAgents();
+  await pair.stopOrKillAgents();
   const warnings: string[] = [];
   const warn = (text: string) => void warnings.push(text);
   pair.startCommand("agent", async (parts) => {
@@ -84,7 +84,7 @@ export function prepareRollback({ source, checker }: SourceAndStandby): () => Pr
 }
 
 /** Returns a new address that answers with the cluster id, the history and the members of the source, as a copy of it does. */
-export function lookalikeOf({ network, machines }: Site): string {
+export function lookalikeOf({ network, machines }: ClusterSite): string {
   const address = "copy:2380";
   network.ports.set(address, defined(network.ports.get(machines[0].address), "the source runs"));
   return address;

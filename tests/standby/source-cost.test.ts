@@ -3,14 +3,14 @@ import { expect } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 import type { Limit } from "../../src/engine/kv/limits.ts";
-import { SET_LIMIT } from "../../src/net/wire/limit-codec.ts";
+import { SET_LIMIT_RPC } from "../../src/net/wire/limit-codec.ts";
 import type { SourceCost } from "../../src/net/wire/wire.ts";
-import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
 import type { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import {
   leaseGrantRequest,
   nativeRequest,
-  request,
+  etcdRequest,
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
 import { SourceRateLimiter } from "../../src/standby/rpc/budget.ts";
@@ -35,24 +35,24 @@ function startAgent(
 }
 
 function costOf({ checker }: SourceAndStandby): SourceCost {
-  return defined(checker.storedProgress?.cost, "an agent has run");
+  return defined(checker.storedNotes?.cost, "an agent has run");
 }
 
-function call(site: Site, what: SimEtcdRequest): Promise<void> {
+function call(site: ClusterSite, what: SimEtcdRequest): Promise<void> {
   return site.requireEventually(
     what.method,
-    async () => typeof (await site.call(site.machines[0], what)) !== "string",
+    async () => typeof (await site.callEtcdApi(site.machines[0], what)) !== "string",
   );
 }
 
-async function putMany(source: Site, count: number): Promise<void> {
+async function putMany(source: ClusterSite, count: number): Promise<void> {
   for (let at = 0; at < count; at++)
-    await call(source, request("KV/Put", [1, `app/${at}`], [2, "v".repeat(400)]));
+    await call(source, etcdRequest("KV/Put", [1, `app/${at}`], [2, "v".repeat(400)]));
 }
 
-async function behind(source: Site, revisions: number): Promise<SourceAndStandby> {
+async function behind(source: ClusterSite, revisions: number): Promise<SourceAndStandby> {
   const pair = await following(source);
-  await pair.endAgents();
+  await pair.stopOrKillAgents();
   await putMany(source, revisions);
   return pair;
 }
@@ -65,7 +65,7 @@ longTest.each([
   (revisions, snapshots) =>
     atSite(1, async (source) => {
       const pair = await behind(source, revisions);
-      const [before, { bulkCopyCount }] = [costOf(pair), pair.checker];
+      const [before, { snapshotLoadCount }] = [costOf(pair), pair.checker];
       const { revision } = standbyState(pair);
       await startAgent(pair);
       await source.requireEventually(
@@ -74,9 +74,9 @@ longTest.each([
       );
       for (let count = 0; count < 30; count++) await source.sleep(300).then(() => putMany(source, 1));
       await source.requireEventually("the standby catches up", () => pair.checker.isStandbyInSync);
-      expect([costOf(pair).snapshots - before.snapshots, pair.checker.bulkCopyCount]).toEqual([
+      expect([costOf(pair).snapshots - before.snapshots, pair.checker.snapshotLoadCount]).toEqual([
         snapshots,
-        bulkCopyCount,
+        snapshotLoadCount,
       ]);
     }),
 );
@@ -86,15 +86,14 @@ longTest("an agent asks for no snapshot until it has disk space for one", () =>
     const pair = await behind(source, 40);
     const { snapshots } = costOf(pair);
     let freeBytes = 1000;
-    await startAgent(pair, ({ createScratch }) => ({
-      createScratch: (bytes = 0) =>
-        bytes > freeBytes ? Promise.reject(new RaftKvError("diskFull", "no disk space")) : createScratch(),
+    await startAgent(pair, ({ createScratchFile }) => ({
+      createScratchFile: (bytes = 0) =>
+        bytes > freeBytes
+          ? Promise.reject(new RaftKvError("diskFull", "no disk space"))
+          : createScratchFile(),
     }));
     await source.sleep(10_000);
-    expect([costOf(pair).snapshots, pair.checker.storedProgress?.fault]).toEqual([
-      snapshots,
-      "no disk space",
-    ]);
+    expect([costOf(pair).snapshots, pair.checker.storedNotes?.fault]).toEqual([snapshots, "no disk space"]);
     freeBytes = Infinity;
     await source.requireEventually("the standby catches up", () => pair.checker.isStandbyInSync);
   }),
@@ -104,11 +103,11 @@ longTest("a snapshot is used even if the watch fails during its download", () =>
   atSite(1, async (source) => {
     const pair = await behind(source, 40);
     const { revision } = standbyState(pair);
-    await startAgent(pair, ({ createScratch }) => ({
-      createScratch: (bytes) =>
+    await startAgent(pair, ({ createScratchFile }) => ({
+      createScratchFile: (bytes) =>
         bytes === undefined
           ? Promise.reject(new RaftKvError("diskFull", "no disk space for the backlog"))
-          : putMany(source, 20).then(() => createScratch()),
+          : putMany(source, 20).then(() => createScratchFile()),
     }));
     await source.pollUntil(() => standbyState(pair).revision >= revision + 60);
     expect(standbyState(pair).revision).toBe(revision + 60);
@@ -120,11 +119,11 @@ longTest("a new agent does not ask for all TTLs again", () =>
     const pair = await following(source);
     await Promise.all(
       Array.from({ length: 300 }, (_, at) =>
-        source.call(source.machines[0], leaseGrantRequest(BigInt(at + 1), 900)),
+        source.callEtcdApi(source.machines[0], leaseGrantRequest(BigInt(at + 1), 900)),
       ),
     );
-    await pair.catchUp();
-    await pair.endAgents();
+    await pair.waitForStandbyCatchUp();
+    await pair.stopOrKillAgents();
     const { calls } = costOf(pair);
     await startAgent(pair, () => ({ compareEveryMs: 300_000 }));
     await source.sleep(8000);
@@ -140,19 +139,19 @@ longTest.each<Partial<Limit>>([
   atSite(1, async (source) => {
     const pair = await behind(source, 40);
     // Reads of this key are exempt only while it is missing.
-    await call(source, request("KV/Put", [1, "health"], [2, "good"]));
-    await pair.catchUp();
-    await pair.endAgents();
+    await call(source, etcdRequest("KV/Put", [1, "health"], [2, "good"]));
+    await pair.waitForStandbyCatchUp();
+    await pair.stopOrKillAgents();
     await call(
       source,
-      nativeRequest(SET_LIMIT, { scope: "prefix" as const, name: "", isDryRun: false, ...limit }),
+      nativeRequest(SET_LIMIT_RPC, { scope: "prefix" as const, name: "", isDryRun: false, ...limit }),
     );
     await startAgent(pair, () => ({ compareEveryMs: 1000 }));
     const waits: number[] = [];
     await run(pair, async ({ clock }) => {
       for (; waits.length < 15; await source.sleep(700)) {
         const startMs = clock.nowMs();
-        await call(source, request("KV/Range", [1, "app/1"], [7, 1]));
+        await call(source, etcdRequest("KV/Range", [1, "app/1"], [7, 1]));
         waits.push(clock.nowMs() - startMs);
       }
     });
@@ -166,12 +165,12 @@ longTest("the limit of the user in the agent's certificate counts, and that of a
     for (const name of ["agent", "other"])
       await call(
         source,
-        nativeRequest(SET_LIMIT, { scope: "user", name, isDryRun: false, readsPerSecond: 5 }),
+        nativeRequest(SET_LIMIT_RPC, { scope: "user", name, isDryRun: false, readsPerSecond: 5 }),
       );
     let users: string[] = [];
     await run(pair, async (parts) => {
       using _ = await connectSource({ ...parts.source, certificateName: "agent" }, parts.clock);
-      users = parts.source.budget.limits.map(({ user }) => user);
+      users = parts.source.budget.sourceRateLimits.map(({ user }) => user);
     });
     expect(users).toEqual(["agent"]);
   }),

@@ -1,7 +1,7 @@
 /** Orders of faults that a random run hardly finds, in virtual time. */
 import { expect } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { leaseGrantRequest, nestedField, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { leaseGrantRequest, nestedField, etcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { abortTakeover } from "../../src/standby/takeover/exits.ts";
@@ -31,7 +31,7 @@ longTest.each([1, 2, 3, 4])(
       await run(pair, async (parts) =>
         setFence(
           await connectSource(parts.source, parts.clock),
-          fenceAlarmMemberId(standby.clusterId),
+          fenceAlarmMemberId(standby.expectedClusterId),
           false,
         ),
       );
@@ -53,12 +53,15 @@ longTest(
   () =>
     atSite(1, async (source) => {
       const pair = await following(source);
-      await pair.endAgents();
+      await pair.stopOrKillAgents();
       await interruptTakeover(pair);
-      await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nestedField(3, [1, 1])));
+      await source.callEtcdApi(
+        source.machines[0],
+        etcdRequest("Auth/UserAdd", [1, "late"], nestedField(3, [1, 1])),
+      );
       const warnings = await replaceAgent(pair, (parts) => ({
         ...parts,
-        createScratch: () => Promise.reject(new RaftKvError("io", "the disk is full")),
+        createScratchFile: () => Promise.reject(new RaftKvError("io", "the disk is full")),
       }));
       await source.requireEventually("the agent fails", () => warnings.length > 0);
       for (const machine of source.machines) machine.kill();
@@ -70,9 +73,12 @@ longTest(
 longTest("Y5: a takeover does not open a standby after a declined plan has seen other users", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    await pair.endAgents();
+    await pair.stopOrKillAgents();
     await interruptTakeover(pair);
-    await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nestedField(3, [1, 1])));
+    await source.callEtcdApi(
+      source.machines[0],
+      etcdRequest("Auth/UserAdd", [1, "late"], nestedField(3, [1, 1])),
+    );
     expect(await run(pair, onlyPlan)).toBeTrue();
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);
@@ -85,7 +91,7 @@ longTest("an abort does not promise writes of a source that has no space", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await interruptTakeover(pair);
-    await source.call(source.machines[0], request("Maintenance/Alarm", [1, 1], [2, 7], [3, 1]));
+    await source.callEtcdApi(source.machines[0], etcdRequest("Maintenance/Alarm", [1, 1], [2, 7], [3, 1]));
     let outcome = "";
     await run(pair, async (parts) => void (outcome = await abortTakeover(parts, new StandbyClient(parts))));
     expect(outcome).toBe("The fence is lifted, but the source has the alarm NOSPACE, and refuses new data.");
@@ -102,7 +108,7 @@ longTest("an agent says once that it has too many leases to ask for every TTL", 
       log: { debug: () => {}, info: add, warn: add, error: add },
     }));
     const ids = Array.from({ length: 101 }, (_, at) => BigInt(at + 1));
-    await Promise.all(ids.map((id) => source.call(source.machines[0], leaseGrantRequest(id, 600))));
+    await Promise.all(ids.map((id) => source.callEtcdApi(source.machines[0], leaseGrantRequest(id, 600))));
     await source.sleep(10_000);
     expect(lines.filter((text) => text.includes("more than 100 leases"))).toHaveLength(1);
   }),

@@ -7,13 +7,13 @@ import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import { singleKey } from "../../src/engine/kv/key-range.ts";
 import { RPC } from "../../src/net/methods.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
-import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
 import type { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { authRequest } from "../../src/sim/world/clients/auth-messages.ts";
-import { request, type SimEtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
+import { etcdRequest, type SimEtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { ClusterLink } from "../../src/standby/rpc/link.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
-import { planWithLostSource } from "../../src/standby/takeover/exits.ts";
+import { planTakeoverOfLostSource } from "../../src/standby/takeover/exits.ts";
 import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
 import { longTest } from "../long-test.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -47,27 +47,27 @@ beforeLongTests(() => {
 afterLongTests(() => spies.dispose());
 
 /** Each side has one member. */
-function withSource(story: (source: Site) => Promise<void>): Promise<void> {
+function withSource(story: (source: ClusterSite) => Promise<void>): Promise<void> {
   return atSite(1, story, undefined, 1);
 }
 
-async function send(site: Site, what: SimEtcdRequest): Promise<void> {
-  const answer = await site.call(site.machines[0], what);
+async function send(site: ClusterSite, what: SimEtcdRequest): Promise<void> {
+  const answer = await site.callEtcdApi(site.machines[0], what);
   if (typeof answer === "string") throw new Error(`${what.method}: ${answer}`);
 }
 
-function putSecret(source: Site, value: string): Promise<void> {
-  return send(source, request("KV/Put", [1, KEY], [2, value]));
+function putSecret(source: ClusterSite, value: string): Promise<void> {
+  return send(source, etcdRequest("KV/Put", [1, KEY], [2, value]));
 }
 
-async function followingWith(source: Site, changes: readonly AuthChange[]): Promise<SourceAndStandby> {
+async function followingWith(source: ClusterSite, changes: readonly AuthChange[]): Promise<SourceAndStandby> {
   // A site otherwise enables authentication by chance.
   source.enableAuthentication = async () => {};
   const pair = await following(source);
-  await pair.endAgents();
+  await pair.stopOrKillAgents();
   for (const change of changes) await send(source, authRequest(change));
   await putSecret(source, "old");
-  await pair.catchUp();
+  await pair.waitForStandbyCatchUp();
   return pair;
 }
 
@@ -84,7 +84,10 @@ async function rationAgent(pair: SourceAndStandby, budget: { hasSnapshot: boolea
 function clientOf({ standby }: SourceAndStandby, name: string | null): ClusterLink {
   const logins = async () => (name === null ? [] : [{ name, password: name }]);
   const { dialer } = standby.authenticator;
-  return new ClusterLink({ name: "standby", addresses: [], dialer, logins }, standby.machines[0].address);
+  return new ClusterLink(
+    { name: "standby", addresses: [], dialer, loadAccounts: logins },
+    standby.machines[0].address,
+  );
 }
 
 /** Resolves to the secret, or to the error. */
@@ -126,8 +129,8 @@ async function loseSource(pair: SourceAndStandby): Promise<string> {
   pair.checker.isDataLossAccepted = true;
   let text = "";
   const hasOpened = await run(pair, async (parts) => {
-    const plan = await planWithLostSource(parts, new StandbyClient(parts));
-    text = plan.lines.join("\n");
+    const plan = await planTakeoverOfLostSource(parts, new StandbyClient(parts));
+    text = plan.confirmationLines.join("\n");
     await plan.run(() => {});
   });
   expect(hasOpened).toBeTrue();
@@ -203,12 +206,12 @@ longTest(
       const pair = await followingWith(source, [...USERS, ENABLE]);
       await rationAgent(pair, { hasSnapshot: false });
       const { revision } = standbyState(pair);
-      source.network.onCall = ({ path, host }) => {
-        const member = source.machines.find((machine) => machine.host === host);
+      source.network.onCallArrived = ({ path, serverHost }) => {
+        const member = source.machines.find((machine) => machine.host === serverHost);
         const hasSent = member !== undefined && pair.checker.stateMachines.get(member)?.revision !== revision;
         if (hasSent && path === RPC.Auth.AuthStatus.path) for (const each of source.machines) each.kill();
       };
-      await source.call(source.machines[0], request("KV/Put", [1, KEY], [2, "new secret"]));
+      await source.callEtcdApi(source.machines[0], etcdRequest("KV/Put", [1, KEY], [2, "new secret"]));
       await untilRead(pair, "bob");
       expect(await loseSource(pair)).not.toContain("revoked");
       expect(await warningOf(pair)).toBeUndefined();
@@ -233,7 +236,7 @@ longTest("Y7: a download that fails leaves only root served", () =>
     const pair = await followingWith(source, [...USERS, ENABLE]);
     await replaceAgent(pair, (parts) => ({
       ...parts,
-      createScratch: () => Promise.reject(new RaftKvError("diskFull", "no disk space")),
+      createScratchFile: () => Promise.reject(new RaftKvError("diskFull", "no disk space")),
     }));
     await send(source, authRequest(DELETE_ANN));
     await putSecret(source, "new secret");

@@ -17,7 +17,7 @@ function failOnce({ status, message }: GrpcError) {
 
 test("a read that a standby refuses is repeated as a serializable one", async () => {
   const fetched = failOnce(etcdError(STANDBY_ERROR_TEXT));
-  expect(await fetchKey("k")).toEqual({ current: null, revision: 7 });
+  expect(await fetchKey("k")).toEqual({ current: null, readAtRevision: 7 });
   expect(fetched.mock.calls[1]?.[1]?.body).toContain('"serializable":true');
 });
 

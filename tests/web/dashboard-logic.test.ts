@@ -74,11 +74,16 @@ test("a duration has the unit that fits", () => {
 });
 
 test("a link keeps the range and the minute, and a broken one shows the present", () => {
-  expect(periodFromUrlHash(`#load${periodToUrlQuery({ range: "6h", atMs: 150_000 })}`)).toEqual({
-    range: "6h",
-    atMs: 120_000,
+  expect(
+    periodFromUrlHash(`#load${periodToUrlQuery({ rangeLabel: "6h", selectedMinuteMs: 150_000 })}`),
+  ).toEqual({
+    rangeLabel: "6h",
+    selectedMinuteMs: 120_000,
   });
-  expect(periodFromUrlHash("#load?range=constructor&at=never")).toEqual({ range: "15m", atMs: null });
+  expect(periodFromUrlHash("#load?range=constructor&at=never")).toEqual({
+    rangeLabel: "15m",
+    selectedMinuteMs: null,
+  });
 });
 
 test("a member counts as stopped only until the next sign of it", () => {

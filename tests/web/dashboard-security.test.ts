@@ -48,7 +48,11 @@ longTest(
     await etcd.call("Auth/AuthEnable");
     await cluster.stopFrontend("SIGTERM");
     const ca = await createCa();
-    const { cert, key } = await createCertificate(ca, { name: "server", hosts: ["127.0.0.1"], days: 90 });
+    const { cert, key } = await createCertificate(ca, {
+      commonName: "server",
+      hosts: ["127.0.0.1"],
+      validityDays: 90,
+    });
     for (const [name, text] of Object.entries({ "ca.crt": ca.cert, "tls.crt": cert, "tls.key": key })) {
       await Bun.write(join(cluster.directory, "tls", name), text);
     }

@@ -2,9 +2,9 @@
  * The Backup service of a member. The agent of a continuous backup calls it to read snapshots and log entries, and to
  * report progress.
  */
-import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { requireUnsignedInteger, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
@@ -20,9 +20,9 @@ import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapsho
 import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
-import { BEFORE_FULL_COPY_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
-import { ACCEPTED_LOSS_PREFIX, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../../engine/kv/cluster-version.ts";
+import { SEVERED_LINEAGE_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { ACCEPTED_DATA_LOSS_PREFIX, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 
@@ -33,7 +33,7 @@ import type { Audit } from "../journal/audit.ts";
 const CATCH_UP_TIMEOUT_MS = 150;
 const MAX_LONG_POLL_MS = 10_000;
 const MAX_AGENT_ID_LENGTH = 64;
-const MAX_TEXT_LENGTH = 4096;
+const MAX_REPORT_TEXT_LENGTH = 4096;
 
 export interface BackupContext {
   readonly node: Node;
@@ -71,14 +71,14 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
     ReadLog: async (args, call) => {
       const reply = await readLog(context, args);
       // Check permissions again, because the entries just read may have revoked them.
-      rights.check(call, NO_PERMISSIONS);
+      rights.check(call, NO_PERMISSIONS_REQUIRED);
       return { ...reply, clientUrls: otherMemberUrls(context, call) };
     },
 
     TakeBase: async (args, call) => {
       checkTarget(args);
       const reply = await takeBaseSnapshot(context);
-      rights.check(call, NO_PERMISSIONS);
+      rights.check(call, NO_PERMISSIONS_REQUIRED);
       context.audit.recordDownload("a base for a continuous backup", rights.authorOf(call));
       return reply;
     },
@@ -88,39 +88,39 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       const info = snapshotInfoFromWire(args);
       const offset = requireUnsignedInteger("offset", args.offset);
       if (offset > info.totalBytes)
-        throw invalid(`offset is ${offset}, but the base has ${info.totalBytes} bytes`);
+        throw invalidArgumentError(`offset is ${offset}, but the base has ${info.totalBytes} bytes`);
       return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
     },
 
     ReadHash: async (args) => {
       checkTarget(args);
-      return { ...(await node.feed.hash()), waypoints: node.feed.lineageSamples };
+      return { ...(await node.logFeed.hashCurrentState()), waypoints: node.logFeed.lineageSamples };
     },
 
     ReadLineage: async () => {
-      if ((await node.read()).kind !== "ready")
+      if ((await node.awaitLinearizableRead()).kind !== "ready")
         throw new RaftKvError("unavailable", "the cluster has no leader");
       return {
         clusterId: identity.clusterId,
         appliedIndex: node.appliedIndex,
-        waypoints: node.feed.lineageSamples,
+        waypoints: node.logFeed.lineageSamples,
       };
     },
 
     ForgetArchive: async (args, call) => {
       checkTarget(args);
-      if (node.clusterVersion < LINEAGE_VERSION)
+      if (node.clusterVersion < MIN_VERSION_FOR_LINEAGE)
         throw new RaftKvError(
           "failedPrecondition",
           "until all members are upgraded, each forgets its archives when it restarts",
         );
-      if (node.feed.archive.statuses().some(({ lostHistory }) => lostHistory === args.archive)) {
-        await expectArchive(ACCEPTED_LOSS_PREFIX + args.archive, true, rights.authorOf(call));
-        if (node.feed.archive.isRegistered(ACCEPTED_LOSS_PREFIX + args.archive)) return {};
+      if (node.logFeed.archiveProgress.statuses().some(({ lostHistory }) => lostHistory === args.archive)) {
+        await expectArchive(ACCEPTED_DATA_LOSS_PREFIX + args.archive, true, rights.authorOf(call));
+        if (node.logFeed.archiveProgress.isRegistered(ACCEPTED_DATA_LOSS_PREFIX + args.archive)) return {};
         throw new RaftKvError("unavailable", "the loss may not be accepted yet: try again");
       }
-      await expectArchive(args.archive.slice(0, MAX_TEXT_LENGTH), false, rights.authorOf(call));
-      if (node.feed.archive.isRegistered(args.archive))
+      await expectArchive(args.archive.slice(0, MAX_REPORT_TEXT_LENGTH), false, rights.authorOf(call));
+      if (node.logFeed.archiveProgress.isRegistered(args.archive))
         throw new RaftKvError(
           "unavailable",
           "the archive may not be forgotten yet: stop its agent, and try again",
@@ -131,25 +131,31 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
     ReportArchived: async (args, call) => {
       checkTarget(args);
       if (args.agentId.length > MAX_AGENT_ID_LENGTH)
-        throw invalid(`agentId has more than ${MAX_AGENT_ID_LENGTH} characters`);
+        throw invalidArgumentError(`agentId has more than ${MAX_AGENT_ID_LENGTH} characters`);
       const { archive = "", fault = "", lostHistory = "" } = args;
-      if (archive.length > MAX_TEXT_LENGTH)
-        throw invalid(`the name of the archive has more than ${MAX_TEXT_LENGTH} characters`);
-      if (archive.startsWith(ACCEPTED_LOSS_PREFIX))
-        throw invalid(`the name of an archive cannot begin with ${ACCEPTED_LOSS_PREFIX}`);
-      const isTaken = node.feed.archive.report({
+      if (archive.length > MAX_REPORT_TEXT_LENGTH)
+        throw invalidArgumentError(
+          `the name of the archive has more than ${MAX_REPORT_TEXT_LENGTH} characters`,
+        );
+      if (archive.startsWith(ACCEPTED_DATA_LOSS_PREFIX))
+        throw invalidArgumentError(`the name of an archive cannot begin with ${ACCEPTED_DATA_LOSS_PREFIX}`);
+      const isTaken = node.logFeed.archiveProgress.recordReport({
         ...args,
-        fault: fault.slice(0, MAX_TEXT_LENGTH),
-        lostHistory: lostHistory.slice(0, MAX_TEXT_LENGTH),
-        ...(args.choice !== undefined && { choice: args.choice.slice(0, MAX_TEXT_LENGTH) }),
-        ...(args.gaps !== undefined && { gaps: args.gaps.slice(0, MAX_TEXT_LENGTH) }),
+        fault: fault.slice(0, MAX_REPORT_TEXT_LENGTH),
+        lostHistory: lostHistory.slice(0, MAX_REPORT_TEXT_LENGTH),
+        ...(args.choice !== undefined && { choice: args.choice.slice(0, MAX_REPORT_TEXT_LENGTH) }),
+        ...(args.gaps !== undefined && { gaps: args.gaps.slice(0, MAX_REPORT_TEXT_LENGTH) }),
         archivedIndex: requireUnsignedInteger("archivedIndex", args.archivedIndex),
         neededIndex: requireUnsignedInteger("neededIndex", args.neededIndex),
       });
       if (!isTaken)
-        throw invalid(`a cluster has at most ${MAX_ARCHIVES} archives: see "raftkv backup forget"`);
+        throw invalidArgumentError(
+          `a cluster has at most ${MAX_ARCHIVES} archives: see "raftkv backup forget"`,
+        );
       const isNew =
-        archive !== "" && !node.feed.archive.isRegistered(archive) && node.clusterVersion >= LINEAGE_VERSION;
+        archive !== "" &&
+        !node.logFeed.archiveProgress.isRegistered(archive) &&
+        node.clusterVersion >= MIN_VERSION_FOR_LINEAGE;
       if (isNew && !isAdding && node.status().role === "leader") {
         isAdding = true;
         void expectArchive(archive, true).then(() => (isAdding = false));
@@ -164,22 +170,24 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 
 async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Partial<LogReply>> {
   const { node, identity } = context;
-  const { feed } = node;
+  const { logFeed } = node;
   const waitMs = Math.min(requireUnsignedInteger("waitMs", args.waitMs), MAX_LONG_POLL_MS);
   const from = requireUnsignedInteger("from", args.from);
   const wantsEntries = from > 0 && args.clusterId === identity.clusterId;
-  const timeOfDayMs = node.time.localWallClockMs;
-  const isCurrent = (!wantsEntries || feed.catchesUpInOneRead(from)) && (await tryCatchUp(context));
-  if (wantsEntries && isCurrent) await feed.untilApplied(from, waitMs);
-  const batch = wantsEntries ? await feed.read(from) : { entries: [], mark: feed.currentSummary };
+  const timeOfDayMs = node.wallClock.localWallClockMs;
+  const isCurrent = (!wantsEntries || logFeed.catchesUpInOneRead(from)) && (await tryCatchUp(context));
+  if (wantsEntries && isCurrent) await logFeed.untilApplied(from, waitMs);
+  const batch = wantsEntries
+    ? await logFeed.read(from)
+    : { entries: [], stateSummary: logFeed.currentSummary };
   return {
     clusterId: identity.clusterId,
     entries: entriesToWire(batch?.entries ?? []),
-    revision: batch?.mark?.revision ?? 0,
-    timeMs: batch?.mark?.timeMs ?? 0,
-    keys: batch?.mark?.keys ?? 0,
-    runningChecksum: batch?.mark?.runningChecksum ?? 0,
-    waypoints: feed.lineageSamples,
+    revision: batch?.stateSummary?.revision ?? 0,
+    timeMs: batch?.stateSummary?.timeMs ?? 0,
+    keys: batch?.stateSummary?.keys ?? 0,
+    runningChecksum: batch?.stateSummary?.runningChecksum ?? 0,
+    waypoints: logFeed.lineageSamples,
     appliedIndex: node.appliedIndex,
     isGone: batch === null,
     isCurrent,
@@ -200,12 +208,12 @@ function otherMemberUrls(
 function tryCatchUp({ node, clock }: BackupContext): Promise<boolean> {
   const late = Promise.withResolvers<boolean>();
   const timer = clock.setTimer(CATCH_UP_TIMEOUT_MS, () => late.resolve(false));
-  const read = node.read().then(({ kind }) => kind === "ready");
+  const read = node.awaitLinearizableRead().then(({ kind }) => kind === "ready");
   return Promise.race([read, late.promise]).finally(() => timer.cancel());
 }
 
-function requireStandbyLoaded({ feed }: Node): void {
-  if (feed.awaitsStandbyLoad)
+function requireStandbyLoaded({ logFeed }: Node): void {
+  if (logFeed.awaitsStandbyLoad)
     throw new RaftKvError("unavailable", "the standby has not loaded its source yet");
 }
 
@@ -214,14 +222,14 @@ async function takeBaseSnapshot({ node, snapshots }: BackupContext): Promise<Bas
   await node.maintenance.takeSnapshot();
   const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
-  const mark = source === null ? null : node.feed.stateSummaryAt(source.info.position.index);
+  const mark = source === null ? null : node.logFeed.stateSummaryAt(source.info.position.index);
   // Check again, because the cluster may have become a standby while the snapshot was being taken.
   requireStandbyLoaded(node);
   if (
     source === null ||
     mark === null ||
-    sampleChecksumAt(node.feed.lineageSamples, mark.index) === BEFORE_FULL_COPY_CHECKSUM
+    sampleChecksumAt(node.logFeed.lineageSamples, mark.index) === SEVERED_LINEAGE_CHECKSUM
   )
     throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
-  return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.feed.lineageSamples };
+  return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.logFeed.lineageSamples };
 }

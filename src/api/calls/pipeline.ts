@@ -12,9 +12,9 @@
  *
  * RpcServer wraps every method in admit, limit and account. The stages are composed at startup, not for each call.
  */
-import type { Declaration } from "../../net/declaration.ts";
+import type { MethodDeclaration } from "../../net/declaration.ts";
 import { ERROR_WIRE_MAPPINGS } from "../../net/wire/error-codes.ts";
-import { GrpcError, STATUS, callErrorOf } from "../../net/grpc/status.ts";
+import { GrpcError, STATUS, toGrpcErrorOrNull } from "../../net/grpc/status.ts";
 import type { Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
@@ -27,7 +27,7 @@ import { checkLeader } from "../etcd/leader-requirement.ts";
 import { schemaDecoder, cachingRequestDecoder, nativeMethodCodec } from "./request.ts";
 import { sendBytes, sendReply } from "./responses.ts";
 import { unary } from "../../net/grpc/server/unary-method.ts";
-import { multiplexed, type ServeMultiplexed } from "../../net/grpc/server/multiplexed-method.ts";
+import { withMultiplexing, type ServeMultiplexed } from "../../net/grpc/server/multiplexed-method.ts";
 import type { AuthGuard } from "../../auth/guard.ts";
 import { defined } from "../../base/assert.ts";
 
@@ -50,7 +50,7 @@ export interface CallPipeline {
   /** Returns whether a leader is known. Without this function, a client's "hasleader" gRPC metadata is ignored. */
   readonly hasLeader?: () => boolean;
   /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
-  readonly access?: Pick<StoreAccess, "authorize"> | undefined;
+  readonly access?: Pick<StoreAccess, "authorizeThenRun"> | undefined;
   /**
    * Authorizes each call on a multiplexed stream, because authentication may have been enabled since the stream began.
    * Without a guard, all calls are allowed.
@@ -70,7 +70,7 @@ const STATUSES_REPORTED_AS_UNKNOWN: ReadonlySet<number> = new Set([
 /** Creates a unary method that runs the handler. */
 export function serveUnary<Request>(
   pipeline: CallPipeline,
-  rpc: Declaration<Request>,
+  rpc: MethodDeclaration<Request>,
   handler: Handler<Request>,
 ): ServedMethod {
   const handle = withRequestChecks(pipeline, rpc, handler);
@@ -89,10 +89,11 @@ export function serveUnary<Request>(
   const answerSize = rpc.path === RPC.KV.Range.path ? null : responseSizeEstimator(rpc);
   const method = unary(serve, isUrgentPeerMethod(rpc) ? null : pipeline.queue, answerSize);
   const borrowing: Method = (call) => {
-    call.borrowsRequest = true;
+    call.canReuseRequestBuffer = true;
     return method(call);
   };
-  if (rpc.isMultiplexed) return [rpc.path, multiplexed(method, serveMultiplexed(pipeline, rpc, handler))];
+  if (rpc.isMultiplexed)
+    return [rpc.path, withMultiplexing(method, serveMultiplexed(pipeline, rpc, handler))];
   return [rpc.path, rpc.borrowsRequest ? borrowing : method];
 }
 
@@ -102,7 +103,7 @@ export function serveUnary<Request>(
  */
 function serveMultiplexed<Request>(
   { guard }: CallPipeline,
-  rpc: Declaration<Request>,
+  rpc: MethodDeclaration<Request>,
   handler: Handler<Request>,
 ): ServeMultiplexed {
   const decode = schemaDecoder(rpc);
@@ -123,7 +124,7 @@ function serveMultiplexed<Request>(
 /** Creates a server-streaming method. The handler sends its responses on the stream, which also signals cancellation. */
 export function serveStream<Request>(
   pipeline: CallPipeline,
-  rpc: Declaration<Request>,
+  rpc: MethodDeclaration<Request>,
   handler: (request: Request, stream: ServerStream) => Promise<void>,
 ): ServedMethod {
   const serve = async (stream: ServerStream): Promise<void> => {
@@ -136,18 +137,18 @@ export function serveStream<Request>(
   return [rpc.path, streaming(mapped, pipeline.queue)];
 }
 
-export function isUrgentPeerMethod({ peer }: Declaration): boolean {
+export function isUrgentPeerMethod({ peer }: MethodDeclaration): boolean {
   return peer === "urgent" || peer === "commands";
 }
 
 /** Returns whether a method reports failures in its reply message instead of a gRPC status. */
-export function reportsErrorsInReply({ service }: Declaration): boolean {
+export function reportsErrorsInReply({ service }: MethodDeclaration): boolean {
   return service === "FrontEnd" || service === "KeyValueStore";
 }
 
 function withRequestChecks<Request, Result>(
   { requestLimits, hasLeader, access }: CallPipeline,
-  rpc: Declaration<Request>,
+  rpc: MethodDeclaration<Request>,
   handler: (request: Request, call: ServerCall, bytes: Buffer) => Promise<Result>,
 ): (call: ServerCall, bytes: Buffer) => Promise<Result> {
   const decode = cachingRequestDecoder(rpc, requestLimits);
@@ -158,14 +159,16 @@ function withRequestChecks<Request, Result>(
     checker === null
       ? handler
       : (request, call, bytes) =>
-          checker.authorize(call, rpc.format.keys?.(request) ?? null, () => handler(request, call, bytes));
+          checker.authorizeThenRun(call, rpc.format.keys?.(request) ?? null, () =>
+            handler(request, call, bytes),
+          );
   return (call, bytes) => {
     if (leader !== null) checkLeader(leader, call);
     return authorized(decode(call, bytes), call, bytes);
   };
 }
 
-function createResponseSender(rpc: Declaration): (call: ServerCall, response: object) => void {
+function createResponseSender(rpc: MethodDeclaration): (call: ServerCall, response: object) => void {
   const [{ encode }, schema] = [rpc.format, nativeMethodCodec(rpc)];
   if (encode !== undefined) return (call, response) => sendBytes(call, encode(response));
   if (schema === undefined) return sendBytes as (call: ServerCall, response: object) => void;
@@ -174,7 +177,7 @@ function createResponseSender(rpc: Declaration): (call: ServerCall, response: ob
 }
 
 /** Returns the gRPC error for a failed call. An error other than GrpcError or RaftKvError is a bug, and ends the process. */
-function toGrpcError(rpc: Declaration, error: unknown): GrpcError {
+function toGrpcError(rpc: MethodDeclaration, error: unknown): GrpcError {
   if (error instanceof GrpcError) {
     const hidesStatus = (rpc.service === "Lock" || rpc.service === "Election") && rpc.stream === undefined;
     return hidesStatus && STATUSES_REPORTED_AS_UNKNOWN.has(error.status)
@@ -189,7 +192,7 @@ function toGrpcError(rpc: Declaration, error: unknown): GrpcError {
   }
   const readsStore = rpc.check !== "atStart" && !reportsErrorsInReply(rpc);
   return (
-    (readsStore ? callErrorOf(error) : null) ??
+    (readsStore ? toGrpcErrorOrNull(error) : null) ??
     new GrpcError(STATUS[ERROR_WIRE_MAPPINGS[error.code].status], describeError(error))
   );
 }

@@ -1,6 +1,6 @@
 /** Decodes requests. The result is cached in the call, so that permission checks, rate limits and the handler share it. */
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
-import type { Declaration } from "../../net/declaration.ts";
+import type { MethodDeclaration } from "../../net/declaration.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
@@ -12,13 +12,13 @@ import { decodeWithinLimits } from "../../net/requests/request-cursor.ts";
 export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
 
 /** Returns the request and response codecs of a raft.proto method, or undefined for any other method. */
-export function nativeMethodCodec({ isNative, service, name }: Declaration): FramedRpc | undefined {
+export function nativeMethodCodec({ isNative, service, name }: MethodDeclaration): FramedRpc | undefined {
   return isNative ? services[service as ServiceName][name] : undefined;
 }
 
 /** Returns a method's request decoder, which caches its result in the call and throws GrpcError or RaftKvError. */
 export function cachingRequestDecoder<Request>(
-  rpc: Declaration<Request>,
+  rpc: MethodDeclaration<Request>,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): Decoder<Request> {
   const decode = rpc.format.decode ?? schemaDecoder(rpc);
@@ -30,7 +30,7 @@ export function cachingRequestDecoder<Request>(
  * which the handler rejects later.
  */
 export function keysOfRequest(
-  rpc: Declaration,
+  rpc: MethodDeclaration,
   decode: Decoder<unknown>,
   call: Pick<ServerCall, "record">,
   bytes: Buffer,
@@ -43,7 +43,7 @@ export function keysOfRequest(
   }
 }
 
-export function schemaDecoder(rpc: Declaration): (bytes: Buffer) => unknown {
+export function schemaDecoder(rpc: MethodDeclaration): (bytes: Buffer) => unknown {
   // The gRPC health service has no schema in proto/, so its handlers decode the raw bytes.
   if (rpc.service === "Health") return (bytes) => bytes;
   const schema = nativeMethodCodec(rpc);

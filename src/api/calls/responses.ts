@@ -15,7 +15,7 @@ const CHUNK_BYTES = 256 * 1024;
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
 /** If a response contains a string above this length, encoding is deferred until the client can receive the response. */
-const MAX_EAGER_STRING_LENGTH = 8192;
+const MAX_EAGER_ENCODE_CHARS = 8192;
 
 export function sendBytes(call: ServerCall, message: Buffer | ChunkedMessage): void {
   const isWhole = message instanceof Uint8Array;
@@ -48,5 +48,5 @@ export function sendReply(call: ServerCall, response: object, frame: FramedRpc["
 }
 
 function isListOrLongString(value: unknown): boolean {
-  return typeof value === "string" ? value.length > MAX_EAGER_STRING_LENGTH : Array.isArray(value);
+  return typeof value === "string" ? value.length > MAX_EAGER_ENCODE_CHARS : Array.isArray(value);
 }

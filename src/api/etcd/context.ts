@@ -1,7 +1,7 @@
 /** The dependencies shared by the handlers of etcd's API. */
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import type { LeaseExpiryManager } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import type { Authorizer } from "../../auth/rights.ts";
 import type { StreamActivityReporter } from "../load/finished-calls.ts";
@@ -23,7 +23,7 @@ export interface EtcdContext extends LeaderContext {
   /** Reports the activity of open streams to load accounting and the call log. */
   readonly finished?: StreamActivityReporter | undefined;
   readonly hub: WatchHub;
-  readonly leaseClock: LeaseClock;
+  readonly leaseExpiry: LeaseExpiryManager;
   /** The size limits for writes and transactions. */
   readonly requestLimits: RequestLimits;
   /** The queue that spreads client calls over event loop turns, so that they do not delay heartbeats. */

@@ -9,14 +9,14 @@ const MAX_REPAIR_WAIT_MS = 7000;
 const DEADLINE_MARGIN_MS = 200;
 
 /** A streamed response yields this empty chunk to pause sending while a damaged value is being repaired. */
-export const REPAIR_PAUSE_CHUNK: Uint8Array = new Uint8Array(0);
+export const AWAITING_REPAIR_CHUNK: Uint8Array = new Uint8Array(0);
 
 /**
- * Returns REPAIR_PAUSE_CHUNK if `error` reports a damaged value that is still being fetched from another member. Throws
+ * Returns AWAITING_REPAIR_CHUNK if `error` reports a damaged value that is still being fetched from another member. Throws
  * otherwise. A paused response is polled in every event loop turn, so it may only wait for a few seconds.
  */
-export function repairPauseOrThrow(error: unknown): Uint8Array {
-  if (error instanceof DamagedValue && error.searchState === "sought") return REPAIR_PAUSE_CHUNK;
+export function awaitingRepairChunkOrThrow(error: unknown): Uint8Array {
+  if (error instanceof DamagedValue && error.copySearchState === "sought") return AWAITING_REPAIR_CHUNK;
   throw damageToGrpcError(error);
 }
 
@@ -26,7 +26,7 @@ export function damageToGrpcError(error: unknown): unknown;
 export function damageToGrpcError(error: unknown): unknown {
   if (!(error instanceof DamagedValue)) return error;
   return new GrpcError(
-    error.searchState === "lost" ? STATUS.dataLoss : STATUS.unavailable,
+    error.copySearchState === "lost" ? STATUS.dataLoss : STATUS.unavailable,
     error.clientMessage,
   );
 }
@@ -37,7 +37,7 @@ export function waitForValueRepair(
   call: Partial<Pick<ServerCall, "remainingMs">> | null,
   damaged: DamagedValue,
 ): Promise<boolean> {
-  if (damaged.isResolved || !damaged.mayBeRepaired) return Promise.resolve(true);
+  if (damaged.isRepairOver || !damaged.mayBeRepaired) return Promise.resolve(true);
   return new Promise((resolve) => {
     const waitMs = Math.max(
       0,
@@ -47,7 +47,7 @@ export function waitForValueRepair(
       cancel();
       resolve(false);
     });
-    const cancel = damaged.onNextRepairChange(() => {
+    const cancel = damaged.onceRepairStateChanges(() => {
       timer.cancel();
       resolve(true);
     });

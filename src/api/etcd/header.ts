@@ -2,10 +2,10 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { HEADER, RESPONSE_HEADER } from "../../engine/kv/txn/etcd-fields.ts";
+import { HEADER_FIELD, RESPONSE_HEADER } from "../../engine/kv/txn/etcd-fields.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { etcdClusterIdOf, memberIdOf, type LongIds } from "../../engine/storage/member-ids.ts";
-import { encodeFields, type Fields, type Etcd } from "../../net/wire/etcd-codec.ts";
+import { etcdClusterIdOf, etcdMemberIdOf, type InheritedEtcdIds } from "../../engine/storage/member-ids.ts";
+import { encodeFields, type OutgoingEtcdMessage, type EtcdMessages } from "../../net/wire/etcd-codec.ts";
 
 /** The etcd version that the API reports. Some clients parse each part as a number. */
 export const ETCD_VERSION = "3.7.0";
@@ -13,9 +13,9 @@ export const ETCD_VERSION = "3.7.0";
 /** Returns the revision in the header of a response. */
 export function encodedResponseRevision(response: Buffer): Revision {
   const cursor = new MessageCursor(response);
-  if (cursor.nextTag() !== bytesTag(HEADER)) return 0;
-  const header = cursor.message();
-  return header.find(integerTag(RESPONSE_HEADER.revision)) ? header.integer() : 0;
+  if (cursor.nextTag() !== bytesTag(HEADER_FIELD)) return 0;
+  const header = cursor.readMessage();
+  return header.seekToTag(integerTag(RESPONSE_HEADER.revision)) ? header.readInteger() : 0;
 }
 
 const writer = new MessageWriter();
@@ -24,14 +24,14 @@ const writer = new MessageWriter();
 export class ResponseHeaders {
   /** The fields `cluster_id` and `member_id`. */
   readonly #encodedIdFields: Buffer;
-  readonly #term: () => number;
+  readonly #getTerm: () => number;
 
-  constructor(clusterId: string, id: MemberId, term: () => number, longIds?: LongIds) {
+  constructor(clusterId: string, id: MemberId, term: () => number, longIds?: InheritedEtcdIds) {
     this.#encodedIdFields = encodeMessage([
       [RESPONSE_HEADER.cluster_id, etcdClusterIdOf({ clusterId, longIds })],
-      [RESPONSE_HEADER.member_id, memberIdOf({ clusterId, longIds }, id)],
+      [RESPONSE_HEADER.member_id, etcdMemberIdOf({ clusterId, longIds }, id)],
     ]);
-    this.#term = term;
+    this.#getTerm = term;
   }
 
   /** Returns the field `header` of a response. */
@@ -43,7 +43,11 @@ export class ResponseHeaders {
    * Encodes a response with the generic, schema-driven encoder, which is too slow for hot paths. `type` is the
    * message's name in proto/etcd.
    */
-  encodeResponse<Type extends keyof Etcd>(revision: Revision, type: Type, fields: Fields<Type>): Buffer {
+  encodeResponse<Type extends keyof EtcdMessages>(
+    revision: Revision,
+    type: Type,
+    fields: OutgoingEtcdMessage<Type>,
+  ): Buffer {
     return Buffer.concat([this.encodeHeaderField(revision), encodeFields(type, fields)]);
   }
 
@@ -51,7 +55,7 @@ export class ResponseHeaders {
    * Encodes a response with its header. `writeFields` must write the other fields in reverse order, because
    * MessageWriter fills its buffer backwards.
    */
-  writeResponse(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
+  encodeResponseWithWriter(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
     writer.clear();
     writeFields(writer);
     return this.#prependHeader(revision);
@@ -60,16 +64,16 @@ export class ResponseHeaders {
   /** Returns a response whose other fields are encoded already. */
   prependHeaderTo(revision: Revision, fields: ByteString): Buffer {
     writer.clear();
-    if (fields !== "") writer.byteString(fields);
+    if (fields !== "") writer.writeByteString(fields);
     return this.#prependHeader(revision);
   }
 
   #prependHeader(revision: Revision): Buffer {
     const before = writer.byteLength;
-    writer.field(RESPONSE_HEADER.raft_term, this.#term());
-    writer.field(RESPONSE_HEADER.revision, revision);
-    writer.bytes(this.#encodedIdFields);
-    writer.prependFieldHeader(HEADER, before);
+    writer.writeField(RESPONSE_HEADER.raft_term, this.#getTerm());
+    writer.writeField(RESPONSE_HEADER.revision, revision);
+    writer.writeBytes(this.#encodedIdFields);
+    writer.prependFieldHeader(HEADER_FIELD, before);
     return writer.toBuffer(0);
   }
 }

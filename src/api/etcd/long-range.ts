@@ -15,7 +15,7 @@ const MIN_READ_RESERVATION_BYTES = 1024 * 1024;
 /** The memory charged for each unsent key version: the size of a reference to it. */
 const VERSION_REFERENCE_BYTES = 8;
 
-const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
+const CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "context canceled");
 
 /**
  * Runs a generator to completion, sharing the event loop with other calls. The generator may yield the number of key
@@ -54,7 +54,7 @@ export async function runStepsWithMemoryBudget<R>(
  */
 export async function runStepsOnQueue<R>(
   queue: TurnQueue,
-  call: (Pick<ServerCall, "isOver" | "connection"> & Deadline) | null,
+  call: (Pick<ServerCall, "isOver" | "connection"> & CallWithDeadline) | null,
   steps: Generator<unknown, R, void>,
   pin: ClientPin | null = null,
 ): Promise<R> {
@@ -67,12 +67,12 @@ export async function runStepsOnQueue<R>(
   return step.value;
 }
 
-type Deadline = Partial<Pick<ServerCall, "remainingMs">>;
+type CallWithDeadline = Partial<Pick<ServerCall, "remainingMs">>;
 
 /** Waits until a damaged value can be read again. At the call's deadline, throws the error into the generator. */
 async function waitForRepair(
   { clock }: TurnQueue,
-  call: Deadline | null,
+  call: CallWithDeadline | null,
   steps: Generator<unknown, unknown, void>,
   damaged: DamagedValue,
 ): Promise<void> {
@@ -85,7 +85,7 @@ function nextStep<T, R>(
   pin: ClientPin | null,
 ): IteratorResult<T, R> {
   // Stop working for a call that has been cancelled.
-  if (call?.isOver === true) return steps.throw(CANCELLED);
+  if (call?.isOver === true) return steps.throw(CANCELLED_ERROR);
   try {
     return pin?.isHeld === false ? steps.throw(SLOW_READER_ERROR) : steps.next();
   } catch (error) {

@@ -9,7 +9,7 @@ import {
   encodeResult,
   versionListsIn,
   responseOpBytes,
-  resultBytes,
+  encodedResultSize,
   keyValueFieldBytes,
   writeResponseOp,
   writeKeyValueField,
@@ -20,7 +20,7 @@ import { REQUEST_OP_FIELDS } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import {
   DELETE_RANGE_RESPONSE,
-  HEADER,
+  HEADER_FIELD,
   PUT_RESPONSE,
   RANGE_RESPONSE,
   RESPONSE_HEADER,
@@ -28,14 +28,14 @@ import {
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { YIELD_CHUNK, type ChunkedMessage } from "../../net/grpc/server/server-call.ts";
 import { borrowBuffer, returnBuffer } from "../../net/grpc/spare-buffers.ts";
-import { REPAIR_PAUSE_CHUNK, repairPauseOrThrow } from "./damaged-value.ts";
+import { AWAITING_REPAIR_CHUNK, awaitingRepairChunkOrThrow } from "./damaged-value.ts";
 
 /** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
 export const KEYS_PER_CHUNK = 1024;
 const CHUNK_BYTES = 256 * 1024;
 
 /** A chunk of at least this size is sent without being merged with others, which saves a copy. */
-const LARGE_CHUNK_BYTES = 8192;
+const MIN_UNMERGED_CHUNK_BYTES = 8192;
 
 /** Responses up to this size are encoded at once, because that is cheaper than waiting for flow control. */
 export const MAX_EAGER_ENCODE_BYTES = 8192;
@@ -55,13 +55,13 @@ export function* buildResponseInSteps(
   result: OperationResult,
   pace: WorkBudget,
 ): Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void> {
-  const count = versionCount(result);
+  const count = returnedKeyCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
   // A response without key-value pairs is about as small as its request, so encode it at once.
   if (count === 0) return encoded();
   if (
     count <= MAX_KEYS_WITHOUT_YIELD &&
-    resultBytes(result, MAX_EAGER_ENCODE_BYTES) <= MAX_EAGER_ENCODE_BYTES
+    encodedResultSize(result, MAX_EAGER_ENCODE_BYTES) <= MAX_EAGER_ENCODE_BYTES
   )
     return yield* retryAfterRepair(encoded);
   const lists = versionListsIn(result);
@@ -73,15 +73,16 @@ export function* buildResponseInSteps(
   if (body.byteLength > MAX_EAGER_ENCODE_BYTES) return { byteLength, chunks: coalesceChunks(chunks) };
   const parts: Uint8Array[] = [];
   for (const chunk of chunks) {
-    if (chunk === REPAIR_PAUSE_CHUNK) return yield* retryAfterRepair(encoded);
+    if (chunk === AWAITING_REPAIR_CHUNK) return yield* retryAfterRepair(encoded);
     if (chunk === YIELD_CHUNK) yield count;
     else parts.push(chunk);
   }
   return Buffer.concat(parts);
 }
 
-export function versionCount(result: OperationResult): number {
-  if (result.kind === "transaction") return result.results.reduce((sum, each) => sum + versionCount(each), 0);
+export function returnedKeyCount(result: OperationResult): number {
+  if (result.kind === "transaction")
+    return result.results.reduce((sum, each) => sum + returnedKeyCount(each), 0);
   return (result.kind === "range" ? result.versions : result.former).length;
 }
 
@@ -132,7 +133,7 @@ function* planResultMessage(
       [RESPONSE_HEADER.revision, each.kind === "transaction" ? 0 : each.revision],
     ]);
     const response = concatMessages([
-      wrapInProtobufField(HEADER, singleChunkMessage(header)),
+      wrapInProtobufField(HEADER_FIELD, singleChunkMessage(header)),
       yield* planResultMessage(each, pace),
     ]);
     parts.push(
@@ -157,7 +158,7 @@ function findSmallResultBatch(
   for (const limit = Math.min(results.length, start + KEYS_PER_CHUNK); end < limit; end++) {
     const result = results[end] as OperationResult;
     const bytes =
-      versionCount(result) > MAX_KEYS_WITHOUT_YIELD
+      returnedKeyCount(result) > MAX_KEYS_WITHOUT_YIELD
         ? Infinity
         : responseOpBytes(result, MAX_EAGER_ENCODE_BYTES);
     if (bytes > MAX_EAGER_ENCODE_BYTES || byteLength > CHUNK_BYTES) break;
@@ -216,9 +217,9 @@ function* encodeChunks(
 ): Generator<Uint8Array> {
   const out = new MessageWriter(0);
   for (const { start, end, bytes } of chunks) {
-    const isReused = bytes >= LARGE_CHUNK_BYTES;
+    const isReused = bytes >= MIN_UNMERGED_CHUNK_BYTES;
     const buffer = isReused ? borrowBuffer(bytes) : Buffer.allocUnsafe(bytes);
-    out.moveTo(buffer, bytes);
+    out.redirectInto(buffer, bytes);
     for (let left = end; left > start;) {
       const before = out.byteLength;
       try {
@@ -226,7 +227,7 @@ function* encodeChunks(
         left -= 1;
       } catch (error) {
         out.truncateTo(before);
-        yield repairPauseOrThrow(error);
+        yield awaitingRepairChunkOrThrow(error);
       }
       if (pace?.shouldYield() === true) yield YIELD_CHUNK;
     }
@@ -247,11 +248,11 @@ function* coalesceChunks(chunks: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const chunk of chunks) {
-    if (chunk === YIELD_CHUNK || chunk === REPAIR_PAUSE_CHUNK) {
+    if (chunk === YIELD_CHUNK || chunk === AWAITING_REPAIR_CHUNK) {
       yield chunk;
       continue;
     }
-    const isLarge = chunk.length >= LARGE_CHUNK_BYTES;
+    const isLarge = chunk.length >= MIN_UNMERGED_CHUNK_BYTES;
     if (!isLarge) {
       small.push(chunk);
       bytes += chunk.length;
@@ -269,7 +270,7 @@ const writer = new MessageWriter();
 
 function encodeTagAndLength(field: number, byteLength: number): Buffer {
   writer.clear();
-  writer.integer(byteLength);
-  writer.integer(bytesTag(field));
+  writer.writeInteger(byteLength);
+  writer.writeInteger(bytesTag(field));
   return writer.toBuffer(0);
 }

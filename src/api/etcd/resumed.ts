@@ -5,8 +5,8 @@ import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
 /** The longest wait for the member to catch up: enough for an election. */
-const MAX_WAIT_MS = 3000;
-const POLL_MS = 20;
+const MAX_CATCH_UP_WAIT_MS = 3000;
+const CATCH_UP_POLL_MS = 20;
 
 /**
  * Waits until this member has caught up after its restart. Rejects with GrpcError well before the call's deadline, so
@@ -17,14 +17,14 @@ export async function waitForRestartCatchUp(
   clock: Clock,
   { remainingMs }: Pick<ServerCall, "remainingMs">,
 ): Promise<void> {
-  const deadlineMs = clock.nowMs() + Math.min(MAX_WAIT_MS, (remainingMs ?? Infinity) / 2);
-  while (!node.hasResumed) {
+  const deadlineMs = clock.nowMs() + Math.min(MAX_CATCH_UP_WAIT_MS, (remainingMs ?? Infinity) / 2);
+  while (!node.hasCaughtUpAfterRestart) {
     if (clock.nowMs() >= deadlineMs) {
       const { leaderId, diskFull } = node.status();
       const ofLeader = leaderId === null ? "there is no leader" : "it is behind the leader";
       const why = diskFull ? "its disk is full" : ofLeader;
       throw new GrpcError(STATUS.unavailable, `this member has not caught up since its start: ${why}`);
     }
-    await pause(clock, POLL_MS);
+    await pause(clock, CATCH_UP_POLL_MS);
   }
 }

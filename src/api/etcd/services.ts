@@ -4,7 +4,7 @@ import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import type { Clock } from "../../base/clock.ts";
-import { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import { LeaseExpiryManager } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { historyService } from "../native/history-service.ts";
@@ -49,7 +49,7 @@ export interface EtcdServicesOptions {
   /** How often idle watches get a progress notification. */
   readonly progressMs: number | undefined;
   /** Registers a listener that runs after log entries have been applied. */
-  readonly onApplied: (listener: () => void) => void;
+  readonly addAppliedListener: (listener: () => void) => void;
   /** The minimum election timeout. */
   readonly electionTimeoutMs?: number;
   readonly routing: Routing;
@@ -74,23 +74,23 @@ export interface EtcdServicesOptions {
   /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSaved: () => Promise<void>;
   /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
-  readonly checkPeers: () => Promise<void>;
+  readonly checkPeersCanAuthenticate: () => Promise<void>;
 }
 
 export class EtcdServices {
   readonly methods: readonly ServedMethod[];
   readonly access: StoreAccess;
   readonly hub: WatchHub;
-  readonly leaseClock: LeaseClock;
+  readonly leaseExpiry: LeaseExpiryManager;
   readonly limitTally: LimitTally;
 
   constructor(options: EtcdServicesOptions) {
     const { node, machine, capacity, members, routing, clock, queue, rights } = options;
-    const { clusterId, longIds } = members.cluster;
+    const { clusterId, longIds } = members.clusterIds;
     const headers = new ResponseHeaders(clusterId, node.status().id, () => node.currentTerm, longIds);
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
-    node.observe({ isWatched: () => hub.counts.inStep > 0 });
-    const leaseClock = new LeaseClock(node, machine, options.leaseTimeSource ?? clock);
+    node.observe({ isWatched: () => hub.metricCounts.inStep > 0 });
+    const leaseClock = new LeaseExpiryManager(node, machine, options.leaseTimeSource ?? clock);
     this.limitTally = new LimitTally(() => machine.clusterInfo.limits, options.log, clock);
     const access = new StoreAccess(node, machine, routing, headers, clock, rights, capacity);
     const quotaUsage = new QuotaUsage(machine);
@@ -106,18 +106,18 @@ export class EtcdServices {
     });
     const hashes = new CompactionHashes(machine, queue);
     // Compute no hashes during log replay after a restart, which can repeat many compactions.
-    machine.onCompacting = (revision, isOfClient) =>
-      hashes.beforeCompaction(revision, isOfClient && node.hasResumed);
+    machine.onBeforeCompaction = (revision, isOfClient) =>
+      hashes.saveHashBeforeCompaction(revision, isOfClient && node.hasCaughtUpAfterRestart);
     node.observe({ halted: () => hashes.stop() });
     const hasLeader = (): boolean => node.status().leaderId !== null;
-    const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };
-    options.onApplied(() => {
+    const context = { ...options, hasLeader, access, headers, hub, leaseExpiry: leaseClock, clusterId };
+    options.addAppliedListener(() => {
       rights.onEntriesApplied();
       hub.onEntriesApplied();
     });
     this.access = access;
     this.hub = hub;
-    this.leaseClock = leaseClock;
+    this.leaseExpiry = leaseClock;
     this.methods = [
       ...kvService(context),
       ...leaseService(context),
@@ -138,10 +138,10 @@ export class EtcdServices {
   }
 
   start(): void {
-    this.leaseClock.start();
+    this.leaseExpiry.start();
   }
 
   stop(): void {
-    this.leaseClock.stop();
+    this.leaseExpiry.stop();
   }
 }

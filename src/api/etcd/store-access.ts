@@ -9,36 +9,36 @@ import type { Command, CommandContent, RoutedCall } from "../../engine/kv/comman
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import { pause, type Clock } from "../../base/clock.ts";
-import type { Readiness } from "../../engine/node/linearizable-reads.ts";
+import type { ReadReadiness } from "../../engine/node/linearizable-reads.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import {
-  ANSWER_LOST,
-  DISKS_FULL,
+  ANSWER_LOST_ERROR,
+  DISKS_FULL_ERROR,
   grpcErrorWithReason,
   etcdError,
-  NOT_PROPOSED,
+  NOT_PROPOSED_ERROR,
   ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler, UrgentRequestHooks } from "../../routing/forward-handler.ts";
 import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
 import type { LeaderRequestCaller } from "../../routing/leader-request-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
-import { RETRY_MS } from "../../routing/write-routing.ts";
+import { ROUTING_RETRY_DELAY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaders } from "./header.ts";
 import { waitForRestartCatchUp } from "./resumed.ts";
 import { writeResult } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
-import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 import type { CachedResponse } from "../../engine/kv/retries/remembered-calls.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { suppliedRetryIdsOf } from "./supplied-retry-ids.ts";
 
-const MAX_WAIT_MS = 7000;
+const REQUEST_TIMEOUT_MS = 7000;
 
 /** The parts of a client's call that StoreAccess uses. */
 export interface StoreCaller extends Origin, Pick<ServerCall, "remainingMs" | "record"> {
@@ -48,7 +48,7 @@ export interface StoreCaller extends Origin, Pick<ServerCall, "remainingMs" | "r
 
 export class StoreAccess {
   readonly #node: Node;
-  readonly #machine: Pick<StateReader, "mayHaveForgotten">;
+  readonly #machine: Pick<StateReader, "mayHaveEvictedCall">;
   readonly #routing: Routing;
   readonly #clock: Clock;
   readonly #headers: ResponseHeaders;
@@ -57,7 +57,7 @@ export class StoreAccess {
 
   constructor(
     node: Node,
-    machine: Pick<StateReader, "mayHaveForgotten">,
+    machine: Pick<StateReader, "mayHaveEvictedCall">,
     routing: Routing,
     headers: ResponseHeaders,
     clock: Clock,
@@ -82,7 +82,7 @@ export class StoreAccess {
   }
 
   /** Waits for a linearizable read, checks the caller's permissions for `keys`, then runs `handle`. */
-  authorize<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
+  authorizeThenRun<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
     return this.runLinearizableRead(call, this.#authorizer.permissionsForKeys(keys), handle);
   }
 
@@ -95,12 +95,12 @@ export class StoreAccess {
     needs: RequiredPermissions,
     read: () => R | Promise<R>,
     deadlineMs = this.#beginWaitAndGetDeadline(call),
-    attempt: Promise<Readiness> = this.#node.read(),
+    attempt: Promise<ReadReadiness> = this.#node.awaitLinearizableRead(),
   ): Promise<R> {
     return attempt.then((readiness) => {
       const { kind } = readiness;
       if (kind === "ready") {
-        call.record.waitEndedMs = this.#clock.nowMs();
+        call.record.raftWaitEndedAtMs = this.#clock.nowMs();
         this.#authorizer.check(call, needs);
         return read();
       }
@@ -109,16 +109,18 @@ export class StoreAccess {
       if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
       if (kind === "unavailable" && readiness.resume !== undefined)
         return this.runLinearizableRead(call, needs, read, deadlineMs, readiness.resume());
-      return pause(this.#clock, RETRY_MS).then(() => this.runLinearizableRead(call, needs, read, deadlineMs));
+      return pause(this.#clock, ROUTING_RETRY_DELAY_MS).then(() =>
+        this.runLinearizableRead(call, needs, read, deadlineMs),
+      );
     });
   }
 
   /** Resolves when a serializable (possibly stale) read may be served. Rejects if the caller lacks a permission. */
   async prepareSerializableRead(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
     if (this.#authorizer.isCatchingUp) return this.prepareLinearizableRead(call, needs);
-    if (!this.#node.hasResumed) await this.waitForRestartCatchUp(call);
-    call.record.waitEndedMs = this.#clock.nowMs();
-    call.record.waitBeganMs ||= call.record.waitEndedMs;
+    if (!this.#node.hasCaughtUpAfterRestart) await this.waitForRestartCatchUp(call);
+    call.record.raftWaitEndedAtMs = this.#clock.nowMs();
+    call.record.raftWaitBeganAtMs ||= call.record.raftWaitEndedAtMs;
     this.#authorizer.check(call, needs);
   }
 
@@ -148,19 +150,19 @@ export class StoreAccess {
       const asker: LeaderRequestCaller = {
         deadlineMs: this.#beginWaitAndGetDeadline(call),
         changesState: isChange,
-        isAllowed: () => this.#authorizer.allows(call, needs),
+        hasPermission: () => this.#authorizer.allows(call, needs),
         caller: call,
       };
       // Catch up with the leader before checking permissions, because the required permissions may depend on which keys
       // a lease has. An urgent request, such as a lease renewal, skips this wait unless its first attempt is denied.
-      for (let mustCatchUp = this.#authorizer.isEnabled && urgency === null; ; mustCatchUp = true) {
+      for (let mustCatchUp = this.#authorizer.isAuthEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.prepareLinearizableRead(call, needs);
         const named = isChange ? { ...asker, author: this.#authorizer.authorOf(call) } : asker;
         const outcome = await this.#routing.leaderRequests.ask(path, request, named);
         if (outcome === "denied") continue;
         if (outcome === "timedOut") throw etcdError("request timed out");
         if (outcome instanceof GrpcError) throw outcome;
-        call.record.waitEndedMs = this.#clock.nowMs();
+        call.record.raftWaitEndedAtMs = this.#clock.nowMs();
         return outcome;
       }
     };
@@ -173,7 +175,7 @@ export class StoreAccess {
   async writeAsLeader(content: CommandContent): Promise<void> {
     const outcome = await this.#node.execute({ ...content, request: null, routed: null } as Command);
     if (outcome.kind === "unknown") throw etcdError("request timed out");
-    if (outcome.kind !== "done") throw outcome.kind === "diskFull" ? DISKS_FULL : NOT_PROPOSED;
+    if (outcome.kind !== "done") throw outcome.kind === "diskFull" ? DISKS_FULL_ERROR : NOT_PROPOSED_ERROR;
     responseOrThrow(outcome.result);
   }
 
@@ -183,8 +185,8 @@ export class StoreAccess {
    */
   async write(call: StoreCaller, content: CommandContent): Promise<Buffer> {
     return this.writeAndRespond(call, content, ({ revision, response }, long) =>
-      this.#headers.writeResponse(revision, (out) =>
-        long === undefined ? out.byteString(response) : writeResult(out, long),
+      this.#headers.encodeResponseWithWriter(revision, (out) =>
+        long === undefined ? out.writeByteString(response) : writeResult(out, long),
       ),
     );
   }
@@ -198,7 +200,7 @@ export class StoreAccess {
     content: CommandContent,
     respond: (answer: CachedResponse, long: OperationResult | undefined) => R | Promise<R>,
   ): Promise<R> {
-    const { retryIds, retryIdOwner, sinceRevision } = suppliedRetryIdsOf(call);
+    const { retryIds, retryIdOwner, revisionBeforeFirstTry } = suppliedRetryIdsOf(call);
     const command: Command =
       content instanceof ZeroCopyPut
         ? new ZeroCopyPut(content.key, content.valueBytes, null, retryIds)
@@ -216,18 +218,18 @@ export class StoreAccess {
       retryIdOwner: retryIdOwner,
       handleOutcome: use,
     };
-    return retryIds === null || sinceRevision === null
-      ? this.#route(write)
-      : this.#routeRetry(write, retryIds, sinceRevision);
+    return retryIds === null || revisionBeforeFirstTry === null
+      ? this.#routeWithSpaceCheck(write)
+      : this.#routeRetry(write, retryIds, revisionBeforeFirstTry);
   }
 
   /**
    * Routes a write to the leader and resolves to the raw outcome, for APIs other than etcd's. Rejects with GrpcError
    * only if nothing was proposed. See `WriteCaller.needsLeadership` for the last parameter.
    */
-  route(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
+  routeWrite(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
     const needs = this.#authorizer.permissionsForCommand(command);
-    return this.#route({
+    return this.#routeWithSpaceCheck({
       call,
       command,
       requiredPermissions: needs,
@@ -243,12 +245,12 @@ export class StoreAccess {
    */
   #routeRetry<R>(write: ClientWrite<R>, routed: RoutedCall, sinceRevision: number): Promise<R> {
     return this.runLinearizableRead(write.call, write.requiredPermissions, () => {
-      if (this.#machine.mayHaveForgotten(routed, sinceRevision)) throw ANSWER_LOST;
-      return this.#route(write);
+      if (this.#machine.mayHaveEvictedCall(routed, sinceRevision)) throw ANSWER_LOST_ERROR;
+      return this.#routeWithSpaceCheck(write);
     });
   }
 
-  #route<R>(write: ClientWrite<R>): Promise<R> {
+  #routeWithSpaceCheck<R>(write: ClientWrite<R>): Promise<R> {
     const capacity = this.#capacity;
     return capacity === null || capacity.limitExceededBy(write.command) === null
       ? this.#write(write)
@@ -259,8 +261,8 @@ export class StoreAccess {
     const deadlineMs = this.#beginWaitAndGetDeadline(write.call);
     const { command } = write;
     const declaration = declarationOf(command);
-    return declaration.minClusterVersion(command) > FIRST_VERSION ||
-      (this.#authorizer.isEnabled && declaration.readsLeaseKeys(command))
+    return declaration.minClusterVersion(command) > FIRST_CLUSTER_VERSION ||
+      (this.#authorizer.isAuthEnabled && declaration.authDependsOnLeaseKeys(command))
       ? this.#catchUpAndAttemptWrite(write, deadlineMs)
       : this.#attemptWrite(write, deadlineMs);
   }
@@ -278,7 +280,7 @@ export class StoreAccess {
     return this.#routing.writes
       .write(write.command, new WriteAttempt(write, deadlineMs, this.#authorizer))
       .then((outcome) => {
-        write.call.record.waitEndedMs = this.#clock.nowMs();
+        write.call.record.raftWaitEndedAtMs = this.#clock.nowMs();
         return outcome.kind === "denied"
           ? this.#catchUpAndAttemptWrite(write, deadlineMs)
           : write.handleOutcome(outcome);
@@ -298,16 +300,16 @@ export class StoreAccess {
   /** Resolves when `saving` does. Rejects with GrpcError if the disk takes longer than a call may wait. */
   async waitForSave(saving: Promise<void>): Promise<void> {
     const late = Promise.withResolvers<never>();
-    const timer = this.#clock.setTimer(MAX_WAIT_MS, () => late.reject(etcdError("request timed out")));
+    const timer = this.#clock.setTimer(REQUEST_TIMEOUT_MS, () => late.reject(etcdError("request timed out")));
     await Promise.race([saving, late.promise]).finally(() => timer.cancel());
   }
 
   /** Returns the call's deadline, and records that the call has begun to wait for consensus. */
   #beginWaitAndGetDeadline(call: StoreCaller): number {
     const nowMs = this.#clock.nowMs();
-    call.record.waitBeganMs ||= nowMs;
-    call.record.waitEndedMs = 0;
-    return nowMs + Math.min(MAX_WAIT_MS, call.remainingMs ?? MAX_WAIT_MS);
+    call.record.raftWaitBeganAtMs ||= nowMs;
+    call.record.raftWaitEndedAtMs = 0;
+    return nowMs + Math.min(REQUEST_TIMEOUT_MS, call.remainingMs ?? REQUEST_TIMEOUT_MS);
   }
 }
 
@@ -346,7 +348,7 @@ class WriteAttempt<R> implements WriteCaller {
     this.needsLeadership = write.needsLeadership;
   }
 
-  isAllowed(): boolean {
+  hasPermission(): boolean {
     const { call, command, requiredPermissions } = this.#write;
     const rights = this.#authorizer;
     return (
@@ -358,19 +360,19 @@ class WriteAttempt<R> implements WriteCaller {
 }
 
 function mayUseRetryIds<R>(write: ClientWrite<R>, user: ByteString, rights: Authorizer): boolean {
-  return write.retryIdOwner === "" || write.retryIdOwner === user || !rights.isEnabled;
+  return write.retryIdOwner === "" || write.retryIdOwner === user || !rights.isAuthEnabled;
 }
 
 function writeOutcomeToError(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
   switch (outcome.kind) {
     case "unknown":
-      // Return a timeout instead of ANSWER_LOST, because a frontend can still learn the outcome by retrying with the
+      // Return a timeout instead of ANSWER_LOST_ERROR, because a frontend can still learn the outcome by retrying with the
       // same retry ids.
       return etcdError("request timed out");
     case "timedOut":
       if (outcome.refusal === "overloaded") return etcdError("too many requests");
       if (outcome.refusal === "diskStalled") return etcdError("request timed out");
-      return NOT_PROPOSED;
+      return NOT_PROPOSED_ERROR;
     case "overloaded":
       return etcdError("too many requests");
     case "unsupported":
@@ -378,7 +380,7 @@ function writeOutcomeToError(outcome: Exclude<RoutedOutcome, { readonly kind: "d
     case "overQuota":
       return grpcErrorWithReason("other", STATUS.resourceExhausted, `etcdserver: ${outcome.error}`);
     case "diskFull":
-      return outcome.isOfLeader ? DISKS_FULL : etcdError("mvcc: database space exceeded");
+      return outcome.isOfLeader ? DISKS_FULL_ERROR : etcdError("mvcc: database space exceeded");
     case "stopping":
       return etcdError("server stopped");
     default:
@@ -392,9 +394,9 @@ function responseOrThrow(result: ApplyResult): CachedResponse {
     case "repeated":
       if (typeof result.answer === "string") throw etcdError(ETCD_TEXT_BY_REFUSAL[result.answer]);
       if (result.answer !== null) return result.answer;
-      throw ANSWER_LOST;
+      throw ANSWER_LOST_ERROR;
     case "expired":
-      throw ANSWER_LOST;
+      throw ANSWER_LOST_ERROR;
     case "refused":
       throw etcdError(ETCD_TEXT_BY_REFUSAL[result.why]);
     default:

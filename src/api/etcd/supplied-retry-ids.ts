@@ -9,7 +9,7 @@ import { ROUTED_CALL_HEADER, parseCallIds } from "../../routing/call-ids.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { RoutedCall } from "../../engine/kv/commands/command.ts";
-import { expectedError } from "../../base/errors.ts";
+import { raftKvErrorOrRethrow } from "../../base/errors.ts";
 
 export interface SuppliedRetryIds {
   readonly retryIds: RoutedCall | null;
@@ -19,13 +19,13 @@ export interface SuppliedRetryIds {
    * A store revision from before the write's first attempt, or null if no earlier attempt can have taken effect. The
    * member uses it to check whether the first attempt's result may already have been evicted from the session.
    */
-  readonly sinceRevision: number | null;
+  readonly revisionBeforeFirstTry: number | null;
 }
 
-const NO_RETRY_IDS: SuppliedRetryIds = { retryIds: null, retryIdOwner: "", sinceRevision: null };
+const NO_RETRY_IDS: SuppliedRetryIds = { retryIds: null, retryIdOwner: "", revisionBeforeFirstTry: null };
 
 /** Caches the last session id. A client's calls tend to arrive together, so this avoids most hashing. */
-let lastSession = { name: "", routerId: 0, user: "" };
+let lastParsedSession = { name: "", routerId: 0, user: "" };
 
 /** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
 export function suppliedRetryIdsOf(call: { header(name: string): string | null }): SuppliedRetryIds {
@@ -35,9 +35,9 @@ export function suppliedRetryIdsOf(call: { header(name: string): string | null }
     if (clientHeader !== null) return parseClientRetryIds(clientHeader);
     return frontendHeader === null
       ? NO_RETRY_IDS
-      : { retryIds: parseCallIds(frontendHeader), retryIdOwner: "", sinceRevision: null };
+      : { retryIds: parseCallIds(frontendHeader), retryIdOwner: "", revisionBeforeFirstTry: null };
   } catch (error) {
-    throw new GrpcError(STATUS.invalidArgument, expectedError(error).message);
+    throw new GrpcError(STATUS.invalidArgument, raftKvErrorOrRethrow(error).message);
   }
 }
 
@@ -46,19 +46,19 @@ export function suppliedRetryIdsOf(call: { header(name: string): string | null }
  * that has not yet applied AuthEnable derives the same id.
  */
 function parseClientRetryIds(text: string): SuppliedRetryIds {
-  const { secret, user, call, pending, sinceRevision } = parseRetryIdsHeader(text);
+  const { secret, user, callNumber, oldestPendingCall, sinceRevision } = parseRetryIdsHeader(text);
   const name = secret + user;
-  if (lastSession.name !== name) {
+  if (lastParsedSession.name !== name) {
     const offset = Number.parseInt(hash("sha256", name).slice(0, 13), 16) % MIN_CLIENT_SESSION_ID;
-    lastSession = {
+    lastParsedSession = {
       name,
       routerId: MIN_CLIENT_SESSION_ID + offset,
       user: Buffer.from(user, "hex").toString("latin1"),
     };
   }
   return {
-    retryIds: { routerId: lastSession.routerId, routerCall: call, pending },
-    retryIdOwner: lastSession.user,
-    sinceRevision,
+    retryIds: { routerId: lastParsedSession.routerId, routerCall: callNumber, pending: oldestPendingCall },
+    retryIdOwner: lastParsedSession.user,
+    revisionBeforeFirstTry: sinceRevision,
   };
 }

@@ -9,7 +9,7 @@ import type { TurnClock } from "../../net/grpc/server/turn-queue.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 
 /** The flow-control window: how many unread response bytes the server may send. */
-const WINDOW_BYTES = 256 * 1024;
+const HTTP2_WINDOW_BYTES = 256 * 1024;
 
 /** An unused gRPC client is closed after this time, so that an idle HTTP connection does not hold its buffers for minutes. */
 const IDLE_TIMEOUT_MS = 1000;
@@ -71,7 +71,7 @@ function returnToPool(origin: ByteStream, client: GrpcClient, clock: TurnClock):
 function newClient(origin: ByteStream, serve: (connection: ByteStream) => void): GrpcClient {
   return new GrpcClient("", {
     maxMessageBytes: Infinity,
-    streamWindowBytes: WINDOW_BYTES,
+    streamWindowBytes: HTTP2_WINDOW_BYTES,
     open: () => {
       const connection = createMemorySocketPair(origin);
       serve(connection.server);

@@ -10,8 +10,8 @@ import {
 } from "../../base/observability/metrics.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
-import { processConnectionLimit } from "../../net/grpc/server/connection-limit.ts";
-import { waitForOwnTurn } from "../../net/grpc/server/turn-queue.ts";
+import { sharedConnectionLimit } from "../../net/grpc/server/connection-limit.ts";
+import { waitForOwnEventLoopTurn } from "../../net/grpc/server/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { jsonErrorResponse, jsonGateway } from "./json-gateway.ts";
 import {
@@ -22,7 +22,7 @@ import {
   type SiteAllowlist,
 } from "./other-sites.ts";
 import {
-  plainText,
+  plainTextResponse,
   probeMetrics,
   probeHandlersByPath,
   type ProbeHandler,
@@ -35,14 +35,14 @@ export type WebPageHandler = (path: string) => Promise<Response | null>;
 export interface HttpServiceOptions extends HealthSource {
   readonly version: string;
   /** The hosts on which this port listens. */
-  readonly hosts: readonly string[];
+  readonly listenHosts: readonly string[];
   /** Whether the port requires TLS. Defaults to false. */
   readonly isEncrypted?: boolean;
   readonly sites?: SiteAllowlist;
   /** Returns the metrics to export in addition to the common process metrics. */
   readonly metrics: () => readonly Metric[];
   /** Attaches an in-memory connection of the JSON gateway to the gRPC server. */
-  readonly serve: (connection: ByteStream) => void;
+  readonly serveGrpc: (connection: ByteStream) => void;
   readonly pages?: WebPageHandler | undefined;
   /** Whether etcd's JSON API is served under /v3/. Defaults to true. */
   readonly servesJson?: boolean;
@@ -51,11 +51,12 @@ export interface HttpServiceOptions extends HealthSource {
 const HOST_NOT_ALLOWED_MESSAGE = "the Host header is not in --host-whitelist: add it there, or use TLS\n";
 
 export function httpService(options: HttpServiceOptions): HttpHandler {
-  const { hosts, isEncrypted, sites = EMPTY_SITE_ALLOWLIST } = options;
-  const route = router(options);
+  const { listenHosts, isEncrypted, sites = EMPTY_SITE_ALLOWLIST } = options;
+  const route = createHttpRouter(options);
   return async (request) => {
-    if (violatesHostWhitelist(request, sites, isEncrypted)) return plainText(HOST_NOT_ALLOWED_MESSAGE, 421);
-    const refusal = crossSiteRefusal(request, hosts, isEncrypted, sites);
+    if (violatesHostWhitelist(request, sites, isEncrypted))
+      return plainTextResponse(HOST_NOT_ALLOWED_MESSAGE, 421);
+    const refusal = crossSiteRefusal(request, listenHosts, isEncrypted, sites);
     if (refusal !== null) return jsonErrorResponse(new GrpcError(STATUS.permissionDenied, refusal));
     // OPTIONS is a browser's CORS preflight request.
     const response = request.method === "OPTIONS" ? new Response(null) : await route(request);
@@ -65,7 +66,7 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
 }
 
 function overloadMetrics(): readonly Metric[] {
-  const { count, max, refusedConnectionCount } = processConnectionLimit();
+  const { count, max, refusedConnectionCount } = sharedConnectionLimit();
   return [
     gauge("raftkv_connections", "The open connections of all ports.", count),
     gauge("raftkv_connections_limit", "The connections that all ports together serve.", max),
@@ -78,8 +79,8 @@ function overloadMetrics(): readonly Metric[] {
   ];
 }
 
-function router(options: HttpServiceOptions): HttpHandler {
-  const { version, metrics, serve, pages, servesJson = true } = options;
+function createHttpRouter(options: HttpServiceOptions): HttpHandler {
+  const { version, metrics, serveGrpc, pages, servesJson = true } = options;
   const versions = { version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION, storage: ETCD_VERSION };
   const answers = new Map<string, ProbeHandler>([
     ...probeHandlersByPath(options),
@@ -89,7 +90,7 @@ function router(options: HttpServiceOptions): HttpHandler {
     ],
     ["/version", () => Response.json(versions)],
   ]);
-  const gateway = jsonGateway(serve);
+  const gateway = jsonGateway(serveGrpc);
   return async (request) => {
     const { method, target } = request;
     if (servesJson && /^\/v3(?:beta)?\//.test(target)) return gateway(request);
@@ -98,12 +99,12 @@ function router(options: HttpServiceOptions): HttpHandler {
     const answer = answers.get(path);
     // Run each costly request in a separate event loop turn. A thousand /metrics requests in one turn would block a
     // leader for 3 s.
-    if (answer === undefined || path === "/metrics") await waitForOwnTurn();
+    if (answer === undefined || path === "/metrics") await waitForOwnEventLoopTurn();
     if (request.exchange.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)
-      return (isRead ? await pages?.(path) : null) ?? plainText("404 page not found\n", 404);
+      return (isRead ? await pages?.(path) : null) ?? plainTextResponse("404 page not found\n", 404);
     return isRead
       ? answer(new URLSearchParams(query))
-      : plainText("Method Not Allowed\n", 405, { allow: "GET" });
+      : plainTextResponse("Method Not Allowed\n", 405, { allow: "GET" });
   };
 }

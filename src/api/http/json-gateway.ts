@@ -24,7 +24,7 @@ import { METHODS } from "../../net/methods.ts";
 import { schema } from "../../net/wire/definition.ts";
 import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
 import { jsonToProtobuf } from "./json-request.ts";
-import { JsonResponses } from "./json-response.ts";
+import { JsonResponseConverter } from "./json-response.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
@@ -35,7 +35,7 @@ const METHOD_BY_PATH: ReadonlyMap<string, string> = new Map(
 );
 
 /** Maps gRPC statuses to HTTP statuses, as in https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
-const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
+const HTTP_STATUS_BY_GRPC_CODE: ReadonlyMap<number, number> = new Map([
   [STATUS.cancelled, 499],
   [STATUS.invalidArgument, 400],
   [STATUS.deadlineExceeded, 504],
@@ -67,7 +67,7 @@ const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
  * Spreads JSON decoding and encoding over event loop turns. Sixteen large requests at once could otherwise delay
  * heartbeats and cause an election.
  */
-const queue = new TurnQueue();
+const turnQueue = new TurnQueue();
 
 /** A call whose response may be large reserves this much of `responseMemory`, until the response's first chunk is encoded. */
 const RESERVED_RESPONSE_BYTES = 1024 * 1024;
@@ -130,12 +130,12 @@ async function callGrpcMethod(
   throwIfDisconnected(request);
   const type = defined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
-  const { client, release } = acquireGatewayClient(request.connection, serve, queue.clock);
+  const { client, release } = acquireGatewayClient(request.connection, serve, turnQueue.clock);
   const token = request.header("authorization");
   const metadata = token === null ? [] : ([["authorization", token]] as const);
-  const responses = new JsonResponses(type, form, {
+  const responses = new JsonResponseConverter(type, form, {
     startCall: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
-    accountBufferedBytes: request.hold,
+    accountBufferedBytes: request.chargeMemory,
     onDelayed,
     runOnTurnQueue: (work) => runOnTurnQueue(request, work),
   });
@@ -151,7 +151,7 @@ async function callGrpcMethod(
   // half-closes right after its request, and still expects the response.
   if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
-  const body = new JsonResponseBody(responses, isStream, request.hold, close);
+  const body = new JsonResponseBody(responses, isStream, request.chargeMemory, close);
   let first: Buffer | null;
   try {
     first = await body.readFirstChunk();
@@ -161,7 +161,7 @@ async function callGrpcMethod(
     throw error;
   }
   const headers = { "content-type": "application/json" };
-  if (isStream || responses.isWithinMessage) {
+  if (isStream || responses.isMidMessage) {
     const chunks = new ReadableStream(body, { highWaterMark: 0 });
     return new Response(chunks, { headers: { ...headers, "transfer-encoding": "chunked" } });
   }
@@ -174,7 +174,7 @@ async function runOnTurnQueue<R>(request: HttpRequest, work: () => R): Promise<R
     throwIfDisconnected(request);
     return work();
   };
-  return queue.canRunNow ? checked() : queue.run(checked, request.connection);
+  return turnQueue.canRunNow ? checked() : turnQueue.run(checked, request.connection);
 }
 
 function throwIfDisconnected({ exchange }: HttpRequest): void {
@@ -184,7 +184,7 @@ function throwIfDisconnected({ exchange }: HttpRequest): void {
 /** The HTTP body of a call: one JSON response, or one line per response of a stream. */
 class JsonResponseBody {
   readonly cancel: () => void;
-  readonly #responses: JsonResponses;
+  readonly #converter: JsonResponseConverter;
   readonly #isStream: boolean;
   readonly #accountBufferedBytes: (bytes: number) => void;
   #firstChunk: Buffer | null = null;
@@ -197,12 +197,12 @@ class JsonResponseBody {
   #dataLossError: GrpcError | null = null;
 
   constructor(
-    responses: JsonResponses,
+    responses: JsonResponseConverter,
     isStream: boolean,
     hold: (bytes: number) => void,
     cancel: () => void,
   ) {
-    this.#responses = responses;
+    this.#converter = responses;
     this.#isStream = isStream;
     this.#accountBufferedBytes = hold;
     this.cancel = cancel;
@@ -210,13 +210,13 @@ class JsonResponseBody {
 
   /** Resolves to the first chunk. Rejects with GrpcError. */
   async readFirstChunk(): Promise<Buffer | null> {
-    return (this.#firstChunk = await this.#next());
+    return (this.#firstChunk = await this.#readNextChunk());
   }
 
   async pull(controller: ReadableStreamDefaultController<Uint8Array>): Promise<void> {
     if (this.#dataLossError !== null) throw this.#dataLossError;
     try {
-      const chunk = this.#firstChunk ?? (await this.#next());
+      const chunk = this.#firstChunk ?? (await this.#readNextChunk());
       this.#firstChunk = null;
       if (chunk === null) controller.close();
       else controller.enqueue(chunk);
@@ -232,15 +232,15 @@ class JsonResponseBody {
     }
   }
 
-  async #next(): Promise<Buffer | null> {
-    const responses = this.#responses;
+  async #readNextChunk(): Promise<Buffer | null> {
+    const responses = this.#converter;
     const maxWhole = this.#isStream ? MAX_UNSPLIT_LINE_BYTES : MAX_UNCHUNKED_BYTES;
     const maxLength = this.#isMidMessage ? CHUNK_BYTES : maxWhole;
     const parts: string[] = [];
     let length = 0;
     try {
       do {
-        const chunk = await responses.next();
+        const chunk = await responses.nextJsonChunk();
         if (chunk === null) {
           this.cancel();
           return null;
@@ -248,7 +248,7 @@ class JsonResponseBody {
         this.#accountBufferedBytes(chunk.length);
         length += chunk.length;
         parts.push(chunk);
-      } while (responses.isWithinMessage && length < maxLength);
+      } while (responses.isMidMessage && length < maxLength);
     } catch (error) {
       this.cancel();
       throw error;
@@ -256,7 +256,7 @@ class JsonResponseBody {
       this.#accountBufferedBytes(-length);
     }
     const wasCut = this.#isMidMessage;
-    this.#isMidMessage = responses.isWithinMessage;
+    this.#isMidMessage = responses.isMidMessage;
     if (this.#isStream && !wasCut) parts.unshift('{"result":');
     if (this.#isStream && !this.#isMidMessage) parts.push("}\n");
     // Write the parts straight into the buffer, because joining them first would copy them twice.
@@ -294,7 +294,7 @@ function encodeGrpcRequests(
 
 /** Returns an error as JSON, with the HTTP status that fits it. */
 export function jsonErrorResponse(error: GrpcError, text: string = errorToJson(error)): Response {
-  const status = HTTP_STATUS.get(error.status) ?? 500;
+  const status = HTTP_STATUS_BY_GRPC_CODE.get(error.status) ?? 500;
   return new Response(text, { status, headers: { "content-type": "application/json" } });
 }
 

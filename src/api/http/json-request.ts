@@ -7,7 +7,7 @@ import protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
 import { integerTag } from "../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 import { parseJsonSequence, type Json } from "./json-text.ts";
 
 /** The value range of each integer type used in proto/. */
@@ -19,7 +19,7 @@ const INTEGER_TYPE_RANGES: Readonly<Record<string, readonly [min: bigint, max: b
 };
 
 /** The number of decimal digits in 2^64. */
-const MAX_DIGITS = 20;
+const MAX_UINT64_DIGITS = 20;
 /** The longest accepted number. It allows for extra zeros and an exponent, and bounds the parsing work. */
 const MAX_NUMBER_LENGTH = 100;
 const NUMBER_PATTERN = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
@@ -30,7 +30,7 @@ const writer = new MessageWriter();
 
 /** Returns the encoded messages of a body. An empty body is one empty message. Throws RaftKvError "invalidArgument". */
 export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buffer[] {
-  if (!isUtf8(body)) throw invalid("the request is not valid UTF-8");
+  if (!isUtf8(body)) throw invalidArgumentError("the request is not valid UTF-8");
   const values = parseJsonSequence(body.toString());
   if (values.length === 0) return [Buffer.alloc(0)];
   return values.map((json) => {
@@ -45,19 +45,20 @@ export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buff
  * that path but never the value, which may be a password.
  */
 function writeMessage(type: protobuf.Type, json: Json, path: string): void {
-  if (json.kind !== "object") throw invalid(`${path || "the request"} must be an object`);
+  if (json.kind !== "object") throw invalidArgumentError(`${path || "the request"} must be an object`);
   const seen = new Set<protobuf.Field>();
   const chosen = new Map<protobuf.OneOf, string>();
   for (const [name, value] of json.members.toReversed()) {
     const field = findFieldByName(type, name);
     if (field === undefined) continue;
     const fieldPath = path === "" ? name : `${path}.${name}`;
-    if (seen.has(field)) throw invalid(`${fieldPath} is given twice`);
+    if (seen.has(field)) throw invalidArgumentError(`${fieldPath} is given twice`);
     seen.add(field);
     if (value.kind === "null") continue;
     if (field.partOf !== null) {
       const other = chosen.get(field.partOf);
-      if (other !== undefined) throw invalid(`${fieldPath} cannot be given together with ${other}`);
+      if (other !== undefined)
+        throw invalidArgumentError(`${fieldPath} cannot be given together with ${other}`);
       chosen.set(field.partOf, name);
     }
     if (field.repeated) writeList(field, value, fieldPath);
@@ -78,32 +79,33 @@ function findFieldByName(type: protobuf.Type, name: string): protobuf.Field | un
 }
 
 function writeList(field: protobuf.Field, json: Json, path: string): void {
-  if (json.kind !== "array") throw invalid(`${path} must be an array`);
+  if (json.kind !== "array") throw invalidArgumentError(`${path} must be an array`);
   for (const [at, item] of [...json.items.entries()].toReversed()) writeValue(field, item, `${path}[${at}]`);
 }
 
 function writeValue(field: protobuf.Field, json: Json, path: string): void {
   const { id, type, resolvedType } = field;
   if (resolvedType instanceof protobuf.Type)
-    return writer.messageField(id, () => writeMessage(resolvedType, json, path));
-  if (json.kind === "object" || json.kind === "array") throw invalid(`${path} must be a single value`);
+    return writer.writeMessageField(id, () => writeMessage(resolvedType, json, path));
+  if (json.kind === "object" || json.kind === "array")
+    throw invalidArgumentError(`${path} must be a single value`);
   if (resolvedType instanceof protobuf.Enum) {
     if (json.kind === "number") return writeInteger(field, parseIntegerField("int32", json, path));
     if (json.kind !== "string")
-      throw invalid(`${path} must be one of ${Object.keys(resolvedType.values).join(", ")}`);
+      throw invalidArgumentError(`${path} must be one of ${Object.keys(resolvedType.values).join(", ")}`);
     const value = resolvedType.values[json.text];
     if (typeof value === "number") writeInteger(field, BigInt(value));
     return;
   }
   switch (type) {
     case "bytes":
-      return writer.field(id, parseBase64(json, path));
+      return writer.writeField(id, parseBase64(json, path));
     case "string":
-      if (json.kind !== "string") throw invalid(`${path} must be a string`);
-      return writer.field(id, Buffer.from(json.text));
+      if (json.kind !== "string") throw invalidArgumentError(`${path} must be a string`);
+      return writer.writeField(id, Buffer.from(json.text));
     case "bool":
       if (json.kind !== "true" && json.kind !== "false")
-        throw invalid(`${path} must be true or false, without quotes`);
+        throw invalidArgumentError(`${path} must be true or false, without quotes`);
       return writeInteger(field, BigInt(json.kind === "true"));
     default:
       return writeInteger(field, parseIntegerField(type, json, path));
@@ -113,8 +115,8 @@ function writeValue(field: protobuf.Field, json: Json, path: string): void {
 function writeInteger({ id, repeated, partOf }: protobuf.Field, value: bigint): void {
   // Omit a zero unless its presence matters: in a list, a oneof or an optional field (which is a synthetic oneof).
   if (value === 0n && !repeated && partOf === null) return;
-  writer.bigInteger(value);
-  writer.integer(integerTag(id));
+  writer.writeBigInt(value);
+  writer.writeInteger(integerTag(id));
 }
 
 /**
@@ -123,13 +125,13 @@ function writeInteger({ id, repeated, partOf }: protobuf.Field, value: bigint): 
  */
 function parseBase64(json: Json, path: string): Uint8Array {
   const problem = `${path} must be base64`;
-  if (json.kind !== "string") throw invalid(problem);
+  if (json.kind !== "string") throw invalidArgumentError(problem);
   const has = (character: string): boolean => json.text.includes(character);
-  if ([" ", "\t", "\f"].some(has)) throw invalid(problem);
+  if ([" ", "\t", "\f"].some(has)) throw invalidArgumentError(problem);
   try {
     return Uint8Array.fromBase64(json.text, { alphabet: ["-", "_"].some(has) ? "base64url" : "base64" });
   } catch {
-    throw invalid(problem);
+    throw invalidArgumentError(problem);
   }
 }
 
@@ -137,7 +139,7 @@ function parseIntegerField(type: string, json: Json, path: string): bigint {
   const [min, max] = defined(INTEGER_TYPE_RANGES[type], `JSON for the type ${type} is not implemented`);
   const value = "text" in json ? parseExactInteger(json.text) : null;
   if (value === null || value < min || value > max)
-    throw invalid(`${path} must be a whole number from ${min} to ${max}`);
+    throw invalidArgumentError(`${path} must be a whole number from ${min} to ${max}`);
   return value;
 }
 
@@ -152,7 +154,7 @@ function parseExactInteger(text: string): bigint | null {
   const digits = BigInt(whole + fraction);
   const shift = Number(exponent) - fraction.length;
   if (digits === 0n || shift === 0) return digits;
-  if (shift > MAX_DIGITS || -shift > text.length) return null;
+  if (shift > MAX_UINT64_DIGITS || -shift > text.length) return null;
   const scale = 10n ** BigInt(Math.abs(shift));
   if (shift > 0) return digits * scale;
   return digits % scale === 0n ? digits / scale : null;

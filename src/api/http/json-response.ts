@@ -8,7 +8,7 @@ import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client/client-call.ts";
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
 import { hasDelayHeader } from "../limits/delay-notice.ts";
-import { PREFIX_BYTES } from "../../net/grpc/message.ts";
+import { LENGTH_PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
 /**
@@ -31,7 +31,7 @@ const BYTES_PER_STEP = 48 * 1024;
 const MAX_FIELD_HEADER_BYTES = 15;
 const LENGTH_DELIMITED = 2;
 
-export interface JsonResponsesOptions {
+export interface JsonConverterOptions {
   readonly startCall: (handler: ResponseHandler) => ClientCall;
   /** Accounts for buffered bytes. A negative count releases them. */
   readonly accountBufferedBytes: (bytes: number) => void;
@@ -41,28 +41,28 @@ export interface JsonResponsesOptions {
   readonly runOnTurnQueue: <R>(work: () => R) => Promise<R>;
 }
 
-export class JsonResponses implements ResponseHandler {
+export class JsonResponseConverter implements ResponseHandler {
   readonly call: ClientCall;
   /** Whether the last JSON chunk ended in the middle of a response. */
-  isWithinMessage = false;
+  isMidMessage = false;
   readonly #dialect: JsonDialect;
-  readonly #options: JsonResponsesOptions;
-  readonly #chunks: AsyncGenerator<string, void>;
-  #buffered: Buffer[] = [];
+  readonly #options: JsonConverterOptions;
+  readonly #jsonChunks: AsyncGenerator<string, void>;
+  #receivedBuffers: Buffer[] = [];
   #bufferedBytes = 0;
   #callEnd: CallEnd | null = null;
   #wakeReader = (): void => {};
 
-  constructor(type: protobuf.Type, form: JsonDialect, parts: JsonResponsesOptions) {
+  constructor(type: protobuf.Type, form: JsonDialect, parts: JsonConverterOptions) {
     this.#dialect = form;
     this.#options = parts;
-    this.#chunks = this.#streamResponses(type);
+    this.#jsonChunks = this.#streamResponses(type);
     this.call = parts.startCall(this);
   }
 
   /** Resolves to the next chunk of JSON; null after the last response. Rejects with GrpcError. */
-  async next(): Promise<string | null> {
-    const { done, value } = await this.#chunks.next();
+  async nextJsonChunk(): Promise<string | null> {
+    const { done, value } = await this.#jsonChunks.next();
     return done === true ? null : value;
   }
 
@@ -71,39 +71,39 @@ export class JsonResponses implements ResponseHandler {
   }
 
   bytes(bytes: Buffer): void {
-    this.#buffered.push(bytes);
+    this.#receivedBuffers.push(bytes);
     this.#bufferedBytes += bytes.length;
     this.#options.accountBufferedBytes(bytes.length);
     this.#wakeReader();
   }
 
-  ended(end: CallEnd): void {
+  onCallEnded(end: CallEnd): void {
     this.#callEnd = end;
     this.#wakeReader();
   }
 
-  message(): void {}
+  onMessage(): void {}
 
-  drained(): void {}
+  onDrained(): void {}
 
   async *#streamResponses(type: protobuf.Type): AsyncGenerator<string, void> {
     while (await this.#waitForBytes(1)) {
-      const byteLength = (await this.#take(PREFIX_BYTES)).readUInt32BE(1);
+      const byteLength = (await this.#takeBytes(LENGTH_PREFIX_BYTES)).readUInt32BE(1);
       // A response in the "raft" dialect is always converted whole. That dialect includes default values, so converting
       // in parts would repeat every field in each part.
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
-        const bytes = await this.#take(byteLength);
-        yield await this.#encode(bytes, () =>
+        const bytes = await this.#takeBytes(byteLength);
+        yield await this.#encodeOnTurnQueue(bytes, () =>
           this.#dialect === "raft"
             ? JSON.stringify(type.toObject(type.decode(bytes), NATIVE_JSON_OPTIONS))
             : messageToJson(type, new MessageCursor(bytes)),
         );
         continue;
       }
-      this.isWithinMessage = true;
+      this.isMidMessage = true;
       yield "{";
       yield* this.#streamFields(type, byteLength);
-      this.isWithinMessage = false;
+      this.isMidMessage = false;
       yield "}";
     }
   }
@@ -112,19 +112,19 @@ export class JsonResponses implements ResponseHandler {
   async *#streamFields(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
     const names = new FieldNameWriter();
     for (let rest = byteLength; rest > 0;) {
-      const ahead = await this.#peek(Math.min(rest, BYTES_PER_STEP + MAX_FIELD_HEADER_BYTES));
+      const ahead = await this.#peekBytes(Math.min(rest, BYTES_PER_STEP + MAX_FIELD_HEADER_BYTES));
       const { tag, start, end } = fieldBoundsAt(ahead, 0);
       const field = type.fieldsById[tag >>> 3];
       const inner = field?.resolvedType instanceof protobuf.Type ? field.resolvedType : null;
       if (end > BYTES_PER_STEP && field !== undefined && (inner !== null || field.type === "bytes")) {
-        await this.#take(start);
+        await this.#takeBytes(start);
         yield `${names.textBeforeValue(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
         yield* inner === null ? this.#streamBase64(end - start) : this.#streamFields(inner, end - start);
         yield inner === null ? '"' : "}";
         rest -= end;
       } else {
-        const bytes = await this.#take(Math.max(end, endOfCompleteFields(ahead)));
-        yield await this.#encode(bytes, () => fieldsToJson(type, new MessageCursor(bytes), names));
+        const bytes = await this.#takeBytes(Math.max(end, endOfCompleteFields(ahead)));
+        yield await this.#encodeOnTurnQueue(bytes, () => fieldsToJson(type, new MessageCursor(bytes), names));
         rest -= bytes.length;
       }
     }
@@ -135,14 +135,14 @@ export class JsonResponses implements ResponseHandler {
     for (let rest = byteLength; rest > 0;) {
       await this.#waitForBytes(1);
       // Stay within the first buffered chunk, to avoid a copy.
-      const partBytes = Math.max(3, this.#buffered[0]?.length ?? 0);
-      const bytes = await this.#take(Math.min(rest, BYTES_PER_STEP, partBytes - (partBytes % 3)));
+      const partBytes = Math.max(3, this.#receivedBuffers[0]?.length ?? 0);
+      const bytes = await this.#takeBytes(Math.min(rest, BYTES_PER_STEP, partBytes - (partBytes % 3)));
       rest -= bytes.length;
-      yield await this.#encode(bytes, () => bytes.toString("base64"));
+      yield await this.#encodeOnTurnQueue(bytes, () => bytes.toString("base64"));
     }
   }
 
-  #encode({ length }: Buffer, work: () => string): Promise<string> {
+  #encodeOnTurnQueue({ length }: Buffer, work: () => string): Promise<string> {
     this.#options.accountBufferedBytes(length);
     return this.#options.runOnTurnQueue(work).finally(() => this.#options.accountBufferedBytes(-length));
   }
@@ -161,29 +161,29 @@ export class JsonResponses implements ResponseHandler {
     return true;
   }
 
-  async #peek(byteLength: number): Promise<Buffer> {
+  async #peekBytes(byteLength: number): Promise<Buffer> {
     if (!(await this.#waitForBytes(byteLength)))
       throw new GrpcError(STATUS.internal, "the answer ended within a message");
-    const [first] = this.#buffered;
+    const [first] = this.#receivedBuffers;
     if (first !== undefined && first.length >= byteLength) return first.subarray(0, byteLength);
     // Copy only the requested bytes, not everything that is buffered.
-    const joined = Buffer.concat(this.#buffered, byteLength);
-    this.#drop(byteLength);
-    this.#buffered.unshift(joined);
+    const joined = Buffer.concat(this.#receivedBuffers, byteLength);
+    this.#discardBytes(byteLength);
+    this.#receivedBuffers.unshift(joined);
     return joined;
   }
 
-  #drop(byteLength: number): void {
+  #discardBytes(byteLength: number): void {
     for (let left = byteLength; left > 0;) {
-      const first = this.#buffered.shift() as Buffer;
-      if (first.length > left) this.#buffered.unshift(first.subarray(left));
+      const first = this.#receivedBuffers.shift() as Buffer;
+      if (first.length > left) this.#receivedBuffers.unshift(first.subarray(left));
       left -= first.length;
     }
   }
 
-  async #take(byteLength: number): Promise<Buffer> {
-    const bytes = await this.#peek(byteLength);
-    this.#drop(byteLength);
+  async #takeBytes(byteLength: number): Promise<Buffer> {
+    const bytes = await this.#peekBytes(byteLength);
+    this.#discardBytes(byteLength);
     this.#bufferedBytes -= byteLength;
     this.#options.accountBufferedBytes(-byteLength);
     return bytes;
@@ -196,19 +196,19 @@ export class JsonResponses implements ResponseHandler {
  */
 class FieldNameWriter {
   #lastFieldName: string | null = null;
-  #isList = false;
+  #isLastFieldList = false;
 
   /** Returns the punctuation and field name that precede the next value or list elements. */
   textBeforeValue(name: string, isList: boolean): string {
     if (isList && name === this.#lastFieldName) return ",";
     const text = `${this.closingText()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
     this.#lastFieldName = name;
-    this.#isList = isList;
+    this.#isLastFieldList = isList;
     return text;
   }
 
   closingText(): string {
-    return this.#isList ? "]" : "";
+    return this.#isLastFieldList ? "]" : "";
   }
 }
 
@@ -281,14 +281,14 @@ function jsonValuesByFieldNumber(
 }
 
 function fieldValueToJson({ type, resolvedType }: protobuf.Field, cursor: MessageCursor): string {
-  if (resolvedType instanceof protobuf.Type) return messageToJson(resolvedType, cursor.message());
+  if (resolvedType instanceof protobuf.Type) return messageToJson(resolvedType, cursor.readMessage());
   if (type === "bytes" || type === "string") {
-    const { bytes, at, end } = cursor.message();
+    const { bytes, offset, end } = cursor.readMessage();
     return type === "bytes"
-      ? `"${bytes.toString("base64", at, end)}"`
-      : JSON.stringify(bytes.toString("utf8", at, end));
+      ? `"${bytes.toString("base64", offset, end)}"`
+      : JSON.stringify(bytes.toString("utf8", offset, end));
   }
-  const value = cursor.exactInteger();
+  const value = cursor.readNumberOrBigInt();
   if (type === "int64") return `"${value}"`;
   if (type === "uint64") return `"${value < 0 ? BigInt.asUintN(64, BigInt(value)) : value}"`;
   if (type === "bool") return String(value !== 0);
@@ -305,10 +305,10 @@ function fieldBoundsAt(
   at: number,
 ): { readonly tag: number; readonly start: number; readonly end: number } {
   const cursor = new MessageCursor(bytes, at);
-  const tag = cursor.integer();
+  const tag = cursor.readInteger();
   // Either a length or the value itself: etcd's responses have only length-delimited and varint fields.
-  const value = cursor.integer();
-  return { tag, start: cursor.at, end: cursor.at + ((tag & 7) === LENGTH_DELIMITED ? value : 0) };
+  const value = cursor.readInteger();
+  return { tag, start: cursor.offset, end: cursor.offset + ((tag & 7) === LENGTH_DELIMITED ? value : 0) };
 }
 
 /** Returns the end offset of the last complete field within the first BYTES_PER_STEP. */

@@ -2,7 +2,7 @@
  * A JSON parser. Unlike JSON.parse, it keeps all digits of a number, keeps duplicate property names, and accepts
  * several top-level values in a row.
  */
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 
 export type Json =
   | { readonly kind: "object"; readonly members: readonly (readonly [name: string, value: Json])[] }
@@ -20,12 +20,12 @@ const MAX_ELEMENTS = 10_000;
 const MAX_DEPTH = 500;
 
 const WHITESPACE_PATTERN = /[ \t\r\n]*/y;
-const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
+const NUMBER_PATTERN = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
 const JSON_LITERALS = ["true", "false", "null"] as const;
 
 /** Parses a sequence of top-level JSON values. Throws RaftKvError "invalidArgument". */
 export function parseJsonSequence(text: string): readonly Json[] {
-  return new Parser(text).values();
+  return new Parser(text).parseAllValues();
 }
 
 class Parser {
@@ -37,22 +37,22 @@ class Parser {
     this.#text = text;
   }
 
-  values(): readonly Json[] {
+  parseAllValues(): readonly Json[] {
     const values: Json[] = [];
     while (this.#peek() !== undefined) values.push(this.#parseValue(1));
     return values;
   }
 
   #parseValue(depth: number): Json {
-    if (++this.#elementCount > MAX_ELEMENTS) throw invalid("too many elements");
-    if (depth > MAX_DEPTH) throw invalid(`the JSON has more than ${MAX_DEPTH} levels`);
+    if (++this.#elementCount > MAX_ELEMENTS) throw invalidArgumentError("too many elements");
+    if (depth > MAX_DEPTH) throw invalidArgumentError(`the JSON has more than ${MAX_DEPTH} levels`);
     if (this.#peek() === '"') return { kind: "string", text: this.#parseString() };
     if (this.#tryConsume("{"))
       return { kind: "object", members: this.#parseList("}", () => this.#parseObjectMember(depth + 1)) };
     if (this.#tryConsume("["))
       return { kind: "array", items: this.#parseList("]", () => this.#parseValue(depth + 1)) };
     for (const kind of JSON_LITERALS) if (this.#tryConsume(kind)) return { kind };
-    const text = this.#match(NUMBER);
+    const text = this.#match(NUMBER_PATTERN);
     if (text === "") throw this.#syntaxError("a value");
     return { kind: "number", text };
   }
@@ -111,6 +111,6 @@ class Parser {
   }
 
   #syntaxError(what: string): Error {
-    return invalid(`invalid JSON at character ${this.#offset + 1}: expected ${what}`);
+    return invalidArgumentError(`invalid JSON at character ${this.#offset + 1}: expected ${what}`);
   }
 }

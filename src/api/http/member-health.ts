@@ -5,7 +5,7 @@ import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import { alarmMemberId } from "../../engine/node/checks/corruption-alarms.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { Repairs } from "../../engine/node/repair/repairs.ts";
+import type { RepairTracker } from "../../engine/node/repair/repairs.ts";
 import { serverProblems, type ServerHealth } from "../../health/problems.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import type { HealthSource } from "./probes.ts";
@@ -13,21 +13,21 @@ import { standbyState } from "../native/standby-service.ts";
 
 /** How long an HTTP health check retries its linearizable read, so that a leader change does not fail the check. */
 const READ_TIMEOUT_MS = 5000;
-const RETRY_MS = 50;
+const READ_RETRY_DELAY_MS = 50;
 
 /**
  * How long after a standby's takeover the health report still mentions the takeover. During this time `raftkv check`
  * also polls the former source cluster, which is slow if that cluster's machines are gone.
  */
-const TAKEOVER_RETENTION_MS = 7 * 24 * 3_600_000;
+const RECENT_TAKEOVER_WINDOW_MS = 7 * 24 * 3_600_000;
 
-const TIMED_OUT = "etcdserver: request timed out";
+const TIMEOUT_MESSAGE = "etcdserver: request timed out";
 
 export function serverHealth(
   node: Node,
   machine: StateReader,
   capacity: Capacity,
-  repairs: Repairs | null = null,
+  repairs: RepairTracker | null = null,
   timeOfDayMs: number = 0,
 ): ServerHealth {
   const { clusterInfo } = machine;
@@ -38,14 +38,14 @@ export function serverHealth(
   );
   const forked = configuration.filter(
     (each) =>
-      node.histories.hasRecentConflictWith(each.id) ||
+      node.divergenceGuard.hasRecentConflictWith(each.id) ||
       outvoted.some(({ member, majority }) => member === alarmMemberId(each.id) && majority === undefined),
   );
   return {
     id,
     ...(leaderId === null ? {} : { leaderId }),
     diskFull,
-    ...(node.health.stall === null ? {} : { stall: node.health.stall }),
+    ...(node.health.stallCause === null ? {} : { stall: node.health.stallCause }),
     abstains,
     alarms: [...(clusterInfo.isOutOfSpace ? ["NOSPACE"] : []), ...(clusterInfo.isCorrupt ? ["CORRUPT"] : [])],
     diverged: configuration.filter((each) =>
@@ -53,40 +53,40 @@ export function serverHealth(
     ),
     forked,
     ...(standby === null ? {} : standbyFields(standby)),
-    ...(node.health.isDiskShort ? { diskShort: true } : {}),
+    ...(node.health.isDiskNearlyFull ? { diskShort: true } : {}),
     ...(capacity.limitBlockingNewKeys === null ? {} : { indexFull: true }),
-    ...(node.health.damagedValues === 0 ? {} : { damagedValues: node.health.damagedValues }),
-    ...(repairs !== null && repairs.total > 0
-      ? { repairs: repairs.total, diskFailing: repairs.indicatesFailingDisk }
+    ...(node.health.damagedValueCount === 0 ? {} : { damagedValues: node.health.damagedValueCount }),
+    ...(repairs !== null && repairs.totalCount > 0
+      ? { repairs: repairs.totalCount, diskFailing: repairs.indicatesFailingDisk }
       : {}),
   };
 }
 
 function standbyFields(standby: StandbyState): Pick<ServerHealth, "standby" | "takenOver"> {
   if (!standby.isOpen) return { standby };
-  const isRecent = standby.timeMs - (standby.notes?.reportedMs ?? 0) < TAKEOVER_RETENTION_MS;
+  const isRecent = standby.timeMs - (standby.notes?.reportedMs ?? 0) < RECENT_TAKEOVER_WINDOW_MS;
   return isRecent || standby.awaitedRole ? { takenOver: standby } : {};
 }
 
 export function memberHealthSource(node: Node, health: () => ServerHealth, clock: Clock): HealthSource {
   const read = async (endMs: number): Promise<string | null> => {
-    for (; clock.nowMs() < endMs; await pause(clock, RETRY_MS)) {
-      const { kind } = await node.read();
+    for (; clock.nowMs() < endMs; await pause(clock, READ_RETRY_DELAY_MS)) {
+      const { kind } = await node.awaitLinearizableRead();
       if (kind === "ready") return null;
       if (kind === "stopping") return "etcdserver: server stopped";
     }
-    return TIMED_OUT;
+    return TIMEOUT_MESSAGE;
   };
   return {
     problems: () => serverProblems(health()),
     read() {
       const late = Promise.withResolvers<string>();
-      const timer = clock.setTimer(READ_TIMEOUT_MS, () => late.resolve(TIMED_OUT));
+      const timer = clock.setTimer(READ_TIMEOUT_MS, () => late.resolve(TIMEOUT_MESSAGE));
       return Promise.race([read(clock.nowMs() + READ_TIMEOUT_MS), late.promise]).finally(() =>
         timer.cancel(),
       );
     },
-    isBehind: () => !node.hasResumed,
+    isBehind: () => !node.hasCaughtUpAfterRestart,
     isLearner() {
       const { id, configuration } = node.status();
       // A server that has not been added yet counts as a learner, because it has no vote.

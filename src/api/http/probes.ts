@@ -16,7 +16,7 @@ export interface HealthSource {
 export type ProbeHandler = (query: URLSearchParams) => Response | Promise<Response>;
 
 /** Returns why the check fails; null if it passes. */
-type Check = (kinds: ReadonlySet<ProblemKind>) => string | null | Promise<string | null>;
+type HealthCheck = (kinds: ReadonlySet<ProblemKind>) => string | null | Promise<string | null>;
 
 type ProblemTexts = readonly (readonly [ProblemKind, string])[];
 
@@ -60,7 +60,7 @@ const NOT_CAUGHT_UP_MESSAGE = "this member has not caught up since its start";
 const STANDBY_CHECK_NAME = "standby";
 const WRITE_CHECK_NAME = "write";
 
-interface CheckCounts {
+interface HealthCheckCounts {
   readonly type: string;
   readonly name: string;
   /** The check's last result, or null if it has not run. */
@@ -70,13 +70,13 @@ interface CheckCounts {
 }
 
 /** Probe counters, shared by all ports of the process. */
-const healthCounts = { success: 0, failures: 0 };
-const checkCounts = new Map<string, CheckCounts>();
+const healthEndpointCounts = { success: 0, failures: 0 };
+const countsByHealthCheck = new Map<string, HealthCheckCounts>();
 
 /** Returns the probe handlers, keyed by HTTP path. */
 export function probeHandlersByPath(source: HealthSource): ReadonlyMap<string, ProbeHandler> {
   const { read, isBehind, isLearner } = source;
-  const ready: Readonly<Record<string, Check>> = {
+  const ready: Readonly<Record<string, HealthCheck>> = {
     data_corruption: (kinds) => (kinds.has("corrupt") ? "alarm activated: CORRUPT" : null),
     serializable_read: () => (isBehind?.() === true ? NOT_CAUGHT_UP_MESSAGE : null),
     linearizable_read: async (kinds) =>
@@ -96,7 +96,7 @@ export function probeHandlersByPath(source: HealthSource): ReadonlyMap<string, P
 
 function probeHandlersOf(
   type: string,
-  checks: Readonly<Record<string, Check>>,
+  checks: Readonly<Record<string, HealthCheck>>,
   source: HealthSource,
 ): (readonly [string, ProbeHandler])[] {
   const all = Object.entries(checks);
@@ -114,7 +114,7 @@ function probeHandlersOf(
 
 async function runChecks(
   type: string,
-  checks: readonly (readonly [string, Check])[],
+  checks: readonly (readonly [string, HealthCheck])[],
   kinds: ReadonlySet<ProblemKind>,
   query: URLSearchParams,
 ): Promise<Response> {
@@ -125,13 +125,13 @@ async function runChecks(
     if (failure !== null) return `[-]${name} failed: ${failure}\n`;
     return name === WRITE_CHECK_NAME || name === STANDBY_CHECK_NAME ? "" : `[+]${name} ok\n`;
   });
-  if (failures.some((failure) => failure !== null)) return plainText(`${lines.join("")}\n`, 503);
-  return plainText(`${query.has("verbose") ? lines.join("") : ""}ok\n`);
+  if (failures.some((failure) => failure !== null)) return plainTextResponse(`${lines.join("")}\n`, 503);
+  return plainTextResponse(`${query.has("verbose") ? lines.join("") : ""}ok\n`);
 }
 
 async function serveHealthProbe(source: HealthSource, query: URLSearchParams): Promise<Response> {
   const reason = await unhealthyReason(source, query);
-  healthCounts[reason === "" ? "success" : "failures"] += 1;
+  healthEndpointCounts[reason === "" ? "success" : "failures"] += 1;
   return Response.json({ health: String(reason === ""), reason }, { status: reason === "" ? 200 : 503 });
 }
 
@@ -154,7 +154,7 @@ async function unhealthyReason(source: HealthSource, query: URLSearchParams): Pr
   return failure === null ? "" : `RANGE ERROR:${failure}`;
 }
 
-export function plainText(
+export function plainTextResponse(
   text: string,
   status = 200,
   headers: Readonly<Record<string, string>> = {},
@@ -166,8 +166,8 @@ export function plainText(
 }
 
 /** Returns a check's counters, creating them if needed. Once created, they appear in /metrics. */
-function getOrCreateCheckCounts(type: string, name: string): CheckCounts {
-  return checkCounts.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
+function getOrCreateCheckCounts(type: string, name: string): HealthCheckCounts {
+  return countsByHealthCheck.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
 }
 
 function recordCheckResult(type: string, name: string, isOk: boolean): void {
@@ -177,10 +177,18 @@ function recordCheckResult(type: string, name: string, isOk: boolean): void {
 }
 
 export function probeMetrics(): readonly Metric[] {
-  const all = [...checkCounts.values()];
+  const all = [...countsByHealthCheck.values()];
   return [
-    counter("etcd_server_health_success", "Requests for /health that succeeded.", healthCounts.success),
-    counter("etcd_server_health_failures", "Requests for /health that failed.", healthCounts.failures),
+    counter(
+      "etcd_server_health_success",
+      "Requests for /health that succeeded.",
+      healthEndpointCounts.success,
+    ),
+    counter(
+      "etcd_server_health_failures",
+      "Requests for /health that failed.",
+      healthEndpointCounts.failures,
+    ),
     gauge(
       "etcd_server_healthcheck",
       "Whether a check passed the last time.",

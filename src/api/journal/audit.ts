@@ -24,7 +24,7 @@ type AuditedChange =
 export class Audit {
   readonly #journal: Journal;
   readonly #clock: Clock;
-  readonly #requests = new Set<{ readonly subject: AuditedChange; readonly author: ByteString }>();
+  readonly #recentChangeAuthors = new Set<{ readonly subject: AuditedChange; readonly author: ByteString }>();
 
   constructor(journal: Journal, clock: Clock) {
     this.#journal = journal;
@@ -38,17 +38,17 @@ export class Audit {
     attempt: () => Promise<Outcome>,
   ): Promise<Outcome> {
     const request = { subject, author };
-    this.#requests.add(request);
+    this.#recentChangeAuthors.add(request);
     const outcome = await attempt();
     if (outcome.kind === "unknown" && subject.kind !== "transfer")
-      this.#clock.setTimer(AUTHOR_RETENTION_MS, () => this.#requests.delete(request));
-    else this.#requests.delete(request);
+      this.#clock.setTimer(AUTHOR_RETENTION_MS, () => this.#recentChangeAuthors.delete(request));
+    else this.#recentChangeAuthors.delete(request);
     return outcome;
   }
 
   /** Returns the client that requested a change at this member. Returns null if there was no such client, or more than one. */
   authorOf({ kind, id, term }: AuditedChange): Author | null {
-    const requests = this.#requests
+    const requests = this.#recentChangeAuthors
       .values()
       .filter(({ subject }) => subject.kind === kind && subject.id === id && subject.term === term);
     const [author = "", other] = new Set(requests.map((request) => request.author));
@@ -76,7 +76,7 @@ export class Audit {
       text,
       ...fields,
     });
-    if (first !== null) this.#journal.log(first);
+    if (first !== null) this.#journal.logEvent(first);
   }
 }
 

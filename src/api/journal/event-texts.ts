@@ -5,7 +5,7 @@ import type { JournalEvent } from "../../net/wire/wire.ts";
  * The possible causes of an election. The new leader can observe the causes up to `noMajority` itself. The remaining
  * causes are derived from the former leader's journal.
  */
-const ELECTION_CAUSES = {
+const ELECTION_CAUSE_TEXTS = {
   start: "it knew no leader since its start",
   gone: "the former leader's port was closed",
   silent: "the former leader did not respond",
@@ -23,10 +23,10 @@ const ELECTION_CAUSES = {
   removed: "the former leader was removed",
 } as const;
 
-export type ElectionCause = keyof typeof ELECTION_CAUSES;
+export type ElectionCause = keyof typeof ELECTION_CAUSE_TEXTS;
 
 export function electionCauseText(cause: string): string {
-  return ELECTION_CAUSES[cause as ElectionCause] ?? cause;
+  return ELECTION_CAUSE_TEXTS[cause as ElectionCause] ?? cause;
 }
 
 export function electionText({

@@ -46,12 +46,15 @@ export interface LocalJournalSource {
   readonly memberNames: () => readonly { readonly id: MemberId; readonly name: string }[];
 }
 
-type Method = keyof Handlers<"Journal">;
-export type JournalHandlers = Record<Method, (args: EventsArgs, call: CallContext) => Promise<EventsReply>>;
+type JournalMethodName = keyof Handlers<"Journal">;
+export type JournalHandlers = Record<
+  JournalMethodName,
+  (args: EventsArgs, call: CallContext) => Promise<EventsReply>
+>;
 
 /** Returns the handlers of the Journal service. `own` is this member's journal, or null at a frontend. */
 export function journalService(current: CurrentCluster, own: LocalJournalSource | null): JournalHandlers {
-  const serve = (method: Method, args: EventsArgs, call: CallContext): Promise<EventsReply> =>
+  const serve = (method: JournalMethodName, args: EventsArgs, call: CallContext): Promise<EventsReply> =>
     askMembers(
       {
         currentCluster: current,
@@ -72,7 +75,7 @@ export function journalService(current: CurrentCluster, own: LocalJournalSource 
 
 function readLocalEvents(
   own: LocalJournalSource,
-  method: Method,
+  method: JournalMethodName,
   { sinceMs }: EventsArgs,
   call: CallContext,
 ): EventsReply {
@@ -118,12 +121,12 @@ function mergeReplies(answers: readonly MemberAnswer<EventsReply>[], nowMs: numb
     warnings:
       reply === null
         ? []
-        : [...reply.members.flatMap(({ warnings }) => warnings), ...clockWarnings(reply.nowMs - nowMs)],
+        : [...reply.members.flatMap(({ warnings }) => warnings), ...clockSkewWarnings(reply.nowMs - nowMs)],
   }));
   return { events: isRedacted ? events.map(redactEvent) : events, members, isRedacted, nowMs };
 }
 
-function clockWarnings(aheadMs: number): readonly string[] {
+function clockSkewWarnings(aheadMs: number): readonly string[] {
   if (Math.abs(aheadMs) <= CLOCK_TOLERANCE_MS) return [];
   const offset = `${formatEventDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? "ahead" : "behind"}`;
   return [`has a clock that is ${offset}, so its events may be out of order, or outside the range`];
@@ -134,7 +137,7 @@ function redactEvent(event: JournalEvent): JournalEvent {
 }
 
 /** Converts journal events to the `events` field of a Status reply, which supports only the event kinds of release 0.1. */
-export function statusEvents(
+export function toStatusReplyEvents(
   events: readonly JournalEvent[],
   silentSince: ReadonlyMap<MemberId, number>,
 ): readonly ClusterEvent[] {

@@ -20,7 +20,7 @@ const MAX_TEXT_LENGTH = 1000;
  */
 const SUMMARY_IDLE_TIMEOUT_MS = 300_000;
 const MAX_SUMMARY_DURATION_MS = 3_600_000;
-const MAX_SUMMARIES = 1000;
+const MAX_REPEAT_SUMMARIES = 1000;
 /** The delay before updated repeat counts of events are written to the journal file. */
 const SUMMARY_SAVE_DELAY_MS = 10_000;
 
@@ -34,7 +34,7 @@ export interface NewEvent extends Partial<Omit<JournalEvent, "member">> {
 }
 
 export interface JournalOptions {
-  readonly id: MemberId;
+  readonly memberId: MemberId;
   readonly processId: string;
   readonly clock: Clock;
   readonly timeOfDay: () => number;
@@ -45,7 +45,7 @@ export class Journal {
   /** Sends an event to the other members. */
   broadcastEvent: (event: JournalEvent) => void = () => {};
   readonly #options: JournalOptions;
-  #list = new EventList();
+  #eventList = new EventList();
   #file: RecordFile | null = null;
   #lastEventNumber = 0;
   /** For each topic, the id of the event in which repeats are currently counted. */
@@ -61,9 +61,9 @@ export class Journal {
   open(fs: FileSystem, path: string, onLoaded: (earlier: readonly JournalEvent[]) => void): void {
     const { clock, log } = this.#options;
     const load = ({ records, isDamaged }: LoadedTextRecords): void => {
-      const [earlier, recent] = [decodeEvents(records), this.#list.all()];
-      this.#list = new EventList(earlier);
-      for (const event of recent) this.#list.set(this.#list.get(event.id) ?? event);
+      const [earlier, recent] = [decodeEvents(records), this.#eventList.all()];
+      this.#eventList = new EventList(earlier);
+      for (const event of recent) this.#eventList.set(this.#eventList.get(event.id) ?? event);
       if (!isDamaged && earlier.length === records.length) return onLoaded(earlier);
       this.#file?.requestRewrite();
       this.record({
@@ -77,15 +77,15 @@ export class Journal {
       path,
       maxBytes: MAX_JOURNAL_BYTES,
       onLoaded: load,
-      onFault: (why) => log.warn("events are not saved, and stay in memory", { why }),
-      currentRecords: () => this.#list.all().map(encodeEvent),
+      onIoError: (why) => log.warn("events are not saved, and stay in memory", { why }),
+      currentRecords: () => this.#eventList.all().map(encodeEvent),
     });
-    for (const event of this.#list.all()) this.#file.append(encodeEvent(event));
+    for (const event of this.#eventList.all()) this.#file.append(encodeEvent(event));
   }
 
   /** All retained events, in order of arrival. */
   get events(): readonly JournalEvent[] {
-    return this.#list.all();
+    return this.#eventList.all();
   }
 
   get fileError(): string | null {
@@ -95,13 +95,13 @@ export class Journal {
   /** Stores an event, logs it, and sends it to the other members. */
   record(given: NewEvent): JournalEvent {
     const event = this.storeLocally(given);
-    this.log(event);
+    this.logEvent(event);
     this.broadcastEvent(event);
     return event;
   }
 
   /** Stores an event without logging it or sending it to other members. */
-  storeLocally({ member = this.#options.id, atMs, ...given }: NewEvent): JournalEvent {
+  storeLocally({ member = this.#options.memberId, atMs, ...given }: NewEvent): JournalEvent {
     const { processId, clock, timeOfDay } = this.#options;
     const agoMs = atMs === undefined ? 0 : clock.nowMs() - atMs;
     const event = {
@@ -119,16 +119,16 @@ export class Journal {
     return event;
   }
 
-  log({ kind, member, text, user, address }: JournalEvent): void {
+  logEvent({ kind, member, text, user, address }: JournalEvent): void {
     const fields = { event: kind, ...(user !== "" && { user }), ...(address !== "" && { address }) };
     this.#options.log.info(member === undefined ? text : `member ${member} ${text}`, fields);
   }
 
   /** Stores an event, unless the journal already has a copy that is at least as complete. */
   receive(event: JournalEvent): void {
-    const known = this.#list.get(event.id);
+    const known = this.#eventList.get(event.id);
     if (known !== undefined && !isMoreComplete(event, known)) return;
-    this.#list.set(event);
+    this.#eventList.set(event);
     this.#file?.append(encodeEvent(event));
   }
 
@@ -138,15 +138,15 @@ export class Journal {
    */
   storeOrCountRepeat(topic: string, given: NewEvent): JournalEvent | null {
     const nowMs = Math.round(this.#options.timeOfDay());
-    const first = this.#list.get(this.#summaryIdByTopic.get(topic) ?? "");
+    const first = this.#eventList.get(this.#summaryIdByTopic.get(topic) ?? "");
     if (first === undefined || !isSummaryOpen(first, nowMs)) {
-      if (this.#summaryIdByTopic.size >= MAX_SUMMARIES) this.#summaryIdByTopic.clear();
+      if (this.#summaryIdByTopic.size >= MAX_REPEAT_SUMMARIES) this.#summaryIdByTopic.clear();
       const event = this.storeLocally(given);
       this.#summaryIdByTopic.set(topic, event.id);
       return event;
     }
     const summary = { ...first, repeats: first.repeats + 1, lastMs: nowMs };
-    this.#list.set(summary);
+    this.#eventList.set(summary);
     if (this.#file === null) return null;
     this.#unsavedSummaries.set(summary.id, summary);
     this.#saveTimer ??= this.#options.clock.setTimer(SUMMARY_SAVE_DELAY_MS, () => this.#saveSummaries());

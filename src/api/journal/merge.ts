@@ -53,7 +53,7 @@ export function mergeJournals(journals: readonly (readonly JournalEvent[])[]): r
 function mergeIntoIncidents(sorted: readonly JournalEvent[]): readonly Incident[] {
   const outages = new OutageTracker();
   return Array.from(sorted, (event): Incident => ({ ...event })).filter((event) =>
-    outages.startsNewIncident(event),
+    outages.addIfNewIncident(event),
   );
 }
 
@@ -117,7 +117,7 @@ class OutageTracker {
   readonly #outagesWithoutCrash = new Set<Incident>();
 
   /** Returns false if the event repeats, or was merged into, an earlier incident. Call it in chronological order. */
-  startsNewIncident(event: Incident): boolean {
+  addIfNewIncident(event: Incident): boolean {
     const { member = -1, kind } = event;
     const open = this.#openOutages.get(member);
     switch (kind) {

@@ -3,14 +3,14 @@
  * memory, so nothing waits for this file, and its errors are not fatal. Records are appended. A full file is rewritten
  * from memory.
  */
-import { describeError, expectedError } from "../../base/errors.ts";
+import { describeError, raftKvErrorOrRethrow } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import { replaceFile, temporaryPath } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
 import { decodeTextRecord, encodeTextRecord } from "../../engine/storage/text-record.ts";
 
-const RETRY_MS = 2000;
+const SAVE_RETRY_DELAY_MS = 2000;
 /** How long `close` waits for pending writes during shutdown. */
 const CLOSE_TIMEOUT_MS = 500;
 const NEWLINE = 0x0a;
@@ -37,7 +37,7 @@ export interface RecordFileOptions {
    */
   readonly onLoaded: (found: LoadedTextRecords) => void;
   /** Called when a read or write fails, but only once for consecutive failures. */
-  readonly onFault: (why: string) => void;
+  readonly onIoError: (why: string) => void;
   /** Returns the records to keep. */
   readonly currentRecords: () => readonly string[];
 }
@@ -95,7 +95,7 @@ export class RecordFile {
   }
 
   async #save(): Promise<void> {
-    const { clock, maxBytes, onFault } = this.#options;
+    const { clock, maxBytes, onIoError } = this.#options;
     try {
       if (this.#fileBytes === null) await this.#load();
       while (this.#pendingRecords?.length !== 0) {
@@ -106,10 +106,10 @@ export class RecordFile {
       }
       this.#lastError = null;
     } catch (error) {
-      const why = describeError(expectedError(error));
+      const why = describeError(raftKvErrorOrRethrow(error));
       this.#pendingRecords = null;
-      if (!this.#isClosed) this.#retryTimer = clock.setTimer(RETRY_MS, () => this.#scheduleSave());
-      if (this.#lastError === null) onFault(why);
+      if (!this.#isClosed) this.#retryTimer = clock.setTimer(SAVE_RETRY_DELAY_MS, () => this.#scheduleSave());
+      if (this.#lastError === null) onIoError(why);
       this.#lastError = why;
     }
     this.#pendingSave = null;
@@ -143,7 +143,7 @@ export class RecordFile {
       await replaceFile(fs, path, content);
     } catch (error) {
       // Remove the temporary file, because the Raft log needs any remaining disk space.
-      await removeFile(fs, temporaryPath(path), "noData").catch(expectedError);
+      await removeFile(fs, temporaryPath(path), "noData").catch(raftKvErrorOrRethrow);
       throw error;
     }
   }

@@ -1,5 +1,5 @@
 /** Checks that apply only at cluster version 1, where a member may still run release 0.1. Each check throws GrpcError. */
-import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import { onlyKeyOf } from "../../engine/kv/key-range.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { TxnComparison, TxnOperation } from "../../engine/kv/txn/transaction.ts";
@@ -21,12 +21,12 @@ const V1_MAX_SCANS_PER_KEY = 32;
  * release 0.1 cannot handle requests above the defaults.
  */
 export function mustUseV1RequestLimits({ machine, requestLimits }: EtcdContext): boolean {
-  return machine.clusterInfo.version === FIRST_VERSION && exceedsDefaultLimits(requestLimits);
+  return machine.clusterInfo.version === FIRST_CLUSTER_VERSION && exceedsDefaultLimits(requestLimits);
 }
 
 /** Rejects `hashedPassword` at cluster version 1, because a 0.1 leader would ignore the field. */
 export function requireHashedPasswordSupport({ clusterInfo }: Pick<StateReader, "clusterInfo">): void {
-  if (clusterInfo.version > FIRST_VERSION) return;
+  if (clusterInfo.version > FIRST_CLUSTER_VERSION) return;
   throw new GrpcError(
     STATUS.failedPrecondition,
     "hashedPassword needs cluster version 2: upgrade and start all members",
@@ -38,7 +38,7 @@ export function checkV1TransactionLimits(
   { store, clusterInfo }: Pick<StateReader, "store" | "clusterInfo">,
   transaction: TxnOperation,
 ): void {
-  if (clusterInfo.version > FIRST_VERSION) return;
+  if (clusterInfo.version > FIRST_CLUSTER_VERSION) return;
   checkScansPerKey(transaction, V1_MAX_SCANS_PER_KEY);
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {

@@ -4,7 +4,7 @@
  * 0.1, it sends that client's request to the leader instead of a Forward or AskLeader message.
  */
 import type { CallSource } from "../../auth/rights.ts";
-import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
@@ -30,13 +30,13 @@ type OldLeaderConnector = (id: MemberId) => OldLeaderClient | null;
 
 interface TrackedWrite {
   readonly command: Command;
-  readonly ids: RoutedCall;
+  readonly retryIds: RoutedCall;
   readonly writer: WriteCaller;
   refusal: GrpcError | null;
   isApplied: boolean;
 }
 
-const NO_REFUSAL = { refusal: null, rightsIndex: 0, committed: null } as const;
+const SUCCESS_REPLY_FIELDS = { refusal: null, rightsIndex: 0, committedPosition: null } as const;
 
 /**
  * Creates write routing that also works with a leader of release 0.1. If such a leader refuses a write, the write
@@ -50,13 +50,13 @@ export function routingWithOldLeaders(parts: RoutingDependencies, connect: OldLe
     forwardHandler,
     writes: {
       write: (command, writer) =>
-        node.clusterVersion > FIRST_VERSION
+        node.clusterVersion > FIRST_CLUSTER_VERSION
           ? writes.write(command, writer)
           : link.write(writes, command, writer),
     },
     leaderRequests: {
       ask(topic, body, asker) {
-        if (node.clusterVersion === FIRST_VERSION && asker.caller !== undefined)
+        if (node.clusterVersion === FIRST_CLUSTER_VERSION && asker.caller !== undefined)
           link.callerByRequestBody.set(body, asker.caller);
         return leaderRequests.ask(topic, body, asker);
       },
@@ -67,41 +67,41 @@ export function routingWithOldLeaders(parts: RoutingDependencies, connect: OldLe
 class OldLeaderLink implements LeaderLink {
   /** The original caller of each leader request, keyed by the request's body. */
   readonly callerByRequestBody = new WeakMap<Buffer, CallSource>();
-  readonly #parts: RoutingDependencies;
+  readonly #dependencies: RoutingDependencies;
   readonly #connect: OldLeaderConnector;
-  readonly #retryIds: CallIdAllocator;
+  readonly #retryIdAllocator: CallIdAllocator;
   /** The in-flight writes, keyed by their formatted retry ids. */
-  readonly #writes = new Map<string, TrackedWrite>();
+  readonly #inFlightWrites = new Map<string, TrackedWrite>();
   #detectedOldLeader: { readonly term: Term; readonly leader: OldLeaderClient } | null = null;
 
   constructor(parts: RoutingDependencies, connect: OldLeaderConnector) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.#connect = connect;
     // These retry ids need a different session id than normal routing, which uses `routerId`. Because `routerId` is
     // random, `routerId + 1` is just as unlikely to collide with another process's id.
-    this.#retryIds = new CallIdAllocator(parts.routerId + 1);
+    this.#retryIdAllocator = new CallIdAllocator(parts.routerId + 1);
   }
 
   /** Assigns retry ids to a write, and routes it. `forward` later uses the ids to look up the write's original caller. */
   async write(writes: Routing["writes"], command: Command, writer: WriteCaller): Promise<WriteOutcome> {
-    const ids = command.routed ?? this.#retryIds.next();
+    const ids = command.routed ?? this.#retryIdAllocator.next();
     const key = formatCallIds(ids);
-    const noted: TrackedWrite = { command, ids, writer, refusal: null, isApplied: false };
-    this.#writes.set(key, noted);
+    const noted: TrackedWrite = { command, retryIds: ids, writer, refusal: null, isApplied: false };
+    this.#inFlightWrites.set(key, noted);
     const outcome = await writes.write(decodeCommand(encodeCommand(command, ids)), {
       ...writer,
-      isAllowed: () => noted.refusal === null && writer.isAllowed(),
+      hasPermission: () => noted.refusal === null && writer.hasPermission(),
     });
     noted.isApplied = outcome.kind === "done";
-    this.#retryIds.markFinished(ids);
-    if (this.#writes.get(key) === noted) this.#writes.delete(key);
+    this.#retryIdAllocator.markFinished(ids);
+    if (this.#inFlightWrites.get(key) === noted) this.#inFlightWrites.delete(key);
     if (outcome.kind === "denied" && noted.refusal !== null) throw noted.refusal;
     return outcome;
   }
 
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
     const old = this.#oldLeader;
-    if (old === null) this.#parts.link.forward(to, request, this.#detectOldLeader(to, settle));
+    if (old === null) this.#dependencies.link.forward(to, request, this.#withOldLeaderDetection(to, settle));
     else void this.#forwardToOldLeader(old, request.commands).then(settle);
   }
 
@@ -109,28 +109,28 @@ class OldLeaderLink implements LeaderLink {
     const old = this.#oldLeader;
     const caller = old === null ? undefined : this.callerByRequestBody.get(leaderRequest.body);
     if (old === null || caller === undefined)
-      return this.#parts.link.ask(to, leaderRequest, this.#detectOldLeader(to, settle));
+      return this.#dependencies.link.ask(to, leaderRequest, this.#withOldLeaderDetection(to, settle));
     void old
       .call(caller, [leaderRequest.topic, leaderRequest.body], leaderRequest.timeoutMs)
-      .then((answer) => settle(typeof answer === "string" ? answer : { ...NO_REFUSAL, answer }));
+      .then((answer) => settle(typeof answer === "string" ? answer : { ...SUCCESS_REPLY_FIELDS, answer }));
   }
 
   close(): void {
     this.#detectedOldLeader?.leader.close();
     this.#detectedOldLeader = null;
-    this.#parts.link.close();
+    this.#dependencies.link.close();
   }
 
   /**
    * Wraps `settle` to detect a leader of release 0.1, which replies with UNIMPLEMENTED. The routing layer retries after
    * a pause, and the retry is sent as a client request.
    */
-  #detectOldLeader<R>(
+  #withOldLeaderDetection<R>(
     to: MemberId,
     settle: (reply: R | NoReplyCause) => void,
   ): (reply: R | NoReplyCause) => void {
-    const { node } = this.#parts;
-    if (node.clusterVersion > FIRST_VERSION) return settle;
+    const { node } = this.#dependencies;
+    if (node.clusterVersion > FIRST_CLUSTER_VERSION) return settle;
     return (reply) => {
       const { currentTerm: term, leaderId } = node.status();
       const isNews = reply === "unimplemented" && to === leaderId && this.#oldLeader === null;
@@ -143,7 +143,7 @@ class OldLeaderLink implements LeaderLink {
   get #oldLeader(): OldLeaderClient | null {
     if (
       this.#detectedOldLeader !== null &&
-      this.#detectedOldLeader.term !== this.#parts.node.status().currentTerm
+      this.#detectedOldLeader.term !== this.#dependencies.node.status().currentTerm
     ) {
       this.#detectedOldLeader.leader.close();
       this.#detectedOldLeader = null;
@@ -157,22 +157,23 @@ class OldLeaderLink implements LeaderLink {
   ): Promise<ForwardReply | NoReplyCause> {
     const writes = commands.map((bytes) => {
       const { routed } = decodeCommand(bytes);
-      return routed === null ? undefined : this.#writes.get(formatCallIds(routed));
+      return routed === null ? undefined : this.#inFlightWrites.get(formatCallIds(routed));
     });
-    const replies = await Promise.all(writes.map((write) => this.#send(old, write)));
+    const replies = await Promise.all(writes.map((write) => this.#sendWrite(old, write)));
     // A leader of release 0.1 returns no log index to wait for. Use a linearizable read instead, to wait until this
     // member has applied the committed writes and answered their callers.
-    if (replies.some((reply) => typeof reply !== "string")) await this.#parts.node.read();
+    if (replies.some((reply) => typeof reply !== "string"))
+      await this.#dependencies.node.awaitLinearizableRead();
     const open = replies.filter((_, at) => writes[at]?.isApplied !== true);
-    if (open.length === 0) return { ...NO_REFUSAL, accepted: commands.length };
+    if (open.length === 0) return { ...SUCCESS_REPLY_FIELDS, accepted: commands.length };
     // One reply covers the whole batch, so if any write's outcome is unknown, all are reported as unknown.
     return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
   }
 
-  async #send(old: OldLeaderClient, write: TrackedWrite | undefined): Promise<OldLeaderReply> {
+  async #sendWrite(old: OldLeaderClient, write: TrackedWrite | undefined): Promise<OldLeaderReply> {
     if (write?.writer.caller === undefined) return "unseen";
-    const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#parts.clock.nowMs()));
-    const reply = await old.write(write.writer.caller, write.command, write.ids, timeoutMs);
+    const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#dependencies.clock.nowMs()));
+    const reply = await old.write(write.writer.caller, write.command, write.retryIds, timeoutMs);
     if (reply instanceof GrpcError) write.refusal = reply;
     return reply;
   }

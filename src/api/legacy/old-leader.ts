@@ -8,7 +8,7 @@ import { classifyPutReply } from "../../leader-proxy/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { HEADER } from "../../engine/kv/txn/etcd-fields.ts";
+import { HEADER_FIELD } from "../../engine/kv/txn/etcd-fields.ts";
 import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
@@ -137,7 +137,7 @@ export class OldLeader {
   #credentialsOf(caller: CallSource): Metadata {
     const { connection } = caller;
     if (connection === null) return this.#authenticator.privilegedDialer.credentials(this.#address);
-    return this.#authenticator.credentialsOf({ connection, header: (name) => caller.header(name) })(
+    return this.#authenticator.forwardingCredentialsOf({ connection, header: (name) => caller.header(name) })(
       this.#address,
     );
   }
@@ -153,7 +153,7 @@ function toOldLeaderReply(result: GenericResponse | RaftKvError): OldLeaderReply
 
 function withoutHeader(response: Buffer): Buffer {
   const cursor = new MessageCursor(response);
-  if (cursor.nextTag() !== bytesTag(HEADER)) return response;
-  cursor.message();
-  return response.subarray(cursor.at);
+  if (cursor.nextTag() !== bytesTag(HEADER_FIELD)) return response;
+  cursor.readMessage();
+  return response.subarray(cursor.offset);
 }

@@ -6,22 +6,22 @@ import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import { encodeOperation } from "../../engine/kv/txn/transaction-codec.ts";
-import { encodeFields, type Fields, type Etcd } from "../../net/wire/etcd-codec.ts";
-import type { Declaration } from "../../net/declaration.ts";
+import { encodeFields, type OutgoingEtcdMessage, type EtcdMessages } from "../../net/wire/etcd-codec.ts";
+import type { MethodDeclaration } from "../../net/declaration.ts";
 import { RPC } from "../../net/methods.ts";
 
 export type EtcdRequest = readonly [path: string, request: Buffer];
 
 const OPERATION_METHODS = { put: RPC.KV.Put, delete: RPC.KV.DeleteRange, transaction: RPC.KV.Txn } as const;
 
-const authRequests = new WeakMap<AuthChange, EtcdRequest>();
+const requestByAuthChange = new WeakMap<AuthChange, EtcdRequest>();
 
 /**
  * Remembers the original request of an auth change. The request cannot be rebuilt from the change, which holds only the
  * password's hash.
  */
 export function rememberAuthRequest(change: AuthChange, request: EtcdRequest): void {
-  authRequests.set(change, request);
+  requestByAuthChange.set(change, request);
 }
 
 /** Returns the etcd request that produces a command, or null if there is no such request. */
@@ -33,7 +33,7 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
       // A RequestOp has the request as its only field.
       const cursor = new MessageCursor(encodeOperation(command.operation));
       cursor.nextTag();
-      return [OPERATION_METHODS[command.operation.kind].path, cursor.view()];
+      return [OPERATION_METHODS[command.operation.kind].path, cursor.readBytes()];
     }
     case "compact":
       return encodeEtcdRequest(RPC.KV.Compact, "CompactionRequest", { revision: command.revision });
@@ -45,7 +45,7 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
     case "revokeLease":
       return encodeEtcdRequest(RPC.Lease.LeaseRevoke, "LeaseRevokeRequest", { ID: command.lease });
     case "auth":
-      return authRequests.get(command.change) ?? null;
+      return requestByAuthChange.get(command.change) ?? null;
     case "clusterInfo": {
       if (command.change.kind !== "alarm") return null;
       const { alarm, isActive } = command.change;
@@ -61,10 +61,10 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
   }
 }
 
-function encodeEtcdRequest<Type extends keyof Etcd>(
-  { path }: Declaration,
+function encodeEtcdRequest<Type extends keyof EtcdMessages>(
+  { path }: MethodDeclaration,
   type: Type,
-  fields: Fields<Type>,
+  fields: OutgoingEtcdMessage<Type>,
 ): EtcdRequest {
   return [path, encodeFields(type, fields)];
 }

@@ -2,7 +2,7 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import type { RequiredPermissions } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { LIMITS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LIMITS } from "../../engine/kv/cluster-version.ts";
 import {
   isSameSubject,
   limitValidationError,
@@ -17,7 +17,7 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { sendUnaryRequest } from "../../net/grpc/client/unary-call.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import {
-  LIST_LIMITS,
+  LIST_LIMITS_RPC,
   type LimitChange,
   type LimitList,
   type LimitStatus,
@@ -31,7 +31,7 @@ import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
 /** The timeout for fetching another member's limit usage. A member that exceeds it is listed in `silentMembers`. */
-const MEMBER_TIMEOUT_MS = 1000;
+const MEMBER_REPLY_TIMEOUT_MS = 1000;
 
 const REQUIRES_ROOT: RequiredPermissions = () => ["root"];
 
@@ -64,8 +64,8 @@ async function setLimit(
   const problem = limitValidationError(limit);
   if (problem !== null) throw new RaftKvError("invalidArgument", problem);
   const { version, limits } = machine.clusterInfo;
-  if (version < LIMITS_VERSION) {
-    const why = `limits need cluster version ${LIMITS_VERSION}, and this cluster has ${version}: upgrade all members`;
+  if (version < MIN_VERSION_FOR_LIMITS) {
+    const why = `limits need cluster version ${MIN_VERSION_FOR_LIMITS}, and this cluster has ${version}: upgrade all members`;
     throw new RaftKvError("failedPrecondition", why);
   }
   const former = limits.find((each) => isSameSubject(each, limit)) ?? null;
@@ -140,16 +140,16 @@ async function fetchLimitStatuses(
   address: string,
 ): Promise<readonly LimitStatus[] | null> {
   const client = new RpcClient("KeyValueStore", address, authenticator.privilegedDialer);
-  const request = frameMessage(LIST_LIMITS.requestSerialize({ local: true }));
+  const request = frameMessage(LIST_LIMITS_RPC.requestSerialize({ local: true }));
   const answer = await new Promise<Buffer | null>((resolve) => {
     sendUnaryRequest(
       client.grpc,
       RPC.Limits.ListLimits.path,
       request,
-      { timeoutMs: MEMBER_TIMEOUT_MS },
+      { timeoutMs: MEMBER_REPLY_TIMEOUT_MS },
       resolve,
     );
   });
   client.close();
-  return answer === null ? null : LIST_LIMITS.responseDeserialize(answer).limits;
+  return answer === null ? null : LIST_LIMITS_RPC.responseDeserialize(answer).limits;
 }

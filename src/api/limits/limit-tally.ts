@@ -9,7 +9,7 @@ import {
   type Limit,
   type LimitSubject,
   type LimitMeasure,
-  type Rate,
+  type RateMeasure,
 } from "../../engine/kv/limits.ts";
 import type { Clock } from "../../base/clock.ts";
 
@@ -31,7 +31,7 @@ interface HitCounter {
 interface LogThrottle {
   /** The number of calls since the last log line. */
   callsSinceLastLog: number;
-  nextLogMs: number;
+  nextLogAtMs: number;
 }
 
 interface LimitHitCounters {
@@ -41,8 +41,8 @@ interface LimitHitCounters {
 
 export class LimitTally {
   /** Returns how much of a rate limit this member's callers use, or null if unknown. The rate limiter installs this callback. */
-  currentRateUsage: (limit: Limit, rate: Rate) => number | null = () => null;
-  readonly #limits: () => readonly Limit[];
+  currentRateUsage: (limit: Limit, rate: RateMeasure) => number | null = () => null;
+  readonly #getLimits: () => readonly Limit[];
   readonly #log: Logger;
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #countersByLimitId = new Map<string, LimitHitCounters>();
@@ -54,7 +54,7 @@ export class LimitTally {
 
   /** `limits` returns the limits that this member has applied. */
   constructor(limits: () => readonly Limit[], log: Logger, clock: Pick<Clock, "nowMs">) {
-    this.#limits = limits;
+    this.#getLimits = limits;
     this.#log = log;
     this.#clock = clock;
   }
@@ -66,7 +66,7 @@ export class LimitTally {
     this.#totalHitsByKind.set(limitKindKey(limit, measure), this.#totalHits(limit, measure) + 1);
     count.lastHitAtMs = this.#clock.nowMs();
     const effect = isQuota(measure) ? "writes are refused" : "calls are delayed";
-    this.#warn(
+    this.#warnThrottled(
       limit,
       measure,
       count.hitLogThrottle,
@@ -75,9 +75,9 @@ export class LimitTally {
   }
 
   /** Logs that a call was refused because too many calls are already queued behind a rate limit. */
-  logQueueOverflow(limit: Limit, rate: Rate): void {
+  logQueueOverflow(limit: Limit, rate: RateMeasure): void {
     const { overflowLogThrottle } = this.#getOrCreateHitCounter(limit, rate);
-    this.#warn(
+    this.#warnThrottled(
       limit,
       rate,
       overflowLogThrottle,
@@ -96,7 +96,7 @@ export class LimitTally {
    */
   wasRecentlyEnforced(measures: readonly LimitMeasure[]): boolean {
     const sinceMs = this.#clock.nowMs() - RECENT_HIT_WINDOW_MS;
-    return this.#limits().some((limit) => {
+    return this.#getLimits().some((limit) => {
       const counts = this.#hitCountersByMeasure(limit);
       return !limit.isDryRun && measures.some((each) => (counts[each]?.lastHitAtMs ?? -Infinity) > sinceMs);
     });
@@ -108,7 +108,7 @@ export class LimitTally {
    */
   metrics(isAuthEnabled: boolean): readonly Metric[] {
     const samples = new Map<string, Sample<number>>();
-    for (const limit of this.#limits()) {
+    for (const limit of this.#getLimits()) {
       const name = isAuthEnabled ? {} : { name: formatLimitName(limit) };
       for (const measure of LIMIT_MEASURES.filter((each) => limit[each] !== undefined)) {
         const labels = { scope: limit.scope, ...name, measure, dry_run: `${limit.isDryRun}` };
@@ -120,10 +120,10 @@ export class LimitTally {
     return samples.size === 0 ? [] : [counter("raftkv_limit_reached_total", help, [...samples.values()])];
   }
 
-  #warn(limit: Limit, measure: LimitMeasure, throttle: LogThrottle, message: string): void {
+  #warnThrottled(limit: Limit, measure: LimitMeasure, throttle: LogThrottle, message: string): void {
     const nowMs = this.#clock.nowMs();
     throttle.callsSinceLastLog += 1;
-    if (nowMs < throttle.nextLogMs) return;
+    if (nowMs < throttle.nextLogAtMs) return;
     const fields = {
       [limit.scope]: formatLimitName(limit),
       measure,
@@ -132,15 +132,15 @@ export class LimitTally {
     };
     this.#log.warn(message, fields, "limitReached");
     throttle.callsSinceLastLog = 0;
-    throttle.nextLogMs = nowMs + LOG_INTERVAL_MS;
+    throttle.nextLogAtMs = nowMs + LOG_INTERVAL_MS;
   }
 
   #getOrCreateHitCounter(limit: Limit, measure: LimitMeasure): HitCounter {
     return (this.#hitCountersByMeasure(limit)[measure] ??= {
       hitCount: 0,
       lastHitAtMs: -Infinity,
-      hitLogThrottle: { callsSinceLastLog: 0, nextLogMs: -Infinity },
-      overflowLogThrottle: { callsSinceLastLog: 0, nextLogMs: -Infinity },
+      hitLogThrottle: { callsSinceLastLog: 0, nextLogAtMs: -Infinity },
+      overflowLogThrottle: { callsSinceLastLog: 0, nextLogAtMs: -Infinity },
     });
   }
 
@@ -158,7 +158,7 @@ export class LimitTally {
       known.limit = limit;
       return known.byMeasure;
     }
-    const present = new Set(this.#limits().map(subjectId));
+    const present = new Set(this.#getLimits().map(subjectId));
     for (const id of this.#countersByLimitId.keys()) if (!present.has(id)) this.#countersByLimitId.delete(id);
     const counts = { limit, byMeasure: {} };
     this.#countersByLimitId.set(subjectId(limit), counts);

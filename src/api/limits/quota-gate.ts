@@ -12,10 +12,10 @@
 import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import { isInRange, onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
-import { QUOTAS, type Limit, type Quota } from "../../engine/kv/limits.ts";
+import { QUOTA_MEASURES, type Limit, type QuotaMeasure } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { ProposalGate, ReleaseQuota } from "../../routing/forward-handler.ts";
+import type { ProposalQuotaGate, ReleaseQuota } from "../../routing/forward-handler.ts";
 import { RETRY_LATER } from "../../routing/leader-link.ts";
 import { describeLimitTarget, type LimitTally } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
@@ -31,16 +31,16 @@ import {
 
 export interface QuotaGateParts {
   readonly node: Pick<Node, "status" | "termAt" | "appliedIndex">;
-  readonly machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying" | "isRepetition">;
+  readonly machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying" | "isDuplicate">;
   readonly usage: Pick<QuotaUsage, "usageUnderPrefix">;
   readonly tally: Pick<LimitTally, "recordHit">;
 }
 
 type QuotaVerdict = "admitted" | "later" | "refused";
 
-export class QuotaGate implements ProposalGate {
+export class QuotaGate implements ProposalQuotaGate {
   readonly #parts: QuotaGateParts;
-  #limits: readonly Limit[] = [];
+  #lastSeenLimits: readonly Limit[] = [];
   #quotaLimits: readonly Limit[] = [];
   readonly #inFlightWrites = new Set<WriteEffect>();
   /**
@@ -56,11 +56,11 @@ export class QuotaGate implements ProposalGate {
 
   get isActive(): boolean {
     const { limits } = this.#parts.machine.clusterInfo;
-    if (limits !== this.#limits) {
-      this.#limits = limits;
+    if (limits !== this.#lastSeenLimits) {
+      this.#lastSeenLimits = limits;
       // Check longer prefixes first, so that an error names the most specific quota.
       this.#quotaLimits = limits
-        .filter((limit) => QUOTAS.some((quota) => limit[quota] !== undefined))
+        .filter((limit) => QUOTA_MEASURES.some((quota) => limit[quota] !== undefined))
         .toReversed();
     }
     return this.#quotaLimits.length > 0;
@@ -89,14 +89,14 @@ export class QuotaGate implements ProposalGate {
   #checkAllQuotas(command: Command, possible: WriteEffect, limits: readonly Limit[]): string | null {
     const { machine, usage, tally } = this.#parts;
     const verdicts = limits.flatMap((limit) =>
-      QUOTAS.filter((quota) => limit[quota] !== undefined).map((quota) => ({
+      QUOTA_MEASURES.filter((quota) => limit[quota] !== undefined).map((quota) => ({
         limit,
         quota,
         verdict: this.#checkQuota(command, possible, limit, quota),
       })),
     );
     // Always admit a retry of an applied write: the state machine only returns the first attempt's result.
-    if (verdicts.every(({ verdict }) => verdict === "admitted") || machine.isRepetition(command)) return null;
+    if (verdicts.every(({ verdict }) => verdict === "admitted") || machine.isDuplicate(command)) return null;
     const exceeded = verdicts.filter(({ verdict }) => verdict === "refused");
     const enforced = exceeded.find(({ limit }) => !limit.isDryRun);
     if (
@@ -115,7 +115,7 @@ export class QuotaGate implements ProposalGate {
     return `quota exceeded: the limit for ${describeLimitTarget(limit)} is ${limit[quota]} ${quota}, and ${usage.usageUnderPrefix(limit.name, quota)} are in use. The write would add ${added}. Delete keys, or change it with "raftkv limit set"`;
   }
 
-  #checkQuota(command: Command, possible: WriteEffect, limit: Limit, quota: Quota): QuotaVerdict {
+  #checkQuota(command: Command, possible: WriteEffect, limit: Limit, quota: QuotaMeasure): QuotaVerdict {
     const { node, machine, usage } = this.#parts;
     const { store } = machine;
     // A new leader cannot judge the usage until it has applied the entries of earlier terms.
@@ -156,7 +156,7 @@ export class QuotaGate implements ProposalGate {
    * Returns whether this write puts a key that an in-flight write may shrink or delete. The in-flight write may fit the
    * quota only because it frees the key's space, which this write would use again.
    */
-  #mayReuseFreedQuota({ putBytesByKey }: WriteEffect, limit: Limit, quota: Quota): boolean {
+  #mayReuseFreedQuota({ putBytesByKey }: WriteEffect, limit: Limit, quota: QuotaMeasure): boolean {
     const reserved = this.#inFlightGrowthForLimit(limit)[quota];
     if (reserved === 0) return false;
     const remainingQuota =

@@ -4,8 +4,8 @@
  * to lead.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import { keysWithPrefix } from "../../engine/kv/key-range.ts";
-import type { Limit, Quota } from "../../engine/kv/limits.ts";
+import { prefixKeyRange } from "../../engine/kv/key-range.ts";
+import type { Limit, QuotaMeasure } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
@@ -20,7 +20,7 @@ interface PrefixUsage {
 export class QuotaUsage {
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">;
   #store: StoreReader | null = null;
-  #limits: readonly Limit[] | null = null;
+  #lastSeenLimits: readonly Limit[] | null = null;
   #prefixUsages: readonly PrefixUsage[] = [];
   #isScanning = false;
 
@@ -32,9 +32,9 @@ export class QuotaUsage {
    * Returns the number of keys or bytes in use under a prefix. For bytes, returns null if the prefix has no byte quota
    * or its initial scan is still running.
    */
-  usageUnderPrefix(prefix: ByteString, quota: Quota): number | null {
+  usageUnderPrefix(prefix: ByteString, quota: QuotaMeasure): number | null {
     const { store } = this.#machine;
-    if (quota === "keys") return store.count(keysWithPrefix(prefix));
+    if (quota === "keys") return store.count(prefixKeyRange(prefix));
     const sum = store === this.#store ? this.#prefixUsages.find((each) => each.prefix === prefix) : undefined;
     return sum?.initialScan === null ? sum.bytes : null;
   }
@@ -44,7 +44,7 @@ export class QuotaUsage {
     const { store, clusterInfo, isApplying } = this.#machine;
     // Start no scan while an entry is partly applied. Both the scan and the `onResize` listener would miss the changes
     // that the entry has already made.
-    if ((clusterInfo.limits !== this.#limits || store !== this.#store) && !isApplying)
+    if ((clusterInfo.limits !== this.#lastSeenLimits || store !== this.#store) && !isApplying)
       this.#trackLimits(store, clusterInfo.limits);
     if (!this.#isScanning || store !== this.#store) return false;
     const sum = this.#prefixUsages.find(({ initialScan }) => initialScan !== null);
@@ -63,7 +63,7 @@ export class QuotaUsage {
       .filter(({ bytes }) => bytes !== undefined)
       .map(({ name }) => kept.find(({ prefix }) => prefix === name) ?? startUsageScan(store, name));
     for (const sum of this.#prefixUsages) if (!sums.includes(sum)) endUsageScan(sum);
-    [this.#store, this.#limits, this.#prefixUsages] = [store, limits, sums];
+    [this.#store, this.#lastSeenLimits, this.#prefixUsages] = [store, limits, sums];
     this.#isScanning = sums.length > 0;
     const onResize = (key: ByteString, bytes: number): void => {
       for (const sum of sums) if (key.startsWith(sum.prefix)) sum.bytes += bytes;
@@ -74,10 +74,16 @@ export class QuotaUsage {
 
 function startUsageScan(store: StoreReader, prefix: ByteString): PrefixUsage {
   const sum: PrefixUsage = { prefix, bytes: 0, initialScan: null };
-  const steps = store.visitAt(keysWithPrefix(prefix), store.revision, false, store.newWorkBudget(), (id) => {
-    sum.bytes += store.numericField(id, "keyLength") + store.numericField(id, "valueLength");
-    return true;
-  });
+  const steps = store.visitKeysAt(
+    prefixKeyRange(prefix),
+    store.revision,
+    false,
+    store.newWorkBudget(),
+    (id) => {
+      sum.bytes += store.numericField(id, "keyLength") + store.numericField(id, "valueLength");
+      return true;
+    },
+  );
   sum.initialScan = { steps, unpin: store.pin(store.revision) };
   return sum;
 }

@@ -4,7 +4,7 @@
  */
 import type { Authorizer } from "../../auth/rights.ts";
 import { failedReply } from "../../leader-proxy/frontend-reply.ts";
-import type { Rate } from "../../engine/kv/limits.ts";
+import type { RateMeasure } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -15,7 +15,7 @@ import { describeLimitTarget } from "./limit-tally.ts";
 import type { RateReservation } from "./rate-reservation.ts";
 import type { RateQueue } from "./rate-queue.ts";
 import type { MemberRateLimiter } from "./rates.ts";
-import type { Declaration } from "../../net/declaration.ts";
+import type { MethodDeclaration } from "../../net/declaration.ts";
 import { type Decoder, cachingRequestDecoder, keysOfRequest, nativeMethodCodec } from "../calls/request.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { METHODS } from "../../net/methods.ts";
@@ -42,7 +42,7 @@ const GUARANTEED_QUEUE_BYTES = 4 * 1024 * 1024;
  */
 const MAX_DEADLINE_MARGIN_MS = 2000;
 
-const RATE_UNIT_NAMES: Readonly<Record<Rate, string>> = {
+const RATE_UNIT_NAMES: Readonly<Record<RateMeasure, string>> = {
   writesPerSecond: "writes",
   writeBytesPerSecond: "written bytes",
   readsPerSecond: "reads",
@@ -50,7 +50,7 @@ const RATE_UNIT_NAMES: Readonly<Record<Rate, string>> = {
 };
 
 export interface RateGateParts {
-  readonly rates: MemberRateLimiter;
+  readonly rateLimiter: MemberRateLimiter;
   readonly machine: Pick<StateReader, "store">;
   readonly requestLimits: RequestLimits;
   readonly rights: Pick<Authorizer, "mayAccessKeys" | "userOf" | "historyVisibilityOf">;
@@ -72,11 +72,12 @@ export class RateGate {
    * serves the method.
    */
   wrap(path: string, method: Method, turns: TurnQueue): Method {
-    const { rates, requestLimits } = this.parts;
+    const { rateLimiter, requestLimits } = this.parts;
     const rpc = METHODS.get(path);
     if (rpc?.format.keys === undefined || rpc.unrated) return method;
     const route = { gate: this, rpc, decode: cachingRequestDecoder(rpc, requestLimits), turnQueue: turns };
-    return (call) => (rates.isEmpty ? method(call) : new RateLimitedCall(route, call, method(call)));
+    return (call) =>
+      rateLimiter.hasNoLimits ? method(call) : new RateLimitedCall(route, call, method(call));
   }
 
   /** Fails the waiting calls with "server stopped", so that their clients retry at another member. */
@@ -87,7 +88,7 @@ export class RateGate {
 
 interface RateLimitedMethod {
   readonly gate: RateGate;
-  readonly rpc: Declaration;
+  readonly rpc: MethodDeclaration;
   readonly decode: Decoder<unknown>;
   readonly turnQueue: TurnQueue;
 }
@@ -97,7 +98,7 @@ class RateLimitedCall implements CallHandler {
   readonly #call: ServerCall;
   readonly #handler: CallHandler;
   /** The request, held until it is passed to the handler. */
-  #request: Buffer | null = null;
+  #heldRequest: Buffer | null = null;
 
   #isAdmitted = false;
   #isHalfClosed = false;
@@ -114,12 +115,12 @@ class RateLimitedCall implements CallHandler {
     return this.#handler.isUnary === true;
   }
 
-  message(message: Buffer): void {
-    if (this.#isAdmitted) return this.#handler.message(message);
-    if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
+  onMessage(message: Buffer): void {
+    if (this.#isAdmitted) return this.#handler.onMessage(message);
+    if (this.#heldRequest !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     const call = this.#call;
     const { turnQueue } = this.#method;
-    this.#request = message;
+    this.#heldRequest = message;
     call.chargeMemory(message.length);
     // Open the flow-control window, which some clients need even to send END_STREAM.
     call.replenishWindow();
@@ -127,21 +128,21 @@ class RateLimitedCall implements CallHandler {
     else turnQueue.add(this, call.connection);
   }
 
-  ended(): void {
+  onClientFinished(): void {
     this.#isHalfClosed = true;
-    if (this.#request === null) this.#handler.ended();
+    if (this.#heldRequest === null) this.#handler.onClientFinished();
   }
 
-  cancelled(): void {
+  onCancelled(): void {
     if (!this.#isAdmitted) {
       this.#reservation?.cancelAndRefund();
-      this.#takeRequest();
+      this.#takeHeldRequest();
     }
-    this.#handler.cancelled();
+    this.#handler.onCancelled();
   }
 
-  drained(): void {
-    this.#handler.drained();
+  onDrained(): void {
+    this.#handler.onDrained();
   }
 
   /**
@@ -149,8 +150,8 @@ class RateLimitedCall implements CallHandler {
    * exceeded.
    */
   run(): void {
-    const request = this.#request;
-    if (request === null || this.#call.isOver) return this.cancelled();
+    const request = this.#heldRequest;
+    if (request === null || this.#call.isOver) return this.onCancelled();
     this.#reservation = this.#createReservation(request);
     if (this.#reservation?.acquireOrEnqueue(() => this.#passToHandler()) === false)
       this.#waitForRateLimit(request, this.#reservation);
@@ -164,13 +165,13 @@ class RateLimitedCall implements CallHandler {
       ? nativeMethodCodec(rpc)?.responseSerialize(failedReply(code, error.message))
       : undefined;
     const call = this.#call;
-    if (!call.isOver) call.record.request = this.#request;
+    if (!call.isOver) call.record.request = this.#heldRequest;
     if (reply === undefined) call.fail(error);
     else {
       call.record.replyError = code;
       call.reply(reply);
     }
-    this.cancelled();
+    this.onCancelled();
   }
 
   /**
@@ -179,16 +180,16 @@ class RateLimitedCall implements CallHandler {
    */
   #createReservation(request: Buffer): RateReservation | null {
     const [{ gate, rpc, decode }, call] = [this.#method, this.#call];
-    const { rates, rights, machine } = gate.parts;
+    const { rateLimiter, rights, machine } = gate.parts;
     const keys = keysOfRequest(rpc, decode, call, request);
     if (keys === null) return null;
     const reservationWithin = (visible: readonly KeyRange[] | null): RateReservation | null =>
-      rates.createReservation(requestCostOf(keys, machine.store, visible), () => rights.userOf(call));
+      rateLimiter.createReservation(requestCostOf(keys, machine.store, visible), () => rights.userOf(call));
     try {
       const reservation = reservationWithin(null);
       if (reservation === null || !rights.mayAccessKeys(call, keys)) return null;
       if (!keys.isFiltered || keys.operation?.kind !== "range") return reservation;
-      return reservationWithin(rights.historyVisibilityOf(call, keys.operation.range).ranges);
+      return reservationWithin(rights.historyVisibilityOf(call, keys.operation.range).readableRanges);
     } catch (error) {
       if (error instanceof GrpcError) return null;
       throw error;
@@ -201,7 +202,7 @@ class RateLimitedCall implements CallHandler {
     const bytes = gate.waitingBytes + CALL_OVERHEAD_BYTES + request.length;
     const isCrowded = bytes > MAX_WAITING_BYTES || call.header(BACKLOG_FULL_HEADER) !== null;
     const hasUsedReserve =
-      (reservation.queueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) > GUARANTEED_QUEUE_BYTES;
+      (reservation.blockingQueueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) > GUARANTEED_QUEUE_BYTES;
     if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_WAITING_BYTES)) {
       reservation.logQueueOverflow();
       return this.#rejectAsRateLimited("has too many waiting calls");
@@ -211,7 +212,7 @@ class RateLimitedCall implements CallHandler {
     // Drop the decoded request while the call waits, because the memory budget does not cover it.
     call.record.decodedRequest = null;
     // Copy a small request, so that it does not keep the whole socket buffer alive.
-    if (request.buffer.byteLength > 2 * request.length) this.#request = Buffer.from(request);
+    if (request.buffer.byteLength > 2 * request.length) this.#heldRequest = Buffer.from(request);
     gate.waitingBytes = bytes;
     call.chargeMemory(-request.length);
     call.memory.releaseRequestMemory();
@@ -228,15 +229,15 @@ class RateLimitedCall implements CallHandler {
   }
 
   #rejectAsRateLimited(why: string): void {
-    const queue = this.#reservation?.queue ?? null;
+    const queue = this.#reservation?.blockingQueue ?? null;
     if (queue !== null) this.refuse(rateLimitError(queue, why));
   }
 
   #passToHandler(): void {
     const call = this.#call;
     const reservation = this.#reservation;
-    const request = this.#takeRequest();
-    if (request === null || call.isOver) return this.cancelled();
+    const request = this.#takeHeldRequest();
+    if (request === null || call.isOver) return this.onCancelled();
     this.#isAdmitted = true;
     if (reservation !== null) {
       if (call.record.rateLimitDelay !== null)
@@ -249,20 +250,20 @@ class RateLimitedCall implements CallHandler {
       };
     }
     try {
-      this.#handler.message(request);
-      if (this.#isHalfClosed) this.#handler.ended();
+      this.#handler.onMessage(request);
+      if (this.#isHalfClosed) this.#handler.onClientFinished();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
-      this.#handler.cancelled();
+      this.#handler.onCancelled();
     }
   }
 
-  #takeRequest(): Buffer | null {
-    const request = this.#request;
+  #takeHeldRequest(): Buffer | null {
+    const request = this.#heldRequest;
     if (request === null) return null;
     const { gate } = this.#method;
-    this.#request = null;
+    this.#heldRequest = null;
     this.#deadlineTimer?.cancel();
     if (gate.waitingCalls.delete(this)) gate.waitingBytes -= CALL_OVERHEAD_BYTES + request.length;
     else this.#call.chargeMemory(-request.length);
@@ -270,8 +271,8 @@ class RateLimitedCall implements CallHandler {
   }
 }
 
-function rateLimitError({ limit, rate }: RateQueue, why: string): GrpcError {
-  const what = `${limit[rate]} ${RATE_UNIT_NAMES[rate]} per second for ${describeLimitTarget(limit)}`;
+function rateLimitError({ limit, measure }: RateQueue, why: string): GrpcError {
+  const what = `${limit[measure]} ${RATE_UNIT_NAMES[measure]} per second for ${describeLimitTarget(limit)}`;
   const text = `the limit of ${what} ${why}: nothing was written or read`;
   return grpcErrorWithReason("overloaded", STATUS.resourceExhausted, `etcdserver: ${text}`);
 }

@@ -10,7 +10,7 @@
  * Example: at 100 writes per second, a full bucket holds 20 tokens. A transaction of 50 writes is admitted and leaves
  * -30, so the next write waits 300 ms.
  */
-import type { Limit, Rate } from "../../engine/kv/limits.ts";
+import type { Limit, RateMeasure } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
 /** The bucket's capacity, as the time that it takes to fill. */
@@ -20,12 +20,12 @@ const BURST_WINDOW_MS = 200;
  * Across members, calls are admitted in order of arrival, with this tolerance. Members report their queues to each
  * other too rarely for a stricter order.
  */
-const FAIRNESS_SLACK_MS = 150;
+const ARRIVAL_ORDER_TOLERANCE_MS = 150;
 /**
  * A call is large if the bucket needs longer than this to refill the call's cost. A large call always waits for older
  * calls at other members, because otherwise every member would admit a large call at the same time.
  */
-const LARGE_CALL_REFILL_MS = 100;
+const LARGE_CALL_MIN_REFILL_MS = 100;
 
 /**
  * Calls of at least this size are spaced out even if tokens are available, because a burst of them would stall other
@@ -35,14 +35,14 @@ const MIN_PACED_CALL_BYTES = 256 * 1024;
 const MAX_PACING_DELAY_MS = 25;
 
 /** How long another member's report of its waiting calls stays valid. */
-const REPORT_TTL_MS = 300;
+const PEER_REPORT_TTL_MS = 300;
 
 /**
  * The maximum number of admitted calls whose response size is not known yet. A call stops counting after
- * `UNKNOWN_SIZE_TIMEOUT_MS`, because its client may have stopped reading.
+ * `UNKNOWN_SIZE_CALL_EXPIRY_MS`, because its client may have stopped reading.
  */
 const MAX_UNKNOWN_SIZE_CALLS = 4;
-const UNKNOWN_SIZE_TIMEOUT_MS = 1000;
+const UNKNOWN_SIZE_CALL_EXPIRY_MS = 1000;
 
 /** Reported usage is averaged over this many whole seconds. */
 const USAGE_WINDOW_SECONDS = 3;
@@ -71,19 +71,19 @@ export interface RateLimitUsage {
 }
 
 export interface MemberIdAndClock {
-  readonly id: number;
+  readonly memberId: number;
   readonly clock: Clock;
 }
 
 export class RateQueue {
-  readonly rate: Rate;
+  readonly measure: RateMeasure;
   #limit: Limit;
   readonly #memberId: number;
   readonly #clock: Clock;
   readonly #onReportDue: () => void;
   #tokenBalance: number;
   #refilledAtMs: number;
-  #pacedUntilMs = 0;
+  #admissionPausedUntilMs = 0;
   readonly #waiters = new Set<RateQueueWaiter>();
   /** The entries of `#waiters`, indexed by priority. */
   readonly #waitersByPriority = [
@@ -93,25 +93,30 @@ export class RateQueue {
   ] as const;
   #nextPriorityAdmissionAtMs = -Infinity;
   /** The first waiting call of each other member. */
-  readonly #remoteWaiters = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
+  readonly #oldestWaiterByPeer = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
   /**
    * The admitted calls whose response size is still unknown. The value is the time at which the call stops counting
    * towards MAX_UNKNOWN_SIZE_CALLS.
    */
-  readonly #unknownSizeCalls = new Map<RateQueueWaiter, number>();
+  readonly #expiryByUnknownSizeCall = new Map<RateQueueWaiter, number>();
   #lastResponseBytes: number | null = null;
   /** The tokens used in each recent second. */
   readonly #usageBySecond = new Map<number, number>();
   #unreportedUsage = 0;
   #hasReportedWaiters = false;
-  #timer: Timer | null = null;
+  #admissionTimer: Timer | null = null;
   #isLimitRemoved = false;
 
   /** `onReportDue` is called when there is usage to report to the other members. */
-  constructor(limit: Limit, rate: Rate, { id, clock }: MemberIdAndClock, onReportDue: () => void) {
+  constructor(
+    limit: Limit,
+    rate: RateMeasure,
+    { memberId, clock }: MemberIdAndClock,
+    onReportDue: () => void,
+  ) {
     this.#limit = limit;
-    this.rate = rate;
-    this.#memberId = id;
+    this.measure = rate;
+    this.#memberId = memberId;
     this.#clock = clock;
     this.#onReportDue = onReportDue;
     this.#tokenBalance = BURST_WINDOW_MS * this.#tokensPerMs;
@@ -127,7 +132,7 @@ export class RateQueue {
     const former = this.#limit;
     this.#limit = limit ?? former;
     this.#isLimitRemoved = limit === null;
-    if (this.#limit[this.rate] !== former[this.rate] || this.#limit.isDryRun !== former.isDryRun)
+    if (this.#limit[this.measure] !== former[this.measure] || this.#limit.isDryRun !== former.isDryRun)
       this.#tokenBalance = BURST_WINDOW_MS * this.#tokensPerMs;
     this.#scheduleAdmission(0);
   }
@@ -153,7 +158,7 @@ export class RateQueue {
    */
   chargeCall(waiter: RateQueueWaiter): number {
     if (waiter.tokenCost === null)
-      this.#unknownSizeCalls.set(waiter, this.#clock.nowMs() + UNKNOWN_SIZE_TIMEOUT_MS);
+      this.#expiryByUnknownSizeCall.set(waiter, this.#clock.nowMs() + UNKNOWN_SIZE_CALL_EXPIRY_MS);
     const amount = waiter.tokenCost ?? this.#lastResponseBytes ?? 0;
     this.spendTokens(amount);
 
@@ -174,7 +179,7 @@ export class RateQueue {
   /** Records the actual size of a response, or 0 if there was none. */
   recordResponseSize(waiter: RateQueueWaiter, bytes: number): void {
     if (bytes > 0) this.#lastResponseBytes = bytes;
-    if (this.#unknownSizeCalls.delete(waiter)) this.#scheduleAdmission(0);
+    if (this.#expiryByUnknownSizeCall.delete(waiter)) this.#scheduleAdmission(0);
   }
 
   /** Takes `amount` from the bucket. A negative amount is a refund. */
@@ -182,7 +187,8 @@ export class RateQueue {
     this.#refillAndDeduct(amount);
     this.recordUsage(amount);
     if (amount >= MIN_PACED_CALL_BYTES)
-      this.#pacedUntilMs = this.#refilledAtMs + Math.min(MAX_PACING_DELAY_MS, this.refillMsFor(amount) / 2);
+      this.#admissionPausedUntilMs =
+        this.#refilledAtMs + Math.min(MAX_PACING_DELAY_MS, this.refillMsFor(amount) / 2);
     this.#unreportedUsage += amount;
     this.#onReportDue();
     if (amount < 0) this.#scheduleAdmission(0);
@@ -219,13 +225,17 @@ export class RateQueue {
   receiveReport(member: number, { spent, waitedMs }: RateLimitUsage): void {
     const nowMs = this.#clock.nowMs();
     this.#refillAndDeduct(spent);
-    if (waitedMs === undefined) this.#remoteWaiters.delete(member);
-    else this.#remoteWaiters.set(member, { sinceMs: nowMs - waitedMs, untilMs: nowMs + REPORT_TTL_MS });
+    if (waitedMs === undefined) this.#oldestWaiterByPeer.delete(member);
+    else
+      this.#oldestWaiterByPeer.set(member, {
+        sinceMs: nowMs - waitedMs,
+        untilMs: nowMs + PEER_REPORT_TTL_MS,
+      });
     this.#scheduleAdmission(0);
   }
 
   get #tokensPerMs(): number {
-    return (this.#limit[this.rate] ?? 0) / 1000;
+    return (this.#limit[this.measure] ?? 0) / 1000;
   }
 
   #refillAndDeduct(amount: number): void {
@@ -240,10 +250,11 @@ export class RateQueue {
    * Returns the next deletion that may skip the queue. Returns undefined if there is none, or if no other calls wait at
    * any member.
    */
-  #nextPriorityDeletion(nowMs: number): RateQueueWaiter | undefined {
+  #nextPrioritizedDelete(nowMs: number): RateQueueWaiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
     const isFlooded =
-      this.#waiters.size > lane.size || this.#remoteWaiters.values().some(({ untilMs }) => untilMs > nowMs);
+      this.#waiters.size > lane.size ||
+      this.#oldestWaiterByPeer.values().some(({ untilMs }) => untilMs > nowMs);
     return isFlooded ? lane.values().next().value : undefined;
   }
 
@@ -254,15 +265,16 @@ export class RateQueue {
     const lackMs = this.#refillMsReservedForPeers(nowMs) - this.#tokenBalance / this.#tokensPerMs;
     if (lackMs >= 0) return Math.max(1, lackMs);
     if (this.#limit.isDryRun) return 0;
-    if (nowMs < this.#pacedUntilMs) return this.#pacedUntilMs - nowMs;
-    const slackMs = this.refillMsFor(tokenCost) > LARGE_CALL_REFILL_MS ? 0 : FAIRNESS_SLACK_MS;
-    for (const other of this.#remoteWaiters.values())
+    if (nowMs < this.#admissionPausedUntilMs) return this.#admissionPausedUntilMs - nowMs;
+    const slackMs = this.refillMsFor(tokenCost) > LARGE_CALL_MIN_REFILL_MS ? 0 : ARRIVAL_ORDER_TOLERANCE_MS;
+    for (const other of this.#oldestWaiterByPeer.values())
       if (other.untilMs > nowMs && other.sinceMs + slackMs < enqueuedAtMs) return other.untilMs - nowMs;
     if (tokenCost !== null) return 0;
-    for (const [waiter, untilMs] of this.#unknownSizeCalls)
-      if (untilMs <= nowMs) this.#unknownSizeCalls.delete(waiter);
-    const [untilMs = nowMs] = this.#unknownSizeCalls.values();
-    return this.#unknownSizeCalls.size < (this.#lastResponseBytes === null ? 1 : MAX_UNKNOWN_SIZE_CALLS)
+    for (const [waiter, untilMs] of this.#expiryByUnknownSizeCall)
+      if (untilMs <= nowMs) this.#expiryByUnknownSizeCall.delete(waiter);
+    const [untilMs = nowMs] = this.#expiryByUnknownSizeCall.values();
+    return this.#expiryByUnknownSizeCall.size <
+      (this.#lastResponseBytes === null ? 1 : MAX_UNKNOWN_SIZE_CALLS)
       ? 0
       : untilMs - nowMs;
   }
@@ -274,7 +286,7 @@ export class RateQueue {
    */
   #refillMsReservedForPeers(nowMs: number): number {
     let [waiting, lower] = [1, 0];
-    for (const [id, { untilMs }] of this.#remoteWaiters) {
+    for (const [id, { untilMs }] of this.#oldestWaiterByPeer) {
       if (untilMs <= nowMs) continue;
       waiting += 1;
       if (id < this.#memberId) lower += 1;
@@ -284,8 +296,8 @@ export class RateQueue {
 
   /** Schedules the queue to be served. Using a timer keeps handlers from running in the middle of other work. */
   #scheduleAdmission(delayMs: number): void {
-    this.#timer?.cancel();
-    this.#timer =
+    this.#admissionTimer?.cancel();
+    this.#admissionTimer =
       this.#waiters.size === 0 ? null : this.#clock.setTimer(delayMs, () => this.#admitWaitingCalls());
   }
 
@@ -293,7 +305,7 @@ export class RateQueue {
     for (let [first] = this.#waiters; first !== undefined; [first] = this.#waiters) {
       const isFree = this.#isLimitRemoved || this.#limit.isDryRun;
       const nowMs = this.#clock.nowMs();
-      const deletion = this.#nextPriorityDeletion(nowMs);
+      const deletion = this.#nextPrioritizedDelete(nowMs);
       const overtakingMs =
         deletion === undefined ? Infinity : Math.ceil(this.#nextPriorityAdmissionAtMs - nowMs);
       const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#msUntilAdmission(first));
@@ -301,7 +313,7 @@ export class RateQueue {
       const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
       if (overtakingMs <= 0)
         this.#nextPriorityAdmissionAtMs =
-          nowMs + 2 * (1 + this.#remoteWaiters.size) * this.refillMsFor(waiter.tokenCost);
+          nowMs + 2 * (1 + this.#oldestWaiterByPeer.size) * this.refillMsFor(waiter.tokenCost);
       this.#waiters.delete(waiter);
       this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
       waiter.onAdmitted(isFree ? 0 : this.chargeCall(waiter));

@@ -16,7 +16,7 @@ const REPORT_RATES_RPC = services.KeyValueStore.ReportRates;
  * member. On resuming, it would charge them all to its token buckets, and delay calls needlessly.
  */
 const MAX_IN_FLIGHT_REPORTS = 10;
-const TIMEOUT_MS = 30_000;
+const REPORT_TIMEOUT_MS = 30_000;
 
 interface Peer {
   readonly client: RpcClient<"KeyValueStore">;
@@ -25,41 +25,41 @@ interface Peer {
 
 export interface RateUsageExchangeOptions {
   readonly clusterId: string;
-  readonly id: number;
+  readonly memberId: number;
   readonly dialer: Dialer;
   /** Returns the other members, with the addresses at which they are called. */
   readonly otherMembers: () => readonly PeerAddress[];
 }
 
 export class RateUsageExchange {
-  readonly #parts: RateUsageExchangeOptions;
+  readonly #options: RateUsageExchangeOptions;
   /** The connections to the other members, by member id. */
   readonly #peers = new Map<number, Peer>();
   #isClosed = false;
 
   constructor(parts: RateUsageExchangeOptions) {
-    this.#parts = parts;
+    this.#options = parts;
   }
 
   broadcast(uses: readonly RateUsageReport[]): void {
     if (this.#isClosed) return;
-    const { clusterId, id, dialer, otherMembers } = this.#parts;
+    const { clusterId, memberId, dialer, otherMembers } = this.#options;
     const message = REPORT_RATES_RPC.frameRequest({
       clusterId,
-      from: id,
+      from: memberId,
       uses,
     } satisfies Outgoing<RatesReport>);
     const members = otherMembers();
     this.#disconnectAllExcept(members);
     for (const { id: to, address } of members) {
       const peer = this.#peers.get(to) ?? {
-        client: new RpcClient("KeyValueStore", address, dialer.to({ clusterId, id: to })),
+        client: new RpcClient("KeyValueStore", address, dialer.expectingMember({ clusterId, id: to })),
         inFlightReportCount: 0,
       };
       this.#peers.set(to, peer);
       if (peer.inFlightReportCount === MAX_IN_FLIGHT_REPORTS) continue;
       peer.inFlightReportCount += 1;
-      const options = { timeoutMs: TIMEOUT_MS, hidesTimeout: true };
+      const options = { timeoutMs: REPORT_TIMEOUT_MS, hidesTimeout: true };
       sendUnaryRequest(
         peer.client.grpc,
         REPORT_RATES_RPC.path,
@@ -71,9 +71,9 @@ export class RateUsageExchange {
   }
 
   /** Returns the handler for the reports of the other members. */
-  handler(rates: MemberRateLimiter): Handler<RatesReport> {
+  createReportHandler(rates: MemberRateLimiter): Handler<RatesReport> {
     return async ({ clusterId, from, uses }) => {
-      if (clusterId !== this.#parts.clusterId)
+      if (clusterId !== this.#options.clusterId)
         throw new GrpcError(STATUS.failedPrecondition, "this server belongs to another cluster");
       rates.receiveReport(
         from,

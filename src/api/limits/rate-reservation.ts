@@ -35,12 +35,12 @@ export class RateReservation {
   }
 
   /** The queue in which the call is waiting, or null. */
-  get queue(): RateQueue | null {
+  get blockingQueue(): RateQueue | null {
     return this.#queuedCharge?.queue ?? null;
   }
 
   /** The number of calls of the same priority in the queue where this call waits. */
-  get queueLength(): number {
+  get blockingQueueLength(): number {
     return this.#queuedCharge?.queue.queueLengthFor(this.#queuedCharge) ?? 0;
   }
 
@@ -73,7 +73,7 @@ export class RateReservation {
         this.#paidCharges.push(queuedCharge);
         continue;
       }
-      this.#parts.tally.recordHit(queue.limit, queue.rate);
+      this.#parts.tally.recordHit(queue.limit, queue.measure);
       if (queue.limit.isDryRun) {
         if (tokenCost === null) this.#dryRunQueues.push(queue);
         else queue.recordUsage(tokenCost);
@@ -88,8 +88,9 @@ export class RateReservation {
 
   /** Logs that the call is refused because its rate limit's queue is full. */
   logQueueOverflow(): void {
-    const { queue } = this;
-    if (queue !== null) this.#parts.tally.logQueueOverflow(queue.limit, queue.rate);
+    const { blockingQueue } = this;
+    if (blockingQueue !== null)
+      this.#parts.tally.logQueueOverflow(blockingQueue.limit, blockingQueue.measure);
   }
 
   /** Removes a call that will not be served from its queue, and refunds its charges. */

@@ -1,7 +1,7 @@
 /** A member's rate limits: selects those that apply to a call, and exchanges usage reports with the other members. */
 import type { ByteString } from "../../base/byte-string.ts";
-import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
-import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
+import { prefixKeyRange, type KeyRange } from "../../engine/kv/key-range.ts";
+import { RATE_MEASURES, subjectId, type Limit, type RateMeasure } from "../../engine/kv/limits.ts";
 import { tokensForRequest, type RequestCost, isWriteRate } from "./request-cost.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import { RateReservation, type RateLimitCharge } from "./rate-reservation.ts";
@@ -27,21 +27,21 @@ interface ScopedQueue {
   readonly range: KeyRange | null;
 }
 
-function rateLimitId(limit: Limit, rate: Rate): ByteString {
+function rateLimitId(limit: Limit, rate: RateMeasure): ByteString {
   return `${rate} ${subjectId(limit)}`;
 }
 
 export class MemberRateLimiter {
   /** Whether no rate limit is configured. */
-  isEmpty = true;
-  readonly #parts: MemberRateLimiterOptions;
+  hasNoLimits = true;
+  readonly #options: MemberRateLimiterOptions;
   #limits: readonly Limit[] = [];
   #queuesByLimitId = new Map<ByteString, ScopedQueue>();
-  #isReportDue = false;
+  #isReportScheduled = false;
   #reportedAtMs = -Infinity;
 
   constructor(parts: MemberRateLimiterOptions) {
-    this.#parts = parts;
+    this.#options = parts;
   }
 
   /** Updates the queues to match the limits that this member has applied. */
@@ -51,18 +51,18 @@ export class MemberRateLimiter {
     this.#limits = limits;
     this.#queuesByLimitId = new Map();
     for (const limit of limits) {
-      const range = limit.scope === "prefix" ? keysWithPrefix(limit.name) : null;
-      for (const rate of RATES.filter((each) => limit[each] !== undefined)) {
+      const range = limit.scope === "prefix" ? prefixKeyRange(limit.name) : null;
+      for (const rate of RATE_MEASURES.filter((each) => limit[each] !== undefined)) {
         const name = rateLimitId(limit, rate);
         const queue =
           former.get(name)?.queue ??
-          new RateQueue(limit, rate, this.#parts, () => this.#scheduleUsageReport());
+          new RateQueue(limit, rate, this.#options, () => this.#scheduleUsageReport());
         queue.updateLimit(limit);
         this.#queuesByLimitId.set(name, { queue, range });
       }
     }
     for (const [name, { queue }] of former) if (!this.#queuesByLimitId.has(name)) queue.updateLimit(null);
-    this.isEmpty = this.#queuesByLimitId.size === 0;
+    this.hasNoLimits = this.#queuesByLimitId.size === 0;
   }
 
   /**
@@ -74,23 +74,23 @@ export class MemberRateLimiter {
     let user: ByteString | undefined;
     for (const { queue, range } of this.#queuesByLimitId.values()) {
       if (range === null && queue.limit.name !== (user ??= userOf())) continue;
-      const amount = tokensForRequest(requestCost, queue.rate, range);
+      const amount = tokensForRequest(requestCost, queue.measure, range);
       if (amount !== 0)
         charges.push({
           queue,
           tokenCost: amount,
-          priority: isWriteRate(queue.rate) ? requestCost.priority : 0,
+          priority: isWriteRate(queue.measure) ? requestCost.priority : 0,
         });
     }
     if (charges.length === 0) return null;
     // Wait for the tightest limit first. A flood of calls is then held back before it takes tokens from looser limits,
     // which other clients may share.
     charges.sort((a, b) => b.queue.refillMsFor(b.tokenCost) - a.queue.refillMsFor(a.tokenCost));
-    return new RateReservation(charges, this.#parts);
+    return new RateReservation(charges, this.#options);
   }
 
   /** Returns this member's usage per second of a rate limit, or null if that limit does not exist. */
-  usagePerSecond(limit: Limit, rate: Rate): number | null {
+  usagePerSecond(limit: Limit, rate: RateMeasure): number | null {
     return this.#queuesByLimitId.get(rateLimitId(limit, rate))?.queue.usagePerSecond ?? null;
   }
 
@@ -100,11 +100,11 @@ export class MemberRateLimiter {
   }
 
   #scheduleUsageReport(): void {
-    const { clock, broadcastUsage } = this.#parts;
-    if (this.#isReportDue) return;
-    this.#isReportDue = true;
+    const { clock, broadcastUsage } = this.#options;
+    if (this.#isReportScheduled) return;
+    this.#isReportScheduled = true;
     clock.setTimer(Math.max(0, this.#reportedAtMs + REPORT_INTERVAL_MS - clock.nowMs()), () => {
-      this.#isReportDue = false;
+      this.#isReportScheduled = false;
       const uses = [...this.#queuesByLimitId].flatMap(([name, { queue }]) => {
         const use = queue.takeUsageReport();
         return use === null ? [] : [{ ...use, name }];

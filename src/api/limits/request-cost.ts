@@ -1,7 +1,7 @@
 /** Computes how much a request counts against rate limits. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { onlyKeyOf, singleKey, type KeyRange, intersection } from "../../engine/kv/key-range.ts";
-import type { Rate } from "../../engine/kv/limits.ts";
+import type { RateMeasure } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
@@ -41,7 +41,7 @@ const HEALTH_CHECK_KEY_PATTERN = /(?:^|\/)health$/;
  */
 export function tokensForRequest(
   { branches }: RequestCost,
-  rate: Rate,
+  rate: RateMeasure,
   within: KeyRange | null,
 ): number | null {
   const isOfCalls = rate === "writesPerSecond" || rate === "readsPerSecond";
@@ -63,7 +63,7 @@ export function tokensForRequest(
   return most;
 }
 
-export function isWriteRate(rate: Rate): boolean {
+export function isWriteRate(rate: RateMeasure): boolean {
   return rate === "writesPerSecond" || rate === "writeBytesPerSecond";
 }
 
@@ -84,7 +84,7 @@ export function requestCostOf(
   if (isFiltered && operation.kind === "range")
     return {
       branches: (visible ?? [operation.range]).map((each) => [
-        rangeRead(intersection(each, operation.range)),
+        readAccessOf(intersection(each, operation.range)),
       ]),
     };
   const isOfRange = operation.kind === "delete" && onlyKeyOf(operation.range) === null;
@@ -124,13 +124,13 @@ function listChargedAccesses(operation: KvOperation, store: Store): ChargedAcces
   const { range } = operation;
   if (operation.kind === "delete") return [{ isWrite: true, range, bytes: range.start.length }];
   const key = onlyKeyOf(range);
-  if (key === null || operation.revision > 0) return [rangeRead(range)];
+  if (key === null || operation.revision > 0) return [readAccessOf(range)];
   if (HEALTH_CHECK_KEY_PATTERN.test(key) && storedKeyValueBytes(key, store) === key.length) return [];
   const bytes = operation.keysOnly || operation.countOnly ? key.length : storedKeyValueBytes(key, store);
   return [{ isWrite: false, range, bytes }];
 }
 
-function rangeRead(range: KeyRange): ChargedAccess {
+function readAccessOf(range: KeyRange): ChargedAccess {
   return { isWrite: false, range, bytes: null };
 }
 

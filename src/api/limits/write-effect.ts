@@ -5,8 +5,8 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
-import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
-import type { Quota } from "../../engine/kv/limits.ts";
+import { prefixKeyRange, type KeyRange } from "../../engine/kv/key-range.ts";
+import type { QuotaMeasure } from "../../engine/kv/limits.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
@@ -20,7 +20,7 @@ const MAX_COUNTED_DELETED_KEYS = 10_000;
 /** The most steps spent predicting which branch a transaction takes. Beyond that, both branches count against the quota. */
 const MAX_BRANCH_PREDICTION_STEPS = 4;
 
-export type QuotaUsageDelta = Record<Quota, number>;
+export type QuotaUsageDelta = Record<QuotaMeasure, number>;
 
 export interface WriteEffect {
   /** Maps each key that is put to the size of that key plus its value. */
@@ -50,7 +50,12 @@ export function effectOfPredictedBranch(
   possible: WriteEffect,
 ): WriteEffect {
   if (command.kind !== "operation" || command.operation.kind !== "transaction") return possible;
-  const run = { store, pace: store.newWorkBudget(), revision: store.revision, maxResultKeys: Infinity };
+  const run = {
+    store,
+    workBudget: store.newWorkBudget(),
+    readRevision: store.revision,
+    maxResultKeys: Infinity,
+  };
   const steps = chosenOperations(run, command.operation);
   try {
     for (let count = 0; count < MAX_BRANCH_PREDICTION_STEPS; count++) {
@@ -116,7 +121,7 @@ export function netGrowth(
   { putBytesByKey, deletedRanges }: WriteEffect,
 ): QuotaUsageDelta {
   const after = new Map(putBytesByKey);
-  const within = keysWithPrefix(prefix);
+  const within = prefixKeyRange(prefix);
   let left = MAX_COUNTED_DELETED_KEYS;
   for (const range of deletedRanges) {
     const start = range.start > within.start ? range.start : within.start;

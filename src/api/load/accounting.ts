@@ -7,29 +7,29 @@
 import type { Clock, Timer } from "../../base/clock.ts";
 import { COST_WEIGHTS, loadOfCall, accessedKeyPrefix, loadByPrefix } from "./call-cost.ts";
 import { LoadCounters } from "./load-counters.ts";
-import type { FinishedCall, FinishedCalls } from "./finished-calls.ts";
+import type { FinishedCall, FinishedCallPublisher } from "./finished-calls.ts";
 import { LoadTables, type LoadWindow } from "./load-tables.ts";
-import { MAX_TOP_SECONDS } from "../../net/wire/arguments.ts";
+import { MAX_TOP_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";
 import { METHODS } from "../../net/methods.ts";
 import { summarizeKeyOperation } from "./key-uses.ts";
 
 /** This many calls per second, and as many failures, are counted exactly. The rest are sampled at random. */
-const MAX_UNSAMPLED_CALLS_PER_SECOND = 1000;
+const SAMPLE_ABOVE_CALLS_PER_SECOND = 1000;
 const DEFAULT_CALLS_PER_SAMPLE = 16;
-/** The target sample size for a second that follows one with more than MAX_UNSAMPLED_CALLS_PER_SECOND calls. */
+/** The target sample size for a second that follows one with more than SAMPLE_ABOVE_CALLS_PER_SECOND calls. */
 const TARGET_SAMPLES_PER_SECOND = 200;
 /** A call of at least this size is always counted, because counting is cheap compared with serving it. */
-const ALWAYS_COUNTED_CALL_BYTES = 32 * 1024;
+const SAMPLE_BELOW_CALL_BYTES = 32 * 1024;
 
 /** The load tables of the last `seconds` seconds keep up to `rows` rows each. Older tables are cut to MAX_ROWS_IN_OLD_TABLES. */
 const RECENT_TABLE_LIMITS = { seconds: 6, rows: 256 };
 const MAX_ROWS_IN_OLD_TABLES = 64;
 
 /** With more open watches than this, their prefixes are sampled. */
-const MAX_UNSAMPLED_WATCHES = 4000;
+const SAMPLE_ABOVE_WATCH_COUNT = 4000;
 
-export interface AccountingParts {
-  readonly calls: FinishedCalls;
+export interface LoadAccountingParts {
+  readonly finishedCalls: FinishedCallPublisher;
   readonly clock: Pick<Clock, "setTimer">;
   /** Returns the wall-clock time. Seconds are aligned to it, so that all members report the same window. */
   readonly timeOfDay: () => number;
@@ -37,33 +37,33 @@ export interface AccountingParts {
   readonly randomInt: (min: number, max: number) => number;
 }
 
-interface SecondBucket {
+interface PerSecondBucket {
   readonly epochSecond: number;
   readonly tables: LoadTables;
   isCollected: boolean;
 }
 
-export class Accounting {
-  readonly #parts: AccountingParts;
+export class LoadAccounting {
+  readonly #parts: LoadAccountingParts;
   readonly #startMs: number;
-  #perSecondBuckets: readonly SecondBucket[] = [];
+  #perSecondBuckets: readonly PerSecondBucket[] = [];
   /** The tables of the current second, or null before its first call. */
   #currentSecondTables: LoadTables | null = null;
-  #timer: Timer | null = null;
-  #unsampledCallsLeft = MAX_UNSAMPLED_CALLS_PER_SECOND;
-  #unsampledFailuresLeft = MAX_UNSAMPLED_CALLS_PER_SECOND;
+  #endOfSecondTimer: Timer | null = null;
+  #callsLeftBeforeSampling = SAMPLE_ABOVE_CALLS_PER_SECOND;
+  #failuresLeftBeforeSampling = SAMPLE_ABOVE_CALLS_PER_SECOND;
   #callsThisSecond = 0;
   #callsPerSample = DEFAULT_CALLS_PER_SAMPLE;
-  #callsUntilSample = 1;
+  #callsUntilNextSample = 1;
 
-  constructor(parts: AccountingParts) {
+  constructor(parts: LoadAccountingParts) {
     this.#parts = parts;
     this.#startMs = parts.timeOfDay();
-    parts.calls.listen((finished) => this.#sampleCall(finished));
+    parts.finishedCalls.listen((finished) => this.#sampleCall(finished));
   }
 
   /** Returns the load of the last `seconds` whole seconds and the current one, including open watches. */
-  read(seconds: number): LoadWindow {
+  recentLoad(seconds: number): LoadWindow {
     const nowMs = this.#parts.timeOfDay();
     const now = Math.floor(nowMs / 1000);
     const tables = new LoadTables();
@@ -71,12 +71,12 @@ export class Accounting {
       if (second.epochSecond >= now - seconds && second.epochSecond <= now) tables.addAll(second.tables);
     const sinceMs = Math.max(1000 * (now - seconds), this.#startMs <= nowMs ? this.#startMs : 0);
     const windowMs = Math.max(1, Math.round(nowMs - sinceMs));
-    this.addWatches(tables, windowMs);
+    this.addOpenWatchLoad(tables, windowMs);
     return { windowMs, tables };
   }
 
   /** Adds the load of all finished seconds not yet collected to `tables`. With `isLast`, also adds the current second. */
-  collect(tables: LoadTables, isLast: boolean): void {
+  collectNewLoadInto(tables: LoadTables, isLast: boolean): void {
     for (const second of this.#perSecondBuckets) {
       if (second.isCollected || (second.tables === this.#currentSecondTables && !isLast)) continue;
       tables.addAll(second.tables);
@@ -85,7 +85,7 @@ export class Accounting {
   }
 
   stop(): void {
-    this.#timer?.cancel();
+    this.#endOfSecondTimer?.cancel();
     // A call that finds no current tables starts a timer. Set dummy tables, so that calls that end after the stop start
     // none.
     this.#currentSecondTables = new LoadTables();
@@ -93,16 +93,17 @@ export class Accounting {
 
   #sampleCall(finished: FinishedCall): void {
     this.#callsThisSecond += 1;
-    if (this.#unsampledCallsLeft > 0) this.#unsampledCallsLeft -= 1;
-    else if (finished.hasFailed && this.#unsampledFailuresLeft > 0) this.#unsampledFailuresLeft -= 1;
+    if (this.#callsLeftBeforeSampling > 0) this.#callsLeftBeforeSampling -= 1;
+    else if (finished.hasFailed && this.#failuresLeftBeforeSampling > 0)
+      this.#failuresLeftBeforeSampling -= 1;
     else if (
-      finished.bytesIn + finished.bytesOut < ALWAYS_COUNTED_CALL_BYTES &&
+      finished.bytesIn + finished.bytesOut < SAMPLE_BELOW_CALL_BYTES &&
       finished.call.record.yieldCount === 0
     ) {
-      this.#callsUntilSample -= 1;
-      if (this.#callsUntilSample > 0) return;
+      this.#callsUntilNextSample -= 1;
+      if (this.#callsUntilNextSample > 0) return;
       // Randomise the sampling interval: a fixed one could always miss one of several alternating clients.
-      this.#callsUntilSample = this.#parts.randomInt(1, 2 * this.#callsPerSample - 1);
+      this.#callsUntilNextSample = this.#parts.randomInt(1, 2 * this.#callsPerSample - 1);
       return this.#recordCall(finished, this.#callsPerSample);
     }
     this.#recordCall(finished, 1);
@@ -118,14 +119,14 @@ export class Accounting {
     const example = { method: rpc?.name ?? path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
     tables.addClient(finished.client(), example, load, times);
     for (const [prefix, share] of loadByPrefix(load, uses)) tables.prefixes.add(prefix, share, times);
-    if (this.#unsampledCallsLeft === 0) tables.total.isEstimate = true;
+    if (this.#callsLeftBeforeSampling === 0) tables.total.isEstimate = true;
   }
 
   #beginSecond(): LoadTables {
     const nowMs = this.#parts.timeOfDay();
     const number = Math.floor(nowMs / 1000);
     const past = this.#perSecondBuckets.filter(
-      (each) => each.epochSecond >= number - MAX_TOP_SECONDS && each.epochSecond <= number,
+      (each) => each.epochSecond >= number - MAX_TOP_SAMPLING_SECONDS && each.epochSecond <= number,
     );
     // If the timer fired early, the newest bucket still belongs to the current second, so keep using it.
     const last = past.at(-1);
@@ -139,27 +140,27 @@ export class Accounting {
     const tables = second?.tables ?? new LoadTables();
     this.#perSecondBuckets = [...past, { epochSecond: number, tables, isCollected: false }];
     this.#currentSecondTables = tables;
-    this.#timer = this.#parts.clock.setTimer(1000 - (nowMs % 1000), () => this.#endSecond());
+    this.#endOfSecondTimer = this.#parts.clock.setTimer(1000 - (nowMs % 1000), () => this.#endSecond());
     return tables;
   }
 
   #endSecond(): void {
-    const isBusy = this.#callsThisSecond > MAX_UNSAMPLED_CALLS_PER_SECOND;
+    const isBusy = this.#callsThisSecond > SAMPLE_ABOVE_CALLS_PER_SECOND;
     this.#callsPerSample = isBusy
       ? Math.ceil(this.#callsThisSecond / TARGET_SAMPLES_PER_SECOND)
       : DEFAULT_CALLS_PER_SAMPLE;
-    this.#unsampledCallsLeft = isBusy ? 0 : MAX_UNSAMPLED_CALLS_PER_SECOND;
-    this.#unsampledFailuresLeft = MAX_UNSAMPLED_CALLS_PER_SECOND;
+    this.#callsLeftBeforeSampling = isBusy ? 0 : SAMPLE_ABOVE_CALLS_PER_SECOND;
+    this.#failuresLeftBeforeSampling = SAMPLE_ABOVE_CALLS_PER_SECOND;
     this.#callsThisSecond = 0;
     this.#currentSecondTables = null;
     // Begin the next second now, so that its timer switches sampling off even if no call arrives.
     if (isBusy) this.#beginSecond();
   }
 
-  addWatches(tables: LoadTables, windowMs: number): void {
-    const { calls } = this.#parts;
-    const count = calls.watchStreams.values().reduce((sum, { watches }) => sum + watches.size, 0);
-    const stride = Math.ceil(count / MAX_UNSAMPLED_WATCHES);
+  addOpenWatchLoad(tables: LoadTables, windowMs: number): void {
+    const { finishedCalls } = this.#parts;
+    const count = finishedCalls.watchStreams.values().reduce((sum, { watches }) => sum + watches.size, 0);
+    const stride = Math.ceil(count / SAMPLE_ABOVE_WATCH_COUNT);
     const [inStep, lagging] = [0, 1].map((laggingWatches) =>
       Object.assign(new LoadCounters(), {
         watches: 1,
@@ -168,7 +169,7 @@ export class Accounting {
       }),
     ) as [LoadCounters, LoadCounters];
     let seen = 0;
-    for (const { call, watches } of calls.watchStreams) {
+    for (const { call, watches } of finishedCalls.watchStreams) {
       const load = new LoadCounters();
       let key = "";
       for (const { range, isLagging } of watches.values()) {
@@ -178,7 +179,7 @@ export class Accounting {
         key = accessedKeyPrefix(summarizeKeyOperation("watch", range));
         tables.prefixes.add(key, one, stride);
       }
-      if (load.watches > 0) tables.addClient(calls.clientOf(call), { method: "Watch", key }, load, 1);
+      if (load.watches > 0) tables.addClient(finishedCalls.clientOf(call), { method: "Watch", key }, load, 1);
     }
     tables.prefixes.isEstimate ||= stride > 1;
   }

@@ -22,10 +22,10 @@ const BLOCKING_PATHS = methodPathsWhere(
 /** RangeStream is the only stream that should finish quickly, so it too can be logged as slow. */
 const RANGE_STREAM_PATH = RPC.KV.RangeStream.path;
 
-/** Returns the listener for `FinishedCalls`. `clock` must be the one that has timed the calls. */
+/** Returns the listener for `FinishedCallPublisher`. `clock` must be the one that has timed the calls. */
 export function createCallLogger(
   log: Pick<Logger, "debug" | "warn">,
-  { callMs, applyMs }: Config["slow"],
+  { callMs, applyMs }: Config["slowLogThresholds"],
   clock: Pick<Clock, "nowMs">,
   isDebug: boolean = isDebugLogged(),
 ): CallListener {
@@ -77,7 +77,7 @@ export function createCallLogger(
  */
 export function createSlowApplyLogger(
   log: Pick<Logger, "warn">,
-  { applyMs }: Config["slow"],
+  { applyMs }: Config["slowLogThresholds"],
 ): (operation: string, tookMs: number) => void {
   const slowLog = new SlowLog(log, "slow apply");
   const add = (operation: string, tookMs: number): void =>
@@ -106,19 +106,19 @@ interface LatencyBreakdown {
 }
 
 function breakDownLatency(
-  { waitBeganMs, waitEndedMs, rateLimitDelay: held }: CallRecord,
+  { raftWaitBeganAtMs, raftWaitEndedAtMs, rateLimitDelay: held }: CallRecord,
   tookMs: number,
   endMs: number,
 ): LatencyBreakdown {
   const limitMs = held === null ? 0 : (held.endedMs ?? endMs) - held.beganMs;
   const delay = limitMs > 0 ? { limitMs } : {};
-  if (waitBeganMs === 0) return { tookMs, ...delay };
-  const raftEndMs = waitEndedMs < waitBeganMs ? endMs : waitEndedMs;
+  if (raftWaitBeganAtMs === 0) return { tookMs, ...delay };
+  const raftEndMs = raftWaitEndedAtMs < raftWaitBeganAtMs ? endMs : raftWaitEndedAtMs;
   return {
     tookMs,
-    queueMs: Math.max(0, tookMs - limitMs - (endMs - waitBeganMs)),
+    queueMs: Math.max(0, tookMs - limitMs - (endMs - raftWaitBeganAtMs)),
     ...delay,
-    raftMs: raftEndMs - waitBeganMs,
+    raftMs: raftEndMs - raftWaitBeganAtMs,
     storeMs: endMs - raftEndMs,
   };
 }

@@ -1,7 +1,7 @@
 /** Publishes finished client calls to their listeners: load accounting and the call log. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthGuard } from "../../auth/guard.ts";
-import { identityOf, type CallOrigin } from "../../auth/identity.ts";
+import { cachedIdentityOf, type CallOrigin } from "../../auth/identity.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
@@ -50,7 +50,7 @@ export interface FinishedCall {
 export type CallListener = (finished: FinishedCall) => void;
 
 /** The hooks through which an open stream reports its activity. */
-export type StreamActivityReporter = Pick<FinishedCalls, "reportStreamActivity" | "watchStreams">;
+export type StreamActivityReporter = Pick<FinishedCallPublisher, "reportStreamActivity" | "watchStreams">;
 
 export interface OpenWatches {
   readonly call: ServerCall;
@@ -59,7 +59,7 @@ export interface OpenWatches {
 
 const NO_KEY_OPERATIONS: readonly KeyOperationSummary[] = [];
 
-export class FinishedCalls {
+export class FinishedCallPublisher {
   readonly watchStreams = new Set<OpenWatches>();
   readonly #guard: Pick<AuthGuard, "authenticator">;
   readonly #listeners: CallListener[] = [];
@@ -83,7 +83,7 @@ export class FinishedCalls {
       call.record.sentBytes,
       null,
     );
-    finished.knownPath = path;
+    finished.cachedPath = path;
     finished.status = status;
     finished.elapsedMs = elapsedMs;
     for (const listener of this.#listeners) listener(finished);
@@ -104,7 +104,7 @@ export class FinishedCalls {
 
   clientOf(call: CallOrigin): CallingClient {
     const { authenticator } = this.#guard;
-    const checked = identityOf(call);
+    const checked = cachedIdentityOf(call);
     const identity = checked.kind === "anonymous" ? authenticator.identityIgnoringToken(call) : checked;
     return {
       address: authenticator.clientAddressOf(call),
@@ -123,7 +123,7 @@ export class FinishedCalls {
     const finished = (this.#reusableCall ??= new ReusableFinishedCall(this, call));
     finished.kind = kind;
     finished.call = call;
-    finished.knownPath = null;
+    finished.cachedPath = null;
     finished.status = STATUS.ok;
     finished.elapsedMs = 0;
     finished.bytesIn = bytesIn;
@@ -136,21 +136,21 @@ export class FinishedCalls {
 class ReusableFinishedCall implements FinishedCall {
   kind: FinishedCall["kind"] = "call";
   call: ServerCall;
-  knownPath: string | null = null;
+  cachedPath: string | null = null;
   status = 0;
   elapsedMs = 0;
   bytesIn = 0;
   bytesOut = 0;
   range: KeyRange | null = null;
-  readonly #calls: FinishedCalls;
+  readonly #publisher: FinishedCallPublisher;
 
-  constructor(calls: FinishedCalls, call: ServerCall) {
-    this.#calls = calls;
+  constructor(calls: FinishedCallPublisher, call: ServerCall) {
+    this.#publisher = calls;
     this.call = call;
   }
 
   get path(): string {
-    return this.knownPath ?? this.call.header(":path") ?? "";
+    return this.cachedPath ?? this.call.header(":path") ?? "";
   }
 
   get hasFailed(): boolean {
@@ -158,7 +158,7 @@ class ReusableFinishedCall implements FinishedCall {
   }
 
   client(): CallingClient {
-    return this.#calls.clientOf(this.call);
+    return this.#publisher.clientOf(this.call);
   }
 
   keyOperations(): readonly KeyOperationSummary[] {

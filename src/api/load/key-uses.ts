@@ -8,13 +8,13 @@ import { type KeyRange, onlyKeyOf, singleKey } from "../../engine/kv/key-range.t
 import { METHODS } from "../../net/methods.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import type { Declaration } from "../../net/declaration.ts";
+import type { MethodDeclaration } from "../../net/declaration.ts";
 import { type Decoder, cachingRequestDecoder, keysOfRequest } from "../calls/request.ts";
 
 /** One operation of a request. */
 export interface KeyOperationSummary {
   readonly kind: "read" | "write" | "compare" | "watch";
-  /** The key, truncated to MAX_KEY_BYTES. */
+  /** The key, truncated to MAX_SUMMARY_KEY_BYTES. */
   readonly key: ByteString;
   /** The end of the key range, encoded as in etcd: "" for a single key, and "\0" for an unbounded range. */
   readonly rangeEnd: ByteString;
@@ -22,7 +22,7 @@ export interface KeyOperationSummary {
   readonly bytes: number;
 }
 
-const MAX_KEY_BYTES = 256;
+const MAX_SUMMARY_KEY_BYTES = 256;
 
 /** The most operations listed for one request. The rest are ignored. */
 export const MAX_SUMMARIZED_OPERATIONS = 256;
@@ -35,9 +35,9 @@ const NO_SIZE_LIMIT: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infi
 
 const NO_BYTES = Buffer.alloc(0);
 
-const decoders = new Map<Declaration, Decoder<unknown>>();
+const decodersByMethod = new Map<MethodDeclaration, Decoder<unknown>>();
 
-function decoderWithoutSizeLimit(rpc: Declaration): Decoder<unknown> {
+function decoderWithoutSizeLimit(rpc: MethodDeclaration): Decoder<unknown> {
   return cachingRequestDecoder(rpc, NO_SIZE_LIMIT);
 }
 
@@ -51,7 +51,7 @@ export function summarizeRequestOperations(
   const { operation, name } =
     keysOfRequest(
       rpc,
-      decoders.getOrInsertComputed(rpc, decoderWithoutSizeLimit),
+      decodersByMethod.getOrInsertComputed(rpc, decoderWithoutSizeLimit),
       call,
       request ?? NO_BYTES,
     ) ?? {};
@@ -86,7 +86,7 @@ export function summarizeKeyOperation(
 
 /** Truncates a key by copying, because a slice would keep the whole key in memory. */
 function truncateKey(key: ByteString): ByteString {
-  return key.length <= MAX_KEY_BYTES
+  return key.length <= MAX_SUMMARY_KEY_BYTES
     ? key
-    : Buffer.from(key.slice(0, MAX_KEY_BYTES), "latin1").toString("latin1");
+    : Buffer.from(key.slice(0, MAX_SUMMARY_KEY_BYTES), "latin1").toString("latin1");
 }

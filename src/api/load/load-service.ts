@@ -7,9 +7,9 @@ import { MINUTE_MS } from "../../base/time.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberLoad, MemberSeries, SeriesReply, TopReply } from "../../net/wire/wire.ts";
-import { MAX_TOP_ROWS, MAX_TOP_SECONDS } from "../../net/wire/arguments.ts";
+import { MAX_TOP_ROWS, MAX_TOP_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";
 import type { Handlers } from "../rpc-server.ts";
-import type { Accounting } from "./accounting.ts";
+import type { LoadAccounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { type MemberAnswer, askMembers } from "../ask-members.ts";
@@ -23,7 +23,7 @@ import type { SeriesRecorder } from "../series/series-recorder.ts";
 import { memberName } from "../../health/naming.ts";
 
 const DEFAULT_WINDOW_SECONDS = 5;
-const DEFAULT_ROWS = 20;
+const DEFAULT_TOP_ROWS = 20;
 
 type MemberNameList = readonly { readonly id: MemberId; readonly name: string }[];
 
@@ -31,7 +31,7 @@ type MemberNameList = readonly { readonly id: MemberId; readonly name: string }[
 export interface LocalLoadSource {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   /** The member's load accounting, or null if it is disabled. */
-  readonly accounting: Pick<Accounting, "read"> | null;
+  readonly accounting: Pick<LoadAccounting, "recentLoad"> | null;
   readonly series: Pick<SeriesRecorder, "read" | "minuteRecords">;
   /** Returns the ids and names of all members. */
   readonly memberNames: () => MemberNameList;
@@ -41,8 +41,9 @@ export interface LocalLoadSource {
 export function loadService(current: CurrentCluster, own: LocalLoadSource | null): Handlers<"Load"> {
   return {
     Top: async (args, call) => {
-      const seconds = requireInRange(args.seconds, MAX_TOP_SECONDS, "seconds") || DEFAULT_WINDOW_SECONDS;
-      const limit = requireInRange(args.limit, MAX_TOP_ROWS, "limit") || DEFAULT_ROWS;
+      const seconds =
+        requireInRange(args.seconds, MAX_TOP_SAMPLING_SECONDS, "seconds") || DEFAULT_WINDOW_SECONDS;
+      const limit = requireInRange(args.limit, MAX_TOP_ROWS, "limit") || DEFAULT_TOP_ROWS;
       const atMs = args.atMs === undefined ? undefined : intervalStartMs(args.atMs, MINUTE_MS);
       const request = {
         currentCluster: current,
@@ -56,7 +57,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
         },
       } as const;
       return askMembers(request, (all) => {
-        const answers = all.map((answer) => rejectIfTimeIgnored(atMs, answer));
+        const answers = all.map((answer) => toErrorIfTimeIgnored(atMs, answer));
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
           const reasons = answers.map(
             ({ id, error }) => `${memberName(own?.memberNames() ?? [], id)}: ${error}`,
@@ -90,7 +91,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
 }
 
 /** Turns a reply for the wrong time into an error. Release 0.3 ignores `atMs` and returns its current load. */
-function rejectIfTimeIgnored(
+function toErrorIfTimeIgnored(
   atMs: number | undefined,
   answer: MemberAnswer<TopReply>,
 ): MemberAnswer<TopReply> {
@@ -121,9 +122,13 @@ function mergeTopReplies(
 }
 
 function localTopReply(own: LocalLoadSource, seconds: number, atMs: number | undefined): TopReply {
-  const load = atMs === undefined ? own.accounting?.read(seconds) : own.series.minuteRecords.loadAt(atMs);
+  const load =
+    atMs === undefined
+      ? own.accounting?.recentLoad(seconds)
+      : own.series.minuteRecords.recordedLoadOfMinute(atMs);
   if (!load) {
-    const why = own.accounting === null ? "its accounting is turned off" : own.series.minuteRecords.warning;
+    const why =
+      own.accounting === null ? "its accounting is turned off" : own.series.minuteRecords.fileWarning;
     throw new RaftKvError("failedPrecondition", why || "it has no record of that minute");
   }
   const members = own.memberNames().map(({ id, name }) => ({ id, name, error: "", load: null }));
@@ -145,7 +150,7 @@ function localSeriesReply(
     name: findMemberName(id, memberNames()),
     error: "",
     points,
-    warning: series.minuteRecords.warning,
+    warning: series.minuteRecords.fileWarning,
   };
   return { stepMs: chartResolutionMs(rangeMs), nowMs, members: [member] };
 }

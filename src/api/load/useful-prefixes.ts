@@ -20,12 +20,12 @@ interface PrefixGroup extends PrefixRow {
 
 /** With more sibling prefixes than this, only those with at least 1% of the total load get a row. */
 const MAX_UNFILTERED_SIBLINGS = 40;
-const MIN_SIBLING_SHARE = 0.01;
-/** A nested prefix is shown only if it has at least this share of its parent's load, and MIN_SHARE_OF_TOTAL of all load. */
-const MIN_SHARE_OF_PARENT = 0.25;
-const MIN_SHARE_OF_TOTAL = 0.05;
+const MIN_SIBLING_LOAD_FRACTION = 0.01;
+/** A nested prefix is shown only if it has at least this share of its parent's load, and MIN_FRACTION_OF_TOTAL_LOAD of all load. */
+const MIN_FRACTION_OF_PARENT_LOAD = 0.25;
+const MIN_FRACTION_OF_TOTAL_LOAD = 0.05;
 /** A longer prefix is shown in place of a shorter one if it covers at least this share of the shorter one's load. */
-const DOMINANT_LOAD_SHARE = 0.9;
+const DOMINANT_LOAD_FRACTION = 0.9;
 
 const TRAILING_SEPARATOR_PATTERN = /[/:._|#-]$/;
 
@@ -34,11 +34,14 @@ export function groupPrefixesForDisplay(rows: readonly PrefixRow[]): readonly Di
   const root = createPrefixGroup("", rows);
   const found: DisplayPrefixRow[] = [];
   const addBusyParts = (children: readonly PrefixGroup[], parentCost: number): void => {
-    const least = Math.max(MIN_SHARE_OF_PARENT * parentCost, MIN_SHARE_OF_TOTAL * root.load.cost);
+    const least = Math.max(
+      MIN_FRACTION_OF_PARENT_LOAD * parentCost,
+      MIN_FRACTION_OF_TOTAL_LOAD * root.load.cost,
+    );
     for (const child of children.filter(({ load }) => load.cost >= least)) {
       const parts = childPrefixGroups(child);
       // Skip a prefix if a longer, more specific one has nearly all of its load.
-      if (!parts.some(({ load }) => load.cost >= DOMINANT_LOAD_SHARE * child.load.cost))
+      if (!parts.some(({ load }) => load.cost >= DOMINANT_LOAD_FRACTION * child.load.cost))
         found.push({ prefix: child.prefix, load: child.load, isRest: false, isNested: true });
       addBusyParts(parts, parentCost);
     }
@@ -51,7 +54,8 @@ export function groupPrefixesForDisplay(rows: readonly PrefixRow[]): readonly Di
     const candidates = depth === 0 ? children : children.filter((child) => depth === 1 && isKind(child));
     const own = candidates.filter(
       ({ load }) =>
-        candidates.length <= MAX_UNFILTERED_SIBLINGS || load.cost >= MIN_SIBLING_SHARE * root.load.cost,
+        candidates.length <= MAX_UNFILTERED_SIBLINGS ||
+        load.cost >= MIN_SIBLING_LOAD_FRACTION * root.load.cost,
     );
     const taken = new Set(own.flatMap((child) => child.rows));
     const rest = group.rows.filter((row) => !taken.has(row));
@@ -123,7 +127,7 @@ function groupByLeadingWord(
 
 /** Returns the longest prefix that covers nearly all of the rows' load. */
 function dominantPrefix(rows: readonly PrefixRow[]): ByteString {
-  const least = DOMINANT_LOAD_SHARE * totalLoadOf(rows).cost;
+  const least = DOMINANT_LOAD_FRACTION * totalLoadOf(rows).cost;
   for (let most = rows; ;) {
     const first = most[0]?.prefix ?? "";
     const length = commonKeyPrefixLength(first, most.at(-1)?.prefix ?? "");

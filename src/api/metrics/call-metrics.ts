@@ -11,8 +11,8 @@ import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { isPeerOnlyMethod, METHODS, RPC } from "../../net/methods.ts";
-import type { Declaration } from "../../net/declaration.ts";
-import type { FinishedCalls } from "../load/finished-calls.ts";
+import type { MethodDeclaration } from "../../net/declaration.ts";
+import type { FinishedCallPublisher } from "../load/finished-calls.ts";
 
 /** The status names used in the `grpc_code` label, spelled as other gRPC servers spell them. */
 const GRPC_CODE_NAMES: ReadonlyMap<number, string> = new Map(
@@ -56,7 +56,7 @@ export interface CallTotals extends Readonly<Record<"calls" | "reads" | "writes"
 
 interface MethodCounters {
   readonly labels: Readonly<Record<string, string>>;
-  readonly untimed: boolean;
+  readonly isUntimed: boolean;
   startedCount: number;
   /** The number of calls that ended with gRPC status OK but carried an error in the reply, as methods of raft.proto can. */
   errorReplyCount: number;
@@ -71,13 +71,13 @@ interface MethodCounters {
   readonly peerMethod: string | null;
 }
 
-const exportsLatency = ({ untimed }: MethodCounters): boolean => !untimed;
+const exportsLatency = ({ isUntimed }: MethodCounters): boolean => !isUntimed;
 
-function isStatusPoll({ uncounted, isNative, rights }: Declaration): boolean {
+function isStatusPoll({ uncounted, isNative, rights }: MethodDeclaration): boolean {
   return uncounted === true || (isNative && rights === "open");
 }
 
-function isWrite({ frontend, name }: Declaration): boolean {
+function isWrite({ frontend, name }: MethodDeclaration): boolean {
   return frontend === "write" || frontend === "queued" || name.startsWith("Put");
 }
 
@@ -101,7 +101,7 @@ export class CallMetrics {
    */
   frontendErrors = 0;
   /** The listener for finished client calls. */
-  finishedCallListener: Pick<FinishedCalls, "reportCallEnded"> | null = null;
+  finishedCallListener: Pick<FinishedCallPublisher, "reportCallEnded"> | null = null;
   readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
   readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly #countersByPath = new Map<string, MethodCounters>();
@@ -287,7 +287,7 @@ export class CallMetrics {
       const ended = new Map(GRPC_CODE_NAMES.keys().map((status) => [status, 0]));
       calls = {
         labels,
-        untimed,
+        isUntimed: untimed,
         startedCount: 0,
         errorReplyCount: 0,
         serverFailureCount: 0,

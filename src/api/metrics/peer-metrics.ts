@@ -12,13 +12,13 @@ import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { RaftStatus } from "../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../engine/raft/status.ts";
 import type { Traffic } from "../../net/grpc/http2/stream.ts";
 import type { RoundTrip } from "../../net/wire/wire.ts";
-import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
+import { hexMemberIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 
 /** The calls that only a leader makes. */
-const LEADER_METHODS: ReadonlySet<string> = new Set([
+const METHODS_SENT_BY_LEADER: ReadonlySet<string> = new Set([
   "AppendEntries",
   "InstallSnapshot",
   "TimeoutNow",
@@ -29,20 +29,20 @@ const LEADER_METHODS: ReadonlySet<string> = new Set([
 class SnapshotTransferStats {
   readonly durations = new Histogram();
   failures = 0;
-  #recordDuration: (() => void) | null = null;
+  #stopDurationTimer: (() => void) | null = null;
 
   get isRunning(): boolean {
-    return this.#recordDuration !== null;
+    return this.#stopDurationTimer !== null;
   }
 
   begin(): void {
-    this.#recordDuration ??= this.durations.start();
+    this.#stopDurationTimer ??= this.durations.startTimer();
   }
 
   end(hasSucceeded: boolean): void {
-    if (hasSucceeded) this.#recordDuration?.();
+    if (hasSucceeded) this.#stopDurationTimer?.();
     else if (this.isRunning) this.failures += 1;
-    this.#recordDuration = null;
+    this.#stopDurationTimer = null;
   }
 }
 
@@ -53,10 +53,10 @@ const SLOW_LINK_MIN_ROUND_TRIPS = 20;
 
 class PeerStats {
   readonly traffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
-  readonly roundTrips = new Histogram();
+  readonly roundTripDurations = new Histogram();
   readonly sentSnapshots = new SnapshotTransferStats();
   readonly receivedSnapshots = new SnapshotTransferStats();
-  failures = 0;
+  unansweredRequests = 0;
   disconnections = 0;
   /** The number of consecutive slow round trips. */
   consecutiveSlowRoundTrips = 0;
@@ -87,7 +87,7 @@ export class PeerMetrics {
    * decoded yet.
    */
   readonly incomingTrafficOf = (method: string): Traffic =>
-    LEADER_METHODS.has(method) ? this.#leaderTraffic : this.#unknownSenderTraffic;
+    METHODS_SENT_BY_LEADER.has(method) ? this.#leaderTraffic : this.#unknownSenderTraffic;
 
   recordNodeEvent(event: NodeEvent): void {
     switch (event.kind) {
@@ -129,7 +129,7 @@ export class PeerMetrics {
         const startMs = this.#nowMs();
         transport.send(to, request, (reply) => {
           if (reply === null) {
-            peer.failures += 1;
+            peer.unansweredRequests += 1;
             if (peer.answeredLastRequest) peer.disconnections += 1;
             peer.sentSnapshots.end(false);
           } else if (isHeartbeat(request)) this.#recordRoundTrip(to, peer, this.#nowMs() - startMs);
@@ -141,7 +141,7 @@ export class PeerMetrics {
   }
 
   #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number): void {
-    peer.roundTrips.observe(roundTripMs);
+    peer.roundTripDurations.observe(roundTripMs);
     peer.roundTripMs = roundTripMs;
     peer.consecutiveSlowRoundTrips =
       roundTripMs > SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
@@ -160,13 +160,16 @@ export class PeerMetrics {
   }
 
   read({ id, leaderId, configuration }: RaftStatus, cluster: ClusterIds): readonly Metric[] {
-    const pair = (other: MemberId) => ({ Local: hexIdOf(cluster, id), Remote: hexIdOf(cluster, other) });
+    const pair = (other: MemberId) => ({
+      Local: hexMemberIdOf(cluster, id),
+      Remote: hexMemberIdOf(cluster, other),
+    });
     const members = configuration.map((member) => member.id);
     const others = members.filter((other) => other !== id);
     const by = <Value>(label: string, valueOf: (peer: PeerStats) => Value) =>
       others.map(
         (other) =>
-          [{ [label]: hexIdOf(cluster, other) }, valueOf(this.#getOrCreatePeerStats(other))] as const,
+          [{ [label]: hexMemberIdOf(cluster, other) }, valueOf(this.#getOrCreatePeerStats(other))] as const,
       );
     // Report only the connections between the leader and its followers, because followers do not call each other.
     const active = others
@@ -211,12 +214,12 @@ export class PeerMetrics {
       histogram(
         "etcd_network_peer_round_trip_time_seconds",
         "How long heartbeats take.",
-        by("To", (peer) => peer.roundTrips),
+        by("To", (peer) => peer.roundTripDurations),
       ),
       counter(
         "etcd_network_peer_sent_failures_total",
         "Requests to other servers that were not answered.",
-        by("To", (peer) => peer.failures),
+        by("To", (peer) => peer.unansweredRequests),
       ),
       ...snapshotTransferMetrics(
         "etcd_network_snapshot_send",

@@ -4,15 +4,15 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { REPAIR_KINDS, type Repairs } from "../../engine/node/repair/repairs.ts";
-import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import { REPAIR_KINDS, type RepairTracker } from "../../engine/node/repair/repairs.ts";
+import type { LeaseExpiryManager } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
 import { counter, gauge, type Metric, epochSeconds, type Sample } from "../../base/observability/metrics.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { CallMetrics } from "./call-metrics.ts";
 import { PeerMetrics } from "./peer-metrics.ts";
 import { WorkMetrics } from "./work-metrics.ts";
-import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
+import { hexMemberIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import { archiveWarnings } from "../../health/archives.ts";
 import { standbyLagMs, standbyProblems } from "../../health/standby.ts";
@@ -24,34 +24,35 @@ import type { SourceCost, StandbyState } from "../../net/wire/wire.ts";
 interface MetricSources {
   readonly limitTally: Pick<LimitTally, "metrics">;
   readonly hub: WatchHub;
-  readonly leaseClock: LeaseClock;
+  readonly leaseExpiry: LeaseExpiryManager;
 }
 
 export class ServerMetrics {
   readonly peers: PeerMetrics;
   readonly calls: CallMetrics;
   readonly work = new WorkMetrics();
-  readonly repairs: Repairs;
+  readonly repairs: RepairTracker;
   #leaderChanges = 0;
   #failovers = 0;
   /**
    * Whether this member has begun a pre-vote since it last knew a leader. This tells a failover from a leadership
    * transfer, which skips the pre-vote.
    */
-  #hasPreVoted = false;
+  #ranPreVoteSinceLastLeader = false;
 
-  constructor(repairs: Repairs, nowMs: () => number) {
+  constructor(repairs: RepairTracker, nowMs: () => number) {
     this.peers = new PeerMetrics(nowMs);
     this.calls = new CallMetrics(this.peers.incomingTrafficOf, nowMs);
     this.repairs = repairs;
   }
 
   recordNodeEvent(event: NodeEvent): void {
-    if (event.kind === "becamePreCandidate") this.#hasPreVoted = true;
+    if (event.kind === "becamePreCandidate") this.#ranPreVoteSinceLastLeader = true;
     if (event.kind === "leaderKnown" || event.kind === "becameLeader") {
-      if (event.kind === "becameLeader" && this.#hasPreVoted && this.#leaderChanges > 0) this.#failovers += 1;
+      if (event.kind === "becameLeader" && this.#ranPreVoteSinceLastLeader && this.#leaderChanges > 0)
+        this.#failovers += 1;
       this.#leaderChanges += 1;
-      this.#hasPreVoted = false;
+      this.#ranPreVoteSinceLastLeader = false;
     }
     if (event.kind === "repaired") this.repairs.record(event);
     this.peers.recordNodeEvent(event);
@@ -67,9 +68,9 @@ export class ServerMetrics {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
     const { usage, compactedRevision } = machine.store;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
-    const { pending, failed } = node.health.proposals;
+    const { pending, failed } = node.health.proposalCounts;
     return [
-      gauge("etcd_server_id", "The id of this server.", [[{ server_id: hexIdOf(cluster, id) }, 1]]),
+      gauge("etcd_server_id", "The id of this server.", [[{ server_id: hexMemberIdOf(cluster, id) }, 1]]),
       gauge("etcd_server_version", "The etcd whose API this is.", [[{ server_version: ETCD_VERSION }, 1]]),
       gauge("etcd_cluster_version", "The etcd whose API the cluster has.", [
         [
@@ -92,7 +93,11 @@ export class ServerMetrics {
         [{ type: "NOSPACE" }, Number(machine.clusterInfo.isOutOfSpace)],
         [{ type: "CORRUPT" }, Number(machine.clusterInfo.isCorrupt)],
       ]),
-      gauge("raftkv_damaged_values", "Damaged values that are not repaired yet.", node.health.damagedValues),
+      gauge(
+        "raftkv_damaged_values",
+        "Damaged values that are not repaired yet.",
+        node.health.damagedValueCount,
+      ),
       gauge("etcd_server_proposals_committed_total", "The last committed entry.", commitIndex),
       gauge("etcd_server_proposals_applied_total", "The last applied entry.", machine.appliedIndex),
       gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending),
@@ -111,20 +116,24 @@ export class ServerMetrics {
         "The memory of the index at which new keys are refused.",
         capacity.maxIndexBytes,
       ),
-      gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.size),
+      gauge("etcd_debugging_mvcc_keys_total", "Keys.", machine.keyCount),
       gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
       gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", compactedRevision),
       gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", usage.pins),
-      gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.health.stall === "disk"),
+      gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.health.stallCause === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
-      gauge("raftkv_disk_short", "Whether the disk is full except for its reserve.", node.health.isDiskShort),
+      gauge(
+        "raftkv_disk_short",
+        "Whether the disk is full except for its reserve.",
+        node.health.isDiskNearlyFull,
+      ),
       ...resourceMetrics(capacity),
       counter(
         "raftkv_repairs_total",
         "Damage that was repaired.",
         REPAIR_KINDS.map((kind) => [{ kind }, this.repairs.countOf(kind)]),
       ),
-      ...archiveMetrics(node.feed.archive.statuses()),
+      ...archiveMetrics(node.logFeed.archiveProgress.statuses()),
       ...standbyMetrics(standbyState(machine, 1000 * epochSeconds())),
       ...storeActivityMetrics(machine, services),
       ...services.limitTally.metrics(machine.auth.isEnabled),
@@ -249,13 +258,13 @@ function sourceCostMetrics({ calls, bytes, snapshots, logEntries }: SourceCost):
 
 function storeActivityMetrics(
   { store: { counts }, auth }: StateReader,
-  { hub, leaseClock }: MetricSources,
+  { hub, leaseExpiry }: MetricSources,
 ): readonly Metric[] {
-  const { streams, watches, inStep, events, pendingEvents } = hub.counts;
+  const { streams, watches, inStep, events, pendingEvents } = hub.metricCounts;
   return [
     counter("etcd_mvcc_put_total", "Puts.", counts.puts),
     counter("etcd_mvcc_delete_total", "Deletes.", counts.deletes),
-    counter("etcd_mvcc_range_total", "Ranges.", counts.ranges),
+    counter("etcd_mvcc_range_total", "Ranges.", counts.rangeReads),
     counter("etcd_mvcc_txn_total", "Transactions with several operations.", counts.transactions),
     gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "The keys and values of all puts.", counts.putBytes),
     counter("etcd_debugging_mvcc_db_compaction_keys_total", "Compacted changes.", counts.compactedChanges),
@@ -267,12 +276,12 @@ function storeActivityMetrics(
     counter(
       "etcd_debugging_lease_renewed_total",
       "Renewals that this server saw as the leader.",
-      leaseClock.counts.renewed,
+      leaseExpiry.counts.renewed,
     ),
     counter(
       "etcd_debugging_server_lease_expired_total",
       "Leases that this server ended as the leader.",
-      leaseClock.counts.expired,
+      leaseExpiry.counts.expired,
     ),
     gauge("etcd_debugging_auth_revision", "The revision of users and roles.", auth.revision),
   ];

@@ -24,7 +24,7 @@ export class FsyncMonitor {
   readonly #clock: Pick<Clock, "nowMs">;
   /** A ring buffer of the latest log fsync durations. */
   readonly #durationsMs = new Float64Array(RECENT_SYNC_COUNT);
-  #nextSlot = 0;
+  #nextDurationIndex = 0;
   #lastSlowAtMs = -Infinity;
 
   constructor(log: Pick<Logger, "warn">, clock: Pick<Clock, "nowMs">) {
@@ -61,10 +61,10 @@ export class FsyncMonitor {
     const file = basename(path);
     const isLog = isLogFile(file);
     return {
-      appended: (byteLength, durationMs) => meter.appended(byteLength, durationMs),
-      synced: (durationMs) => {
-        meter.synced(durationMs);
-        if (isLog) this.#record(durationMs);
+      recordAppend: (byteLength, durationMs) => meter.recordAppend(byteLength, durationMs),
+      recordSync: (durationMs) => {
+        meter.recordSync(durationMs);
+        if (isLog) this.#recordFsync(durationMs);
         if (
           durationMs > VERY_SLOW_FSYNC_MS ||
           (isLog && durationMs > SLOW_FSYNC_MS && this.maxFsyncMsIfDiskSlow !== null)
@@ -74,13 +74,13 @@ export class FsyncMonitor {
     };
   }
 
-  #record(durationMs: number): void {
+  #recordFsync(durationMs: number): void {
     if (durationMs > SLOW_FSYNC_MS) {
       if (this.#haveSamplesExpired()) this.#durationsMs.fill(0);
       this.#lastSlowAtMs = this.#clock.nowMs();
     }
-    this.#durationsMs[this.#nextSlot] = durationMs;
-    this.#nextSlot = (this.#nextSlot + 1) % RECENT_SYNC_COUNT;
+    this.#durationsMs[this.#nextDurationIndex] = durationMs;
+    this.#nextDurationIndex = (this.#nextDurationIndex + 1) % RECENT_SYNC_COUNT;
   }
 
   #haveSamplesExpired(): boolean {

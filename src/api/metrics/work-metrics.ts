@@ -27,17 +27,17 @@ const LEASE_TTL_BUCKETS = Array.from({ length: 24 }, (_, exponent) => 2 ** expon
 const MILLISECOND_BUCKETS = LEASE_TTL_BUCKETS.slice(0, 20);
 
 class FileWriteStats implements FileMeter {
-  readonly appends = new Histogram();
-  readonly syncs = new Histogram();
+  readonly appendDurations = new Histogram();
+  readonly syncDurations = new Histogram();
   bytes = 0;
 
-  appended(byteLength: number, durationMs: number): void {
+  recordAppend(byteLength: number, durationMs: number): void {
     this.bytes += byteLength;
-    this.appends.observe(durationMs);
+    this.appendDurations.observe(durationMs);
   }
 
-  synced(durationMs: number): void {
-    this.syncs.observe(durationMs);
+  recordSync(durationMs: number): void {
+    this.syncDurations.observe(durationMs);
   }
 }
 
@@ -47,13 +47,13 @@ export class WorkMetrics implements NodeMeter {
   readonly #logWrites = new FileWriteStats();
   readonly #valueWrites = new FileWriteStats();
   readonly #snapshotWrites = new FileWriteStats();
-  readonly #receivedSnapshots = new FileWriteStats();
-  readonly #snapshotSaves = new Histogram();
+  readonly #receivedSnapshotWrites = new FileWriteStats();
+  readonly #snapshotSaveDurations = new Histogram();
   readonly #compactionPauses = new Histogram(MILLISECOND_BUCKETS);
   readonly #compactionDurations = new Histogram(MILLISECOND_BUCKETS);
   /** When the running compaction started, or null if none is running. */
   #compactingSinceMs: number | null = null;
-  #firstCompactionPauseMs = 0;
+  #firstCompactionStepMs = 0;
   readonly #successfulApplyDurations = new Map<string, Histogram>();
   readonly #failedApplyDurations = new Map<string, Histogram>();
   readonly #leaseTtls = new Histogram(LEASE_TTL_BUCKETS);
@@ -67,20 +67,20 @@ export class WorkMetrics implements NodeMeter {
   meterForFile(path: string): FileMeter {
     const name = basename(path);
     if (isLogFile(name)) return this.#logWrites;
-    if (name.endsWith(".part")) return this.#receivedSnapshots;
+    if (name.endsWith(".part")) return this.#receivedSnapshotWrites;
     return isSegmentFile(name) ? this.#valueWrites : this.#snapshotWrites;
   }
 
   /** Returns a copy of the histogram of log fsync durations. */
   logFsyncDurations(): Histogram {
-    return Histogram.sum([this.#logWrites.syncs]);
+    return Histogram.sum([this.#logWrites.syncDurations]);
   }
 
-  applyStarted(): void {
+  recordApplyStart(): void {
     this.#applyingSinceMs = monotonicMs();
   }
 
-  applied(command: Command, result: ApplyResult): void {
+  recordApplyEnd(command: Command, result: ApplyResult): void {
     const durationMs = monotonicMs() - this.#applyingSinceMs;
     const durations = result.kind === "refused" ? this.#failedApplyDurations : this.#successfulApplyDurations;
     const operation = declarationOf(command).metricLabel(command);
@@ -93,31 +93,31 @@ export class WorkMetrics implements NodeMeter {
     else if (command.kind === "compact") this.#lastCompactionEpochSeconds = Math.floor(epochSeconds());
   }
 
-  readConfirmed(durationMs: number): void {
+  recordConfirmedRead(durationMs: number): void {
     if (durationMs > SLOW_READ_MS) this.#slowReads += 1;
   }
 
-  readFailed(): void {
+  recordFailedRead(): void {
     this.#failedReads += 1;
   }
 
-  compactionStepFinished(durationMs: number): void {
+  recordCompactionStep(durationMs: number): void {
     this.#compactionPauses.observe(1000 * durationMs);
     if (this.#compactingSinceMs !== null) return;
     this.#compactingSinceMs = monotonicMs();
-    this.#firstCompactionPauseMs = durationMs;
+    this.#firstCompactionStepMs = durationMs;
   }
 
-  compactionFinished(): void {
+  recordCompactionEnd(): void {
     if (this.#compactingSinceMs === null) return;
     this.#compactionDurations.observe(
-      1000 * (this.#firstCompactionPauseMs + monotonicMs() - this.#compactingSinceMs),
+      1000 * (this.#firstCompactionStepMs + monotonicMs() - this.#compactingSinceMs),
     );
     this.#compactingSinceMs = null;
   }
 
-  snapshotSaved(durationMs: number): void {
-    this.#snapshotSaves.observe(durationMs);
+  recordSnapshotSave(durationMs: number): void {
+    this.#snapshotSaveDurations.observe(durationMs);
   }
 
   read(): readonly Metric[] {
@@ -129,33 +129,33 @@ export class WorkMetrics implements NodeMeter {
       histogram(
         "etcd_disk_wal_fsync_duration_seconds",
         "How long fsyncs of the log take.",
-        this.#logWrites.syncs,
+        this.#logWrites.syncDurations,
       ),
       histogram(
         "etcd_disk_wal_write_duration_seconds",
         "How long writes to the log take.",
-        this.#logWrites.appends,
+        this.#logWrites.appendDurations,
       ),
       gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", this.#logWrites.bytes),
       histogram(
         "etcd_disk_backend_commit_duration_seconds",
         "How long fsyncs of segments take.",
-        this.#valueWrites.syncs,
+        this.#valueWrites.syncDurations,
       ),
       histogram(
         "etcd_snap_fsync_duration_seconds",
         "How long fsyncs of snapshots take.",
-        this.#snapshotWrites.syncs,
+        this.#snapshotWrites.syncDurations,
       ),
       histogram(
         "etcd_snap_db_fsync_duration_seconds",
         "How long fsyncs of a leader's snapshots take.",
-        this.#receivedSnapshots.syncs,
+        this.#receivedSnapshotWrites.syncDurations,
       ),
       histogram(
         "etcd_debugging_snap_save_total_duration_seconds",
         "How long it takes to save a snapshot.",
-        this.#snapshotSaves,
+        this.#snapshotSaveDurations,
       ),
       ...["db", "index"].map((part) =>
         histogram(

@@ -44,12 +44,14 @@ function localExpiringClients(): ExpiringClientsReply {
   const clients = clientsExpiringWithin(1000 * CERTIFICATE_WARNING_SECONDS);
   // Deduplicate first: parsing a common name is slow, and thousands of connections can share one certificate.
   const distinct = new Map(
-    clients.map((client) => [`${client.endMs} ${client.certificate.subject}`, client]),
+    clients.map((client) => [`${client.expiresAtMs} ${client.certificate.subject}`, client]),
   );
   return firstDistinctClients(
-    distinct
-      .values()
-      .map(({ certificate, address, endMs }) => ({ name: commonNameOf(certificate), address, endMs })),
+    distinct.values().map(({ certificate, address, expiresAtMs }) => ({
+      name: commonNameOf(certificate),
+      address,
+      endMs: expiresAtMs,
+    })),
   );
 }
 

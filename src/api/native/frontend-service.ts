@@ -7,16 +7,16 @@ import { encodeText } from "../../base/text.ts";
 import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import { failedStartOrStopReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
-import type { Membership } from "../../leader-proxy/membership.ts";
+import type { MembershipProxy } from "../../leader-proxy/membership.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
-import { type JournalHandlers, statusEvents } from "../journal/journal-service.ts";
+import { type JournalHandlers, toStatusReplyEvents } from "../journal/journal-service.ts";
 import type { CertificateExpiryMonitor } from "../../net/certificate-watch.ts";
 import { expiringClientsHandler } from "./expiring-clients.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
 const WHO_AM_I_TIMEOUT_MS = 2000;
 /** The timeout for starting a server if the caller sets no deadline. It includes the time that a new server needs to catch up. */
-const START_TIMEOUT_MS = 30_000;
+const SERVER_START_TIMEOUT_MS = 30_000;
 
 /** Starts and stops the server processes of this machine. Every method may reject with RaftKvError. */
 export interface ServerManager {
@@ -59,8 +59,8 @@ export interface FrontEndServiceOptions {
   readonly keyHandlers: KeyHandlers;
   readonly compareMembers: Handlers<"FrontEnd">["CompareMembers"];
   readonly timeline: JournalHandlers["Timeline"];
-  readonly membership: Membership;
-  readonly servers: ServerManager;
+  readonly membership: MembershipProxy;
+  readonly serverManager: ServerManager;
   readonly version: string;
   /** The frontend's certificate monitor. A member omits it, and reports its certificates in its own status. */
   readonly certificates?: Pick<CertificateExpiryMonitor, "earliestExpiry">;
@@ -68,7 +68,7 @@ export interface FrontEndServiceOptions {
    * Rejects with GrpcError unless the caller may start and stop servers on this machine. Those operations can erase a
    * cluster.
    */
-  readonly authorizeStart: (call: CallContext) => Promise<void>;
+  readonly authorizeServerControl: (call: CallContext) => Promise<void>;
   /** Resolves to the caller's permissions, based on the users and roles that are saved on this machine. */
   readonly rightsFromUserFiles: (call: CallContext) => Promise<CallerRights>;
 }
@@ -78,26 +78,26 @@ export interface FrontEndServiceOptions {
  * gRPC status.
  */
 export function frontEndService(options: FrontEndServiceOptions): Handlers<"FrontEnd"> {
-  const { keyHandlers, membership, servers } = options;
+  const { keyHandlers, membership, serverManager } = options;
   const start = async (
     call: CallContext,
     run: () => Promise<Partial<WireReply> | void>,
   ): Promise<FrontendReply> => {
     return catchAsReply(async () => {
-      await options.authorizeStart(call);
+      await options.authorizeServerControl(call);
       return run();
     });
   };
   return {
-    StartRaft: ({ arg }, call) => start(call, () => servers.startRaft(arg)),
+    StartRaft: ({ arg }, call) => start(call, () => serverManager.startRaft(arg)),
     NewCluster: ({ arg }, call) =>
-      start(call, async () => ({ value: encodeText((await servers.newCluster(arg)) ?? "") })),
+      start(call, async () => ({ value: encodeText((await serverManager.newCluster(arg)) ?? "") })),
     StartServer: ({ arg }, call) => start(call, () => startServer(options, arg, call)),
-    StopServer: ({ id, kill }, call) => start(call, () => servers.stopServer(id, kill)),
+    StopServer: ({ id, kill }, call) => start(call, () => serverManager.stopServer(id, kill)),
     ReplaceServer: ({ arg }, call) =>
       start(call, async () => {
-        const { deadline } = budgetFromNow(call.remainingMs, START_TIMEOUT_MS);
-        return { value: encodeText((await servers.replaceServer(arg, deadline)) ?? "") };
+        const { deadline } = budgetFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
+        return { value: encodeText((await serverManager.replaceServer(arg, deadline)) ?? "") };
       }),
     ...keyHandlers,
     Status: (_, call) => clusterStatus(options, call),
@@ -105,15 +105,23 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
     ExpiringClients: expiringClientsHandler(options.currentCluster, null),
     WhoAmI: (_, call) => whoAmI(options, call),
     AddMember: (args, call) =>
-      membership.add(args, call.remainingMs, options.currentCluster.authenticator.credentialsOf(call)),
+      membership.add(
+        args,
+        call.remainingMs,
+        options.currentCluster.authenticator.forwardingCredentialsOf(call),
+      ),
     PromoteMember: ({ arg }, call) =>
-      membership.promote(arg, call.remainingMs, options.currentCluster.authenticator.credentialsOf(call)),
+      membership.promote(
+        arg,
+        call.remainingMs,
+        options.currentCluster.authenticator.forwardingCredentialsOf(call),
+      ),
     RemoveMember: ({ arg }, call) => removeMember(options, arg, call),
     TransferLeadership: ({ to }, call) =>
-      membership.transfer(
+      membership.transferLeadership(
         to ?? null,
         call.remainingMs,
-        options.currentCluster.authenticator.credentialsOf(call),
+        options.currentCluster.authenticator.forwardingCredentialsOf(call),
       ),
   };
 }
@@ -129,39 +137,39 @@ async function catchAsReply(run: () => Promise<Partial<WireReply> | void>): Prom
 
 /** Starts the server, and makes it a voter if it is not one already. */
 async function startServer(
-  { currentCluster, membership, servers }: FrontEndServiceOptions,
+  { currentCluster, membership, serverManager }: FrontEndServiceOptions,
   id: MemberId,
   call: CallContext,
 ): Promise<void> {
-  const { deadline } = budgetFromNow(call.remainingMs, START_TIMEOUT_MS);
+  const { deadline } = budgetFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
   const member = (): Member | null => memberOf(currentCluster.connection?.cluster.members ?? [], id);
-  const isNew = await servers.startServer(id, deadline);
+  const isNew = await serverManager.startServer(id, deadline);
   if (member()?.voter === true) return;
   try {
-    await membership.ensureVoter(id, deadline, currentCluster.authenticator.credentialsOf(call));
+    await membership.ensureVoter(id, deadline, currentCluster.authenticator.forwardingCredentialsOf(call));
   } catch (error) {
     // If the leader refused to add the new server, stop its process, which would otherwise wait forever. After any
     // other error, keep it running, because the membership change may still commit.
     const isRefused = error instanceof RaftKvError && error.code === "failedPrecondition";
-    if (isRefused && isNew && member() === null) await servers.stopRemovedServer(id);
+    if (isRefused && isNew && member() === null) await serverManager.stopRemovedServer(id);
     throw error;
   }
 }
 
 /** Removes the server from the cluster, and stops it if it runs here. */
 async function removeMember(
-  { currentCluster, membership, servers }: FrontEndServiceOptions,
+  { currentCluster, membership, serverManager }: FrontEndServiceOptions,
   id: MemberId,
   call: CallContext,
 ): Promise<FrontendReply> {
   const reply = await membership.remove(
     id,
     call.remainingMs,
-    currentCluster.authenticator.credentialsOf(call),
+    currentCluster.authenticator.forwardingCredentialsOf(call),
   );
   if (reply.code !== "OK") return reply;
   return catchAsReply(async () => {
-    await servers.stopRemovedServer(id).catch((error: unknown) => {
+    await serverManager.stopRemovedServer(id).catch((error: unknown) => {
       if (!(error instanceof RaftKvError)) throw error;
       // Use "internal", because the original error code could suggest that the removal did not happen.
       const what = `server ${id} was removed, but its process was not stopped: ${describeError(error)}`;
@@ -171,7 +179,7 @@ async function removeMember(
 }
 
 async function clusterStatus(
-  { currentCluster, servers, version, timeline, certificates }: FrontEndServiceOptions,
+  { currentCluster, serverManager, version, timeline, certificates }: FrontEndServiceOptions,
   call: CallContext,
 ): Promise<Partial<ClusterStatus>> {
   const { connection } = currentCluster;
@@ -183,14 +191,14 @@ async function clusterStatus(
   );
   const members: MemberStatus[] = [];
   for (const member of await connection.pollMemberStatuses())
-    members.push({ ...member, name: "", etcdId: "", supervised: servers.supervises(member) });
+    members.push({ ...member, name: "", etcdId: "", supervised: serverManager.supervises(member) });
   const first = certificates?.earliestExpiry;
   return {
     ...(first && { certificateFile: first.file, certificateSecondsLeft: first.secondsLeft }),
     clusterId: connection.cluster.clusterId,
     members: withNamesAndEtcdIds(members),
     version,
-    events: statusEvents(await events, connection.unreachableSinceMs),
+    events: toStatusReplyEvents(await events, connection.unreachableSinceMs),
   };
 }
 
@@ -213,7 +221,7 @@ function whoAmI(
         {},
         WHO_AM_I_TIMEOUT_MS,
         done,
-        currentCluster.authenticator.credentialsOf(call)(client.address),
+        currentCluster.authenticator.forwardingCredentialsOf(call)(client.address),
       );
     });
   });

@@ -5,7 +5,7 @@ import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { runStepsOnQueue } from "../etcd/long-range.ts";
 import type { EtcdContext } from "../etcd/context.ts";
-import type { Declaration } from "../../net/declaration.ts";
+import type { MethodDeclaration } from "../../net/declaration.ts";
 import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
@@ -35,7 +35,7 @@ export function historyService(context: EtcdContext, timeOfDay?: () => number): 
  */
 export function serveStoreQuery<Query>(
   context: EtcdContext,
-  rpc: Declaration<Query>,
+  rpc: MethodDeclaration<Query>,
   find: (query: Query, call: ServerCall) => Steps<object>,
 ): ServedMethod {
   return serveUnary(context, rpc, (query, call) => runStepsOnQueue(context.queue, call, find(query, call)));

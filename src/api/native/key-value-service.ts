@@ -6,7 +6,7 @@ import { isUtf8ByteString, type ByteString } from "../../base/byte-string.ts";
 import type { Limits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import { READ_APPLY_TIMEOUT_MS } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
@@ -20,7 +20,7 @@ import type {
   Usage,
   Vitals,
 } from "../../net/wire/wire.ts";
-import { sharedIdentity } from "../../engine/storage/storage.ts";
+import { clusterWideIdentityFields } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../health/problems.ts";
 import { readPermissionsFor, type Authorizer } from "../../auth/rights.ts";
@@ -31,7 +31,7 @@ import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
-import { readRefusal, type Refusal, STANDBY_REFUSAL } from "./refusal.ts";
+import { refusalForRead, type Refusal, STANDBY_REFUSAL } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { incarnationField } from "../../engine/raft/configuration.ts";
 import type { Audit } from "../journal/audit.ts";
@@ -54,7 +54,7 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly health: () => ServerHealth;
   readonly usage: () => Usage | null;
   readonly vitals: () => Vitals | null;
-  readonly timings: () => Pick<ServerStatus, "uptimeMs" | "roundTrips" | "peerFailures">;
+  readonly uptimeAndPeerStats: () => Pick<ServerStatus, "uptimeMs" | "roundTrips" | "peerFailures">;
   /** Returns the length of a key's value, or 0 if the key is missing, without reading the disk. */
   readonly valueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;
@@ -115,11 +115,11 @@ export function serverStatus({
   health,
   usage,
   vitals,
-  timings,
+  uptimeAndPeerStats,
 }: ServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
-  const timeOfDayMs = node.time.localWallClockMs;
-  const { lagMs: backupLagMs } = node.feed.archive;
+  const timeOfDayMs = node.wallClock.localWallClockMs;
+  const { lagMs: backupLagMs } = node.logFeed.archiveProgress;
   return {
     ...health(),
     clusterId: identity.clusterId,
@@ -135,19 +135,22 @@ export function serverStatus({
     ...incarnationField(identity.incarnation),
     version,
     clusterVersion: node.clusterVersion,
-    supportedVersion: SUPPORTED_VERSION,
+    supportedVersion: MAX_SUPPORTED_VERSION,
     snapshotIndex: more.snapshotIndex,
     snapshotBytes: node.health.snapshotBytes,
     firstLogIndex: more.firstLogIndex,
-    members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
+    members: more.configuration.map((member) => ({
+      ...member,
+      address: addresses.advertisedAddress(member),
+    })),
     configurationIndex: more.configurationIndex,
     ...(timeOfDayMs === undefined ? {} : { timeOfDayMs }),
     usage: usage(),
     vitals: vitals(),
-    ...timings(),
-    ...(backupLagMs === null ? {} : { backupLagMs, archives: node.feed.archive.statuses() }),
+    ...uptimeAndPeerStats(),
+    ...(backupLagMs === null ? {} : { backupLagMs, archives: node.logFeed.archiveProgress.statuses() }),
     unstarted: members.listUnstarted(),
-    ...sharedIdentity(identity),
+    ...clusterWideIdentityFields(identity),
     names: members.list().map(({ id, name }) => ({ id, name: Buffer.from(name, "latin1").toString() })),
   };
 }
@@ -164,13 +167,13 @@ export async function getValue(
   // A member that is catching up may have stale permissions, so even a LOCAL read waits for a read index. Plaintext
   // ports are exempt, because their raft.proto clients expect LOCAL reads to work without a leader.
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
-    call.record.waitBeganMs = context.clock.nowMs();
-    let readiness = await node.read();
+    call.record.raftWaitBeganAtMs = context.clock.nowMs();
+    let readiness = await node.awaitLinearizableRead();
     while (readiness.kind === "unavailable" && readiness.resume !== undefined && hasTimeToRetryRead(call)) {
       readiness = await readiness.resume();
     }
-    call.record.waitEndedMs = context.clock.nowMs();
-    const refusal = readRefusal(readiness);
+    call.record.raftWaitEndedAtMs = context.clock.nowMs();
+    const refusal = refusalForRead(readiness);
     if (refusal !== null) return { key, ...refusal };
     if (node.isStandby && request.consistency === "LINEARIZABLE") return { key, ...STANDBY_REFUSAL };
   }
@@ -196,7 +199,7 @@ export async function getValue(
     return {
       key,
       error: error.clientMessage,
-      code: error.searchState === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
+      code: error.copySearchState === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
     };
   }
   // Reserve memory again if the value has grown while the call waited.

@@ -3,7 +3,7 @@
  * contains only a verdict per member. A member runs the comparison with its own credentials. A frontend may have no
  * credentials, so it delegates the call to a member.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import {
   supportsCompareMembers,
@@ -38,7 +38,7 @@ export function comparisonHandler(
   const throttled = createDutyCycleLimiter(clock);
   const compare = async (): Promise<Partial<Comparison>> => {
     // Skip the network in a one-member cluster, whose advertised peer URL may be unreachable.
-    if (node?.status().configuration.length === 1 && (await node.read()).kind === "ready")
+    if (node?.status().configuration.length === 1 && (await node.awaitLinearizableRead()).kind === "ready")
       return { verdicts: [{ id: node.status().id, state: "equal", why: "" }] };
     const members = await fetchMembersToCompare(current);
     const asked = node === null ? members.find(supportsCompareMembers) : undefined;
@@ -70,6 +70,6 @@ function requestComparison(
   const client = new RpcClient("FrontEnd", address, authenticator.dialer);
   return client
     .call("CompareMembers", {}, MEMBER_COMPARISON_TIMEOUT_MS)
-    .catch(nullIfExpected)
+    .catch(nullIfRaftKvError)
     .finally(() => client.close());
 }

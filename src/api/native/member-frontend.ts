@@ -6,7 +6,7 @@
 import type { PeerAddress } from "../../base/config/peers.ts";
 import type { MemberStatus, ServerStatus, ReportArchivedArgs, Recipient } from "../../net/wire/wire.ts";
 import { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
-import { Membership } from "../../leader-proxy/membership.ts";
+import { MembershipProxy } from "../../leader-proxy/membership.ts";
 import { broadcastArchiveReport, backupRelayService } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
 import { loadService, type LocalLoadSource } from "../load/load-service.ts";
@@ -21,7 +21,7 @@ import { expiringClientsHandler } from "./expiring-clients.ts";
 
 interface MemberContext extends ServiceContext {
   /** Address overrides from --via: this member dials these peers at other addresses than their advertised ones. */
-  readonly via: readonly PeerAddress[];
+  readonly peerAddressOverrides: readonly PeerAddress[];
   readonly accounting: LocalLoadSource["accounting"];
   readonly series: LocalLoadSource["series"];
   readonly timeOfDay: () => number;
@@ -30,16 +30,16 @@ interface MemberContext extends ServiceContext {
 
 export class MemberFrontEnd {
   readonly handlers: Handlers<"FrontEnd">;
-  readonly backup: Handlers<"Backup">;
-  readonly load: Handlers<"Load">;
-  readonly journal: Handlers<"Journal">;
+  readonly backupHandlers: Handlers<"Backup">;
+  readonly loadHandlers: Handlers<"Load">;
+  readonly journalHandlers: Handlers<"Journal">;
   readonly #context: MemberContext;
   readonly #currentCluster: CurrentCluster;
   #isClosed = false;
 
   constructor(context: MemberContext) {
     const current = new CurrentCluster(context.authenticator, {
-      addresses: new Map(context.via.map(({ id, address }) => [id, address])),
+      addresses: new Map(context.peerAddressOverrides.map(({ id, address }) => [id, address])),
     });
     const names: LocalLoadSource["memberNames"] = () => serverStatus(context).names ?? [];
     const journal = journalService(current, {
@@ -47,7 +47,7 @@ export class MemberFrontEnd {
       memberNames: names,
       isRoot: (call) => context.rightsOf(call).mayManage,
     });
-    this.journal = {
+    this.journalHandlers = {
       Events: this.#withFreshMembers(journal.Events),
       Timeline: this.#withFreshMembers(journal.Timeline),
     };
@@ -55,24 +55,24 @@ export class MemberFrontEnd {
       timeline: journal.Timeline,
       currentCluster: current,
       keyHandlers: memberKeyHandlers(context),
-      compareMembers: this.#withConnection(comparisonHandler(current, context.clock, context.node)),
-      membership: new Membership(current),
-      servers: refusingServerManager("member"),
+      compareMembers: this.#withLazyConnection(comparisonHandler(current, context.clock, context.node)),
+      membership: new MembershipProxy(current),
+      serverManager: refusingServerManager("member"),
       version: context.version,
       // No check is needed: the port's guard has already authorised the caller.
-      authorizeStart: async () => {},
+      authorizeServerControl: async () => {},
       rightsFromUserFiles: async (call) => context.rightsOf(call),
     });
     this.#context = context;
     this.#currentCluster = current;
-    const tellOthers = this.#withConnection((report: ReportArchivedArgs, call: CallContext) => {
+    const tellOthers = this.#withLazyConnection((report: ReportArchivedArgs, call: CallContext) => {
       // `current` is not notified of membership changes, so refresh its member list if it is stale.
       if (!isMemberListCurrent(current, context)) void current.refresh();
       return broadcastArchiveReport(current, report, call, context.identity.serverId);
     });
     const backup = backupService({ ...context, broadcastReport: tellOthers });
-    const forgetAtLeader = this.#withConnection(backupRelayService(current).ForgetArchive);
-    this.backup = {
+    const forgetAtLeader = this.#withLazyConnection(backupRelayService(current).ForgetArchive);
+    this.backupHandlers = {
       ...backup,
       ForgetArchive: (args, call) =>
         (args.to === undefined && context.node.status().role !== "leader"
@@ -80,10 +80,13 @@ export class MemberFrontEnd {
           : backup.ForgetArchive)(args, call),
     };
     const load = loadService(current, { ...context, memberNames: names });
-    this.load = { Top: this.#withFreshMembers(load.Top), Series: this.#withFreshMembers(load.Series) };
+    this.loadHandlers = {
+      Top: this.#withFreshMembers(load.Top),
+      Series: this.#withFreshMembers(load.Series),
+    };
     this.handlers = {
       ...service,
-      Status: this.#withConnection(async (request, call) => {
+      Status: this.#withLazyConnection(async (request, call) => {
         const { members = [], ...status } = await service.Status(request, call);
         const memberId = context.identity.serverId;
         return {
@@ -94,12 +97,12 @@ export class MemberFrontEnd {
           ),
         };
       }),
-      ExpiringClients: this.#withConnection(expiringClientsHandler(current, context.identity)),
+      ExpiringClients: this.#withLazyConnection(expiringClientsHandler(current, context.identity)),
       WhoAmI: async (_, call) => context.rightsOf(call),
-      AddMember: this.#withConnection(service.AddMember),
-      PromoteMember: this.#withConnection(service.PromoteMember),
-      RemoveMember: this.#withConnection(service.RemoveMember),
-      TransferLeadership: this.#withConnection(service.TransferLeadership),
+      AddMember: this.#withLazyConnection(service.AddMember),
+      PromoteMember: this.#withLazyConnection(service.PromoteMember),
+      RemoveMember: this.#withLazyConnection(service.RemoveMember),
+      TransferLeadership: this.#withLazyConnection(service.TransferLeadership),
     };
   }
 
@@ -112,7 +115,7 @@ export class MemberFrontEnd {
    * Wraps a handler so that it connects to the cluster on first use. The constructor cannot connect, because a joining
    * server does not know the other members yet.
    */
-  #withConnection<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
+  #withLazyConnection<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
     return (...args) => {
       if (this.#currentCluster.connection === null && !this.#isClosed) {
         const { clusterId = "", members = [] } = serverStatus(this.#context);
@@ -126,7 +129,7 @@ export class MemberFrontEnd {
   #withFreshMembers<A extends Recipient, R>(
     handler: (args: A, call: CallContext) => R | Promise<R>,
   ): (args: A, call: CallContext) => Promise<R> {
-    return this.#withConnection(async (args: A, call: CallContext) => {
+    return this.#withLazyConnection(async (args: A, call: CallContext) => {
       if (args.to === undefined && !isMemberListCurrent(this.#currentCluster, this.#context))
         await this.#currentCluster.refresh();
       return handler(args, call);
@@ -146,6 +149,8 @@ export class MemberFrontEnd {
 /** Returns whether the connection's member list matches this member's Raft configuration. */
 function isMemberListCurrent({ connection }: CurrentCluster, { node, addresses }: MemberContext): boolean {
   const known = connection?.cluster.members.map(({ id, address }) => `${id} ${address}`);
-  const own = node.status().configuration.map((member) => `${member.id} ${addresses.advertised(member)}`);
+  const own = node
+    .status()
+    .configuration.map((member) => `${member.id} ${addresses.advertisedAddress(member)}`);
   return known?.join() === own.join();
 }

@@ -13,7 +13,7 @@ import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
 import {
   reportedVersion,
   programTooOldError,
-  INCARNATIONS_VERSION,
+  MIN_VERSION_FOR_INCARNATIONS,
 } from "../../engine/kv/cluster-version.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -24,17 +24,17 @@ import {
   incarnationField,
 } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
 import type { MemberProbeResult } from "../../net/probe.ts";
 import { commitMembershipChange } from "../configuration-change.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
 import {
-  changeRefusal,
-  notLeader,
+  refusalForMemberChange,
+  notLeaderRefusal,
   changeRefusalForReason,
-  transferRefusal,
+  refusalForTransfer,
   type Refusal,
 } from "./refusal.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
@@ -107,9 +107,9 @@ async function changeMembership(
   wanted: ConfigurationChange,
   call: CallContext,
 ): MembershipReply {
-  checkId(wanted.id);
+  requireValidServerId(wanted.id);
   const outcome = await commitMembershipChange(context, wanted, replyDeadlineMs(context, call));
-  return changeRefusal(wanted.id, outcome) ?? SUCCESS;
+  return refusalForMemberChange(wanted.id, outcome) ?? SUCCESS;
 }
 
 async function transferLeadership(
@@ -117,10 +117,10 @@ async function transferLeadership(
   args: TransferArgs,
 ): MembershipReply {
   const to = args.to ?? null;
-  if (to !== null) checkId(to);
+  if (to !== null) requireValidServerId(to);
   const outcome = await audit.runWithAuthor({ kind: "transfer" }, author, () => node.transferLeadership(to));
   if (outcome.kind === "done") return { success: true, leaderId: outcome.leaderId };
-  return transferRefusal(to, outcome) ?? SUCCESS;
+  return refusalForTransfer(to, outcome) ?? SUCCESS;
 }
 
 async function addMember(
@@ -128,16 +128,18 @@ async function addMember(
   { id, address: text, nonVoter }: AddMemberArgs,
   deadlineMs: number,
 ): MembershipReply {
-  checkId(id);
+  requireValidServerId(id);
   const address = text === "" ? "" : parseAddress(text);
   if (address === null) {
-    throw invalid(`the address must be ${ADDRESS_SYNTAX_HINT}, not ${JSON.stringify(text.slice(0, 100))}`);
+    throw invalidArgumentError(
+      `the address must be ${ADDRESS_SYNTAX_HINT}, not ${JSON.stringify(text.slice(0, 100))}`,
+    );
   }
   const member = { id, address };
   const found = checkMemberCanBeAdded(context, member) ?? (await probeNewServer(context, member, deadlineMs));
   if ("error" in found) return found;
   const outcome = await commitMembershipChange(context, { kind: "add", ...member, ...found }, deadlineMs);
-  const notAdded = changeRefusal(id, outcome);
+  const notAdded = refusalForMemberChange(id, outcome);
   if (notAdded !== null) return notAdded;
   return nonVoter ? SUCCESS : promoteWhenCaughtUp(context, id, deadlineMs);
 }
@@ -145,15 +147,15 @@ async function addMember(
 /** Returns why the member cannot be added to the current configuration, or null if it can. */
 function checkMemberCanBeAdded({ node, addresses }: MembershipContext, added: NewMember): Refusal | null {
   const { role, leaderId, configuration } = node.status();
-  if (role !== "leader") return notLeader(leaderId);
+  if (role !== "leader") return notLeaderRefusal(leaderId);
   const { id } = added;
   const member = memberOf(configuration, id);
   if (member !== null) {
     const hint = member.voter ? "" : `, as a non-voter: promote it (raftkv member promote ${id})`;
     return { error: `server ${id} is a member already${hint}`, code: "FAILED_PRECONDITION" };
   }
-  const address = addresses.advertised(added);
-  const holder = configuration.find((other) => addresses.advertised(other) === address);
+  const address = addresses.advertisedAddress(added);
+  const holder = configuration.find((other) => addresses.advertisedAddress(other) === address);
   if (holder !== undefined) {
     return { error: `${address} is the address of server ${holder.id}`, code: "FAILED_PRECONDITION" };
   }
@@ -177,7 +179,9 @@ async function probeNewServer(
       `server ${id}`,
     );
     if (refusal !== null) return { error: refusal.message, code: "FAILED_PRECONDITION" };
-    return node.clusterVersion < INCARNATIONS_VERSION ? {} : incarnationField(found.status.incarnation);
+    return node.clusterVersion < MIN_VERSION_FOR_INCARNATIONS
+      ? {}
+      : incarnationField(found.status.incarnation);
   }
   const error =
     found.kind === "other"
@@ -200,7 +204,7 @@ async function promoteWhenCaughtUp(
     const isBehind = outcome.kind === "refused" && outcome.why === "notCaughtUp";
     const isUnchanged = outcome.kind === "refused" || outcome.kind === "diskFull";
     if (!isUnchanged || isRemoved || clock.nowMs() + PROMOTION_RETRY_MS >= deadlineMs) {
-      const why = isBehind ? "it has not caught up in time" : changeRefusal(id, outcome)?.error;
+      const why = isBehind ? "it has not caught up in time" : refusalForMemberChange(id, outcome)?.error;
       return {
         error: `server ${id} was added as a non-voter, but not promoted: ${why}; promote it later (raftkv member promote ${id})`,
         code: isUnchanged ? "FAILED_PRECONDITION" : "UNKNOWN_OUTCOME",
@@ -216,7 +220,7 @@ function replyDeadlineMs({ clock }: MembershipContext, { remainingMs }: CallCont
   return clock.nowMs() + totalMs - Math.min(DEADLINE_MARGIN_MS, totalMs / 10);
 }
 
-function checkId(id: MemberId): void {
+function requireValidServerId(id: MemberId): void {
   if (Number.isSafeInteger(id) && id >= 0 && id <= MAX_SERVER_ID) return;
-  throw invalid(`the server's id is ${id}; it must be from 0 to ${MAX_SERVER_ID}`);
+  throw invalidArgumentError(`the server's id is ${id}; it must be from 0 to ${MAX_SERVER_ID}`);
 }

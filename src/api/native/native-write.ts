@@ -19,7 +19,7 @@ import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import type { RoutedOutcome, StoreAccess } from "../etcd/store-access.ts";
 import type { CallContext } from "../rpc-server.ts";
-import { notLeader, putRefusal } from "./refusal.ts";
+import { notLeaderRefusal, refusalForPut } from "./refusal.ts";
 
 export interface WriteContext {
   readonly node: Node;
@@ -39,7 +39,7 @@ export function writeAtAnyMember(
 ): Promise<FrontendReply> {
   return catchAsFrontendReply(() =>
     access
-      .route(withEarlierDeadline(call, requestTimeoutMs), { ...parse(), routed: null }, false)
+      .routeWrite(withEarlierDeadline(call, requestTimeoutMs), { ...parse(), routed: null }, false)
       .then(writeOutcomeToReply),
   );
 }
@@ -57,11 +57,13 @@ export async function writeAsLeader(
   const { code = "OK", error = "" } = await catchAsFrontendReply(() => {
     const command = parse();
     if (!leads()) return writeOutcomeToReply({ kind: "timedOut", refusal: "notLeader" });
-    return access.route(withEarlierDeadline(call, requestTimeoutMs), command, true).then(writeOutcomeToReply);
+    return access
+      .routeWrite(withEarlierDeadline(call, requestTimeoutMs), command, true)
+      .then(writeOutcomeToReply);
   });
   if (code === "OK") return { success: true };
   // UNAVAILABLE means that nothing was written, so the client can safely be redirected to the leader.
-  return code === "UNAVAILABLE" && !leads() ? notLeader(node.status().leaderId) : { code, error };
+  return code === "UNAVAILABLE" && !leads() ? notLeaderRefusal(node.status().leaderId) : { code, error };
 }
 
 function writeOutcomeToReply(outcome: RoutedOutcome): FrontendReply {
@@ -70,13 +72,13 @@ function writeOutcomeToReply(outcome: RoutedOutcome): FrontendReply {
       return unservedReply({
         kind: "unserved",
         mayHaveTakenEffect: true,
-        why: "this member has not applied the write in time",
+        reason: "this member has not applied the write in time",
       });
     case "timedOut": {
       if (outcome.refusal === "overloaded") return writeOutcomeToReply({ kind: "overloaded" });
       const why =
         outcome.refusal === "diskStalled" ? "the leader's disk hangs" : "no leader served the call in time";
-      return unservedReply({ kind: "unserved", mayHaveTakenEffect: false, why });
+      return unservedReply({ kind: "unserved", mayHaveTakenEffect: false, reason: why });
     }
     case "overQuota":
       return failedReply("FAILED_PRECONDITION", outcome.error);
@@ -86,7 +88,7 @@ function writeOutcomeToReply(outcome: RoutedOutcome): FrontendReply {
         "the disk of the leader or of this member is full; nothing was written",
       );
     default: {
-      const refusal = putRefusal(outcome);
+      const refusal = refusalForPut(outcome);
       return refusal === null ? OK_REPLY : failedReply(refusal.code, refusal.error);
     }
   }
@@ -96,7 +98,7 @@ type CallWithDeadline = CallContext & { readonly remainingMs: number };
 
 /** Returns the call with an earlier deadline, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
 export function withEarlierDeadline(call: CallContext, timeoutMs: number): CallWithDeadline {
-  const { ms } = budgetFromNow(call.remainingMs, timeoutMs);
+  const { timeoutMs: ms } = budgetFromNow(call.remainingMs, timeoutMs);
   return {
     connection: call.connection,
     header: (name) => call.header(name),

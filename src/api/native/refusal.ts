@@ -3,7 +3,7 @@ import { unreachable } from "../../base/assert.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { TransferOutcome } from "../../engine/node/pending-transfers.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { Readiness } from "../../engine/node/linearizable-reads.ts";
+import type { ReadReadiness } from "../../engine/node/linearizable-reads.ts";
 import type { ConfigurationChangeOutcome, CommandOutcome } from "../../engine/node/pending-proposals.ts";
 import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -20,7 +20,7 @@ export interface Refusal {
 const SERVER_STOPPING_REFUSAL: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
 
 /** Returns a NOT_LEADER error, which names the leader if it is known. */
-export function notLeader(leaderId: MemberId | null): Refusal {
+export function notLeaderRefusal(leaderId: MemberId | null): Refusal {
   if (leaderId === null) return { error: "not the leader; no leader is known", code: "NOT_LEADER" };
   return { error: `not the leader; server ${leaderId} leads`, code: "NOT_LEADER", leaderId };
 }
@@ -35,12 +35,12 @@ export function leaderIdUnlessSelf(node: Pick<Node, "status">): MemberId | null 
 }
 
 /** Returns the client error for a failed read, or null if the read can be served. */
-export function readRefusal(outcome: Readiness): Refusal | null {
+export function refusalForRead(outcome: ReadReadiness): Refusal | null {
   switch (outcome.kind) {
     case "ready":
       return null;
     case "notLeader":
-      return notLeader(outcome.leaderId);
+      return notLeaderRefusal(outcome.leaderId);
     case "overloaded":
       return { error: "overloaded: too many reads are pending; retry later", code: "OVERLOADED" };
     case "stopping":
@@ -53,7 +53,7 @@ export function readRefusal(outcome: Readiness): Refusal | null {
 }
 
 /** Returns the client error for a failed write, or null if the write took effect. */
-export function putRefusal(outcome: CommandOutcome): Refusal | null {
+export function refusalForPut(outcome: CommandOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind !== "expired") return alarmOrStandbyRefusal(outcome.result);
@@ -62,7 +62,7 @@ export function putRefusal(outcome: CommandOutcome): Refusal | null {
         code: "UNKNOWN_OUTCOME",
       };
     case "notLeader":
-      return notLeader(outcome.leaderId);
+      return notLeaderRefusal(outcome.leaderId);
     case "overloaded":
       return { error: "overloaded: too many writes are pending; retry later", code: "OVERLOADED" };
     case "diskStalled":
@@ -107,12 +107,12 @@ function alarmOrStandbyRefusal(result: Exclude<ApplyResult, { kind: "expired" }>
 }
 
 /** Returns the client error for a failed membership change of server `id`, or null if the change succeeded. */
-export function changeRefusal(id: MemberId, outcome: ConfigurationChangeOutcome): Refusal | null {
+export function refusalForMemberChange(id: MemberId, outcome: ConfigurationChangeOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       return null;
     case "notLeader":
-      return notLeader(outcome.leaderId);
+      return notLeaderRefusal(outcome.leaderId);
     case "diskFull":
       return { error: "the leader's disk is full or hangs; nothing was changed", code: "UNAVAILABLE" };
     case "stopping":
@@ -167,12 +167,12 @@ function changeRefusalText(id: MemberId, why: ChangeRefusal): string {
  * Returns the client error for a failed leadership transfer, or null if it succeeded. `to` is the target, or null for
  * any voter.
  */
-export function transferRefusal(to: MemberId | null, outcome: TransferOutcome): Refusal | null {
+export function refusalForTransfer(to: MemberId | null, outcome: TransferOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       return null;
     case "notLeader":
-      return notLeader(outcome.leaderId);
+      return notLeaderRefusal(outcome.leaderId);
     case "failed":
       return {
         error: "no other server became the leader in time; see who leads (raftkv status), then retry",

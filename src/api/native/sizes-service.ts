@@ -1,5 +1,5 @@
 /** Implements the Sizes service of raft.proto. Like etcd's services, it reports failures as gRPC statuses. */
-import { intersection, keysWithPrefix } from "../../engine/kv/key-range.ts";
+import { intersection, prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { prefixSizes } from "../../engine/kv/sizes/prefix-sizes.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import { serveStoreQuery } from "./history-service.ts";
@@ -9,10 +9,10 @@ import type { ServedMethod } from "../calls/pipeline.ts";
 export function sizesMethod(context: EtcdContext): ServedMethod {
   const { machine, rights } = context;
   return serveStoreQuery(context, RPC.Sizes.Children, (query, call) => {
-    const { ranges } = rights.historyVisibilityOf(
+    const { readableRanges } = rights.historyVisibilityOf(
       call,
-      intersection(keysWithPrefix(query.prefix), query.range),
+      intersection(prefixKeyRange(query.prefix), query.range),
     );
-    return prefixSizes(machine.store, query, ranges);
+    return prefixSizes(machine.store, query, readableRanges);
   });
 }

@@ -2,13 +2,13 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
-import { requireUnsignedInteger, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { SnapshotReply } from "../../net/wire/wire.ts";
-import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
-import { notLeader, leaderIdUnlessSelf, readRefusal } from "./refusal.ts";
+import { notLeaderRefusal, leaderIdUnlessSelf, refusalForRead } from "./refusal.ts";
 import type { Audit } from "../journal/audit.ts";
 import { EMPTY_STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
@@ -22,7 +22,7 @@ export function snapshotHandlers(
     TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
       const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
       // Check the caller's permissions again, because they may have been revoked while the snapshot was taken.
-      rights.check(call, NO_PERMISSIONS);
+      rights.check(call, NO_PERMISSIONS_REQUIRED);
       if (reply.error === undefined) audit.recordDownload("a snapshot", rights.authorOf(call));
       return reply;
     },
@@ -31,7 +31,7 @@ export function snapshotHandlers(
       const info = snapshotInfoFromWire(args);
       const offset = requireUnsignedInteger("offset", args.offset);
       if (offset > info.totalBytes) {
-        throw invalid(`offset is ${offset}, but the snapshot has ${info.totalBytes} bytes`);
+        throw invalidArgumentError(`offset is ${offset}, but the snapshot has ${info.totalBytes} bytes`);
       }
       return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
     },
@@ -50,10 +50,12 @@ async function takeSnapshot(
 ): Promise<Partial<SnapshotReply>> {
   const { role, leaderId } = node.status();
   if (role !== "leader" && !withoutLeader) {
-    const refusal = anyServer ? readRefusal(await node.read()) : notLeader(leaderId);
+    const refusal = anyServer
+      ? refusalForRead(await node.awaitLinearizableRead())
+      : notLeaderRefusal(leaderId);
     if (refusal !== null) return refusal;
   }
-  if (node.feed.awaitsStandbyLoad) return { error: EMPTY_STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
+  if (node.logFeed.awaitsStandbyLoad) return { error: EMPTY_STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
   try {
     await node.maintenance.takeSnapshot();
     const source = await node.maintenance.openSnapshot();
@@ -62,7 +64,7 @@ async function takeSnapshot(
     return snapshotInfoToWire(source.info);
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    if (error.code === "notLeader") return notLeader(leaderIdUnlessSelf(node));
+    if (error.code === "notLeader") return notLeaderRefusal(leaderIdUnlessSelf(node));
     return { error: describeError(error), code: "UNAVAILABLE" };
   }
 }

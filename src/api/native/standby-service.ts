@@ -93,7 +93,7 @@ async function validateStandbyStep(
   const { machine, capacity, queue } = context;
   decodeStandbyNotes(step.notes);
   if (step.users !== "" && !machine.auth.isEnabled && parseAuthStateJson(step.users)?.isEnabled)
-    await context.checkPeers();
+    await context.checkPeersCanAuthenticate();
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;

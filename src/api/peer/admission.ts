@@ -5,9 +5,9 @@
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 import {
-  INCARNATIONS_VERSION,
+  MIN_VERSION_FOR_INCARNATIONS,
   reportedVersion,
   programTooOldError,
 } from "../../engine/kv/cluster-version.ts";
@@ -16,7 +16,7 @@ import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { askStatus } from "../../net/probe.ts";
 import { peerAddressOf, UNSTARTED_MEMBER_ATTRIBUTES, type Members } from "../members.ts";
-import { changeRefusal } from "../native/refusal.ts";
+import { refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext } from "../rpc-server.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
@@ -48,13 +48,13 @@ export async function admitJoiningServer(
       "a member that joins needs a peer certificate, or the same --secret-file as the other members",
     );
   const address = peerAddressOf([peerUrl]);
-  if (address === null || name === "") throw invalid("the name or the peer URL is not valid");
+  if (address === null || name === "") throw invalidArgumentError("the name or the peer URL is not valid");
   const objection = (await context.joinRefusalReason(address)) ?? (await whyCannotJoin(context, address));
   if (objection !== null) throw joinRefusedError(objection);
   await members.runExclusive(async () => {
     // Wait for a linearizable read, because a new leader knows which member ids are taken only after it has applied its
     // log.
-    if ((await node.read()).kind !== "ready" || node.status().role !== "leader")
+    if ((await node.awaitLinearizableRead()).kind !== "ready" || node.status().role !== "leader")
       throw joinRefusedError("this member does not lead");
     const listed = members.list();
     if (listed.some((member) => member.address === address)) return;
@@ -76,7 +76,8 @@ async function whyCannotJoin(
   { node, authenticator }: AdmissionContext,
   address: string,
 ): Promise<string | null> {
-  if (node.clusterVersion < INCARNATIONS_VERSION) return "the cluster is being upgraded: upgrade all members";
+  if (node.clusterVersion < MIN_VERSION_FOR_INCARNATIONS)
+    return "the cluster is being upgraded: upgrade all members";
   const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
   if (status instanceof RaftKvError) return `the leader cannot reach ${address}: ${status.message}`;
   if (status.waitingAt !== address) return `the leader reaches another server at ${address}`;
@@ -96,7 +97,7 @@ async function addLearner(node: Node, id: MemberId, address: string, peerUrl: st
   const change = { kind: "member", id, attributes } as const;
   const recorded = await node.execute({ kind: "clusterInfo", change, request: null, routed: null });
   if (recorded.kind !== "done") throw joinRefusedError("the leader cannot commit the new member");
-  const refused = changeRefusal(id, await node.changeConfiguration({ kind: "add", id, address }));
+  const refused = refusalForMemberChange(id, await node.changeConfiguration({ kind: "add", id, address }));
   if (refused !== null) throw joinRefusedError(refused.error);
 }
 

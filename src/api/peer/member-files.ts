@@ -2,27 +2,27 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import {
-  COPIED_LOG_END_FILE,
+  VIRTUAL_LOG_END_FILE,
   localSource,
   type FileSource,
 } from "../../engine/storage/rebuild/file-source.ts";
-import type { ServerFiles } from "../../engine/storage/server-files.ts";
+import type { ServerPaths } from "../../engine/storage/server-files.ts";
 import type { Handlers } from "../rpc-server.ts";
-import { SpareCopies } from "../../engine/storage/rebuild/spare-copies.ts";
+import { SpareCopyFinder } from "../../engine/storage/rebuild/spare-copies.ts";
 import { lookUpRequestedValues } from "../../engine/node/repair/value-repair.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { checkRecipient } from "./peer-service.ts";
-import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 
 const READ_TIMEOUT_MS = 10_000;
 
 export function readFileHandler(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   ownClusterId: string,
-  copyEnd: () => SnapshotPosition | null = () => null,
+  copyEnd: () => LogPosition | null = () => null,
 ): Handlers<"KeyValueStore">["ReadFile"] {
   const source = localSource(fs, files);
   return async ({ clusterId, name, offset }) => {
@@ -30,7 +30,7 @@ export function readFileHandler(
       throw new RaftKvError("failedPrecondition", `this server does not belong to cluster ${clusterId}`);
     if (!Number.isSafeInteger(offset) || offset < 0)
       throw new RaftKvError("invalidArgument", `${offset} is no offset in a file`);
-    if (name === COPIED_LOG_END_FILE)
+    if (name === VIRTUAL_LOG_END_FILE)
       return { data: encodeTextRecord(JSON.stringify(copyEnd())).subarray(offset) };
     return { data: await source(name, offset) };
   };
@@ -39,14 +39,14 @@ export function readFileHandler(
 /** Returns the FetchValues handler that a member uses while it waits to be rebuilt. It reads values directly from the files. */
 export function fetchValuesHandler(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   ownClusterId: string,
 ): Handlers<"KeyValueStore">["FetchValues"] {
-  const spares = new SpareCopies(fs, files, true);
+  const spares = new SpareCopyFinder(fs, files, true);
   return async (args) => {
     checkRecipient({ clusterId: ownClusterId, serverId: files.serverId }, args);
     const names = args.values.map((name) => ({ ...name, key: name.key.toString("latin1") }));
-    return lookUpRequestedValues(names, (name) => spares.lookUp(name));
+    return lookUpRequestedValues(names, (name) => spares.getCachedOrStartSearch(name));
   };
 }
 

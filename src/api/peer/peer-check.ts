@@ -53,7 +53,10 @@ export async function sendClaimToMember(
   configuration: Configuration,
   member: Member,
 ): Promise<boolean> {
-  const members = Array.from(configuration, (each) => ({ ...each, address: addresses.advertised(each) }));
+  const members = Array.from(configuration, (each) => ({
+    ...each,
+    address: addresses.advertisedAddress(each),
+  }));
   try {
     await callMemberOnce(
       authenticator.privilegedDialer,

@@ -1,12 +1,12 @@
 /** The calls of the service KeyValueStore that only members make. */
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
 import {
   reportedVersion,
   programTooOldError,
-  INCARNATIONS_VERSION,
+  MIN_VERSION_FOR_INCARNATIONS,
 } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
@@ -21,7 +21,7 @@ import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
 import { leaderReplyToWire, leaderRequestFromWire } from "../../routing/grpc-link.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { hasValidNameAndUrls, type Members } from "../members.ts";
-import { notLeader, leaderIdUnlessSelf, changeRefusal } from "../native/refusal.ts";
+import { notLeaderRefusal, leaderIdUnlessSelf, refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { admitJoiningServer, type AdmissionContext } from "./admission.ts";
 import { sendClaimToMember } from "./peer-check.ts";
@@ -95,7 +95,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       }
       const reply = await node.handleRequest(readIndexFromWire(args));
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
-      if (reply.readIndex === null) return notLeader(leaderIdUnlessSelf(node));
+      if (reply.readIndex === null) return notLeaderRefusal(leaderIdUnlessSelf(node));
       return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
     },
 
@@ -145,8 +145,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     Reincarnate: async ({ clusterId, id }) => {
       checkRecipient(identity, { clusterId });
-      if (clusterId === "") throw invalid("the request names no cluster");
-      if (node.clusterVersion < INCARNATIONS_VERSION)
+      if (clusterId === "") throw invalidArgumentError("the request names no cluster");
+      if (node.clusterVersion < MIN_VERSION_FOR_INCARNATIONS)
         throw new RaftKvError(
           "failedPrecondition",
           `cluster version ${node.clusterVersion} has no incarnations`,
@@ -156,20 +156,20 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       // Read the status before awaiting the commit. The new configuration is already in effect, because it has been
       // appended.
       const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
-      const refusal = changeRefusal(id, await outcome);
+      const refusal = refusalForMemberChange(id, await outcome);
       if (refusal !== null) throw new RaftKvError("failedPrecondition", refusal.error);
       return { index, term, members };
     },
 
     Admit: async ({ clusterId, ...applicant }, call) => {
       checkRecipient(identity, { clusterId });
-      if (clusterId === "") throw invalid("the request names no cluster");
+      if (clusterId === "") throw invalidArgumentError("the request names no cluster");
       await admitJoiningServer(context, applicant, call);
       return {};
     },
 
     Claim: async (claim, call) => {
-      if (claim.clusterId === "") throw invalid("the request names no cluster");
+      if (claim.clusterId === "") throw invalidArgumentError("the request names no cluster");
       await context.onClaim(claim, context.authenticator.clientAddressOf(call));
       return {};
     },
@@ -181,7 +181,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
         context.authenticator.dialer.urls?.recordReportedUrl(id, url);
         return {};
       }
-      if (!hasValidNameAndUrls({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
+      if (!hasValidNameAndUrls({ name, clientUrls }))
+        throw invalidArgumentError("the name or a client URL is not valid");
       await context.members.publish(id, { name, clientUrls });
       return {};
     },
@@ -216,7 +217,7 @@ async function requireMemberReachable(
   const { configuration } = node.status();
   const member = memberOf(configuration, id);
   if (member === null || (await sendClaimToMember(caller, identity.clusterId, configuration, member))) return;
-  const address = caller.addresses.advertised(member);
+  const address = caller.addresses.advertisedAddress(member);
   throw new RaftKvError(
     "failedPrecondition",
     `the leader cannot reach server ${id} at ${address}, its listed address`,

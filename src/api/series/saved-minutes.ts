@@ -16,12 +16,12 @@ import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
 import { SERIES_RETENTION_MS, intervalStartMs } from "./points.ts";
 
 /**
- * At this size, the file is rewritten with at most MAX_RETAINED_RECORD_BYTES of records. The old and the new file
+ * At this size, the file is rewritten with at most MAX_TOTAL_RECORD_BYTES of records. The old and the new file
  * together stay under 5 MB.
  */
 const MAX_FILE_BYTES = 2_900_000;
-const MAX_RETAINED_RECORD_BYTES = 2_000_000;
-/** The size limit of a record, chosen so that a day's records fit in MAX_RETAINED_RECORD_BYTES. */
+const MAX_TOTAL_RECORD_BYTES = 2_000_000;
+/** The size limit of a record, chosen so that a day's records fit in MAX_TOTAL_RECORD_BYTES. */
 const MAX_RECORD_BYTES = 1360;
 /** The overhead per record: its checksum and newline. */
 const FRAMING_BYTES = 10;
@@ -39,7 +39,7 @@ const ROW_LIMIT_CHOICES = [
   [0, 2],
 ] as const;
 
-export interface SavedMinutesParts extends Pick<RecordFileOptions, "fs" | "clock" | "path"> {
+export interface MinuteRecordStoreParts extends Pick<RecordFileOptions, "fs" | "clock" | "path"> {
   readonly log: Pick<Logger, "warn">;
 }
 
@@ -52,7 +52,7 @@ export class MinuteRecordStore {
   readonly #file: RecordFile;
   #minutes: MinuteRecord[] = [];
 
-  constructor({ fs, clock, path, log }: SavedMinutesParts) {
+  constructor({ fs, clock, path, log }: MinuteRecordStoreParts) {
     const onLoaded = ({ records, isDamaged }: LoadedTextRecords): void => {
       const found = records.flatMap((json) => decodeMinute(json) ?? []);
       if (isDamaged || found.length < records.length)
@@ -67,7 +67,7 @@ export class MinuteRecordStore {
       path,
       maxBytes: MAX_FILE_BYTES,
       onLoaded,
-      onFault: (why) => log.warn("the series are not saved", { why }),
+      onIoError: (why) => log.warn("the series are not saved", { why }),
       currentRecords: () => this.#minutes.map(({ json }) => json),
     });
   }
@@ -76,7 +76,7 @@ export class MinuteRecordStore {
    * A warning if the file cannot be read or written, and otherwise "". Clients can read this text without a login, so
    * it omits the path and the cause, which are logged.
    */
-  get warning(): string {
+  get fileWarning(): string {
     return this.#file.fileError === null ? "" : "its file of series is not read or not saved: see its log";
   }
 
@@ -97,7 +97,7 @@ export class MinuteRecordStore {
   }
 
   /** Returns the load of the minute that begins at `minuteMs`; null if there is no record of it. */
-  loadAt(minuteMs: number): LoadWindow | null {
+  recordedLoadOfMinute(minuteMs: number): LoadWindow | null {
     const tables = new LoadTables();
     let windowMs = 0;
     for (const { point, json } of this.#minutes) {
@@ -120,7 +120,7 @@ export class MinuteRecordStore {
     const lastDropped = this.#minutes.findLastIndex(({ point, json }) => {
       bytes += json.length + FRAMING_BYTES;
       durationMs += Math.min(MINUTE_MS, point.durationMs);
-      return bytes > MAX_RETAINED_RECORD_BYTES || durationMs > SERIES_RETENTION_MS + MINUTE_MS;
+      return bytes > MAX_TOTAL_RECORD_BYTES || durationMs > SERIES_RETENTION_MS + MINUTE_MS;
     });
     this.#minutes.splice(0, lastDropped + 1);
   }

@@ -3,7 +3,7 @@ import type { Histogram } from "../../base/observability/metrics.ts";
 import type { Timer } from "../../base/clock.ts";
 import { MINUTE_MS } from "../../base/time.ts";
 import type { SeriesPoint } from "../../net/wire/wire.ts";
-import type { Accounting } from "../load/accounting.ts";
+import type { LoadAccounting } from "../load/accounting.ts";
 import { LoadTables } from "../load/load-tables.ts";
 import type { CallTotals } from "../metrics/call-metrics.ts";
 import {
@@ -15,7 +15,7 @@ import {
   intervalStartMs,
   chartResolutionMs,
 } from "./points.ts";
-import { MinuteRecordStore, type SavedMinutesParts } from "./saved-minutes.ts";
+import { MinuteRecordStore, type MinuteRecordStoreParts } from "./saved-minutes.ts";
 
 /** The delay between the end of a sampling interval and its sample, which lets the load accounting close its last second. */
 const SAMPLE_DELAY_MS = 10;
@@ -28,14 +28,14 @@ const MAX_SAMPLE_DURATION_MS = 2 * SERIES_SAMPLE_INTERVAL_MS;
 /** A reading of the member's cumulative counters and its current memory and store size. The histograms are copies. */
 export interface CounterReading
   extends CallTotals, Pick<SeriesPoint, "cpuUs" | "memoryBytes" | "storeBytes"> {
-  readonly fsyncs: Histogram;
+  readonly fsyncDurations: Histogram;
 }
 
-export interface SeriesParts extends SavedMinutesParts {
+export interface SeriesRecorderParts extends MinuteRecordStoreParts {
   readonly timeOfDay: () => number;
   readonly readCounters: () => CounterReading;
   /** The member's load accounting, or null if it is disabled. */
-  readonly accounting: Pick<Accounting, "collect" | "addWatches"> | null;
+  readonly accounting: Pick<LoadAccounting, "collectNewLoadInto" | "addOpenWatchLoad"> | null;
 }
 
 interface Sample extends CounterReading {
@@ -45,27 +45,27 @@ interface Sample extends CounterReading {
 
 export class SeriesRecorder {
   readonly minuteRecords: MinuteRecordStore;
-  readonly #parts: SeriesParts;
+  readonly #parts: SeriesRecorderParts;
   /** The recent samples, each with the start time of the per-minute record that includes it. */
   readonly #recentSamples: { readonly step: SeriesPoint; readonly minuteMs: number }[] = [];
   #currentMinuteTotals: SeriesPoint | undefined;
   #currentMinuteLoad = new LoadTables();
   #currentInterval: { readonly start: Sample; readonly timer: Timer } | null = null;
 
-  constructor(parts: SeriesParts) {
+  constructor(parts: SeriesRecorderParts) {
     this.#parts = parts;
     this.minuteRecords = new MinuteRecordStore(parts);
   }
 
   start(): void {
-    this.#beginInterval(this.#sample());
+    this.#beginInterval(this.#takeSample());
   }
 
   /** Takes a final sample. Resolves when it is saved, or saving has timed out. */
   stop(): Promise<void> {
     if (this.#currentInterval !== null) {
       this.#currentInterval.timer.cancel();
-      this.#record(this.#currentInterval.start, this.#sample(), true);
+      this.#recordInterval(this.#currentInterval.start, this.#takeSample(), true);
       this.#currentInterval = null;
     }
     return this.minuteRecords.close();
@@ -96,7 +96,7 @@ export class SeriesRecorder {
     return [...earlier, ...this.#recentSamples.map(({ step }) => step)].flatMap(splitIntoSampleIntervals);
   }
 
-  #sample(): Sample {
+  #takeSample(): Sample {
     const { readCounters, timeOfDay, clock } = this.#parts;
     return { ...readCounters(), timeMs: Math.floor(timeOfDay()), monotonicMs: clock.nowMs() };
   }
@@ -104,14 +104,14 @@ export class SeriesRecorder {
   #beginInterval(start: Sample): void {
     const endMs = intervalStartMs(start.timeMs, SERIES_SAMPLE_INTERVAL_MS) + SERIES_SAMPLE_INTERVAL_MS;
     const timer = this.#parts.clock.setTimer(endMs + SAMPLE_DELAY_MS - start.timeMs, () => {
-      const end = this.#sample();
-      this.#record(start, end, false);
+      const end = this.#takeSample();
+      this.#recordInterval(start, end, false);
       this.#beginInterval(end);
     });
     this.#currentInterval = { start, timer };
   }
 
-  #record(start: Sample, end: Sample, isLast: boolean): void {
+  #recordInterval(start: Sample, end: Sample, isLast: boolean): void {
     const step = pointFromSampleDelta(start, end);
     const costBefore = this.#currentMinuteLoad.total.cost;
     this.#currentMinuteTotals = mergePoints(this.#currentMinuteTotals, step);
@@ -143,10 +143,10 @@ export class SeriesRecorder {
   #collectLoad(durationMs: number, isLast: boolean): LoadTables | null {
     const { accounting } = this.#parts;
     if (accounting === null) return null;
-    accounting.collect(this.#currentMinuteLoad, isLast);
+    accounting.collectNewLoadInto(this.#currentMinuteLoad, isLast);
     const tables = new LoadTables();
     tables.addAll(this.#currentMinuteLoad);
-    accounting.addWatches(tables, durationMs);
+    accounting.addOpenWatchLoad(tables, durationMs);
     return tables;
   }
 }
@@ -154,7 +154,10 @@ export class SeriesRecorder {
 function pointFromSampleDelta(start: Sample, end: Sample): SeriesPoint {
   const elapsedMs = Math.max(1, Math.round(end.monotonicMs - start.monotonicMs));
   const durationMs = Math.min(MAX_SAMPLE_DURATION_MS, elapsedMs);
-  const [latency, fsyncs] = [end.latency.summarySince(start.latency), end.fsyncs.summarySince(start.fsyncs)];
+  const [latency, fsyncs] = [
+    end.latency.summarySince(start.latency),
+    end.fsyncDurations.summarySince(start.fsyncDurations),
+  ];
   return {
     timeMs: start.timeMs,
     durationMs,

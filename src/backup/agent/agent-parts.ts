@@ -1,6 +1,6 @@
 import type { Clock } from "../../base/clock.ts";
 import type { TestRestoreParts } from "./restore-tester.ts";
-import type { Sources } from "./sources.ts";
+import type { MemberSources } from "./sources.ts";
 import type { ArchiveMaintenanceParts } from "./maintenance.ts";
 
 export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
@@ -11,13 +11,13 @@ export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
    * archive's location.
    */
   readonly archiveArguments?: readonly string[];
-  readonly sources: Sources;
+  readonly sources: MemberSources;
   readonly clock: Clock;
   /** A random id that distinguishes this agent from other agents. */
   readonly agentId: string;
   /** The time between the starts of two uploads. A disaster loses the writes of this interval plus one upload. */
-  readonly intervalMs: number;
+  readonly uploadIntervalMs: number;
   readonly listingIntervalMs: number;
-  /** Overrides MIN_LOG_BYTES, for tests. */
+  /** Overrides MIN_LOG_BYTES_FOR_NEW_BASE, for tests. */
   readonly minLogBytes?: number;
 }

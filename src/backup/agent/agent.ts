@@ -14,7 +14,7 @@ const MEMBER_REFRESH_INTERVAL_MS = 5000;
 const CLUSTER_SEARCH_PAUSE_MS = 200;
 const CLUSTER_SEARCH_TIMEOUT_MS = 2000;
 /** Failures to find the cluster are not logged for this long, because it may still be starting. */
-const SEARCH_LOG_DELAY_MS = 3000;
+const CLUSTER_SEARCH_LOG_AFTER_MS = 3000;
 /** The timeout for archiving the last writes when the agent stops. */
 const FLUSH_TIMEOUT_MS = 10_000;
 
@@ -48,7 +48,7 @@ export class BackupAgent {
       await Promise.race([this.#archiveClusters(), this.#refreshMembersPeriodically()]);
       await this.#stopPromise;
     } finally {
-      this.end();
+      this.abort();
     }
   }
 
@@ -69,7 +69,7 @@ export class BackupAgent {
   async #stop(): Promise<void> {
     await this.waitUntilClusterFound();
     const doubts = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_TIMEOUT_MS)));
-    this.end();
+    this.abort();
     const doubt =
       doubts.length === 0
         ? "may lack writes, because the agent has not found its cluster"
@@ -78,9 +78,9 @@ export class BackupAgent {
   }
 
   /** Aborts the agent without uploading queued entries. */
-  end(): void {
+  abort(): void {
     this.#condition.end();
-    for (const backup of this.#backups) backup.end();
+    for (const backup of this.#backups) backup.abort();
   }
 
   async #archiveClusters(): Promise<void> {
@@ -125,7 +125,7 @@ export class BackupAgent {
   async #findCluster(): Promise<string | null> {
     const { sources, clock, log } = this.#parts;
     const failures = new FailureLog(clock, log, "find the cluster");
-    const quietUntilMs = clock.nowMs() + SEARCH_LOG_DELAY_MS;
+    const quietUntilMs = clock.nowMs() + CLUSTER_SEARCH_LOG_AFTER_MS;
     while (!this.#condition.hasEnded()) {
       await Promise.race([sources.refresh(), this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS)]);
       const found: { readonly clusterId: string }[] = [];

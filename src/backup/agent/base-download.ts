@@ -1,11 +1,11 @@
 import { crc32 } from "node:zlib";
 import { sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
-import { lineageField, type BaseName, type HistoryName } from "../archive/layout.ts";
+import { lineageField, type BaseObjectName, type HistoryName } from "../archive/layout.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { BaseReply } from "../../net/wire/wire.ts";
 import { downloadSnapshot } from "../snapshot-download.ts";
-import type { Source } from "./sources.ts";
+import type { MemberSource } from "./sources.ts";
 
 const CHUNK_TIMEOUT_MS = 30_000;
 
@@ -14,7 +14,7 @@ const CHUNK_TIMEOUT_MS = 30_000;
  * "unavailable" once `isWanted` returns false.
  */
 export function downloadBaseSnapshot(
-  source: Source,
+  source: MemberSource,
   clusterId: string,
   base: BaseReply,
   isWanted: () => boolean,
@@ -34,7 +34,7 @@ export function newBaseSnapshotName(
   history: HistoryName,
   base: BaseReply,
   unique: string,
-): Omit<BaseName, "kind"> {
+): Omit<BaseObjectName, "kind"> {
   const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
   const checksum = base.checksum + checksumText(crc32(unique));
   return {

@@ -10,24 +10,24 @@
  *
  * The agent keeps no local state. Each object is self-contained, and a listing of the folder shows where to resume.
  */
-import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { isDiskFull, nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { hasForeignObjects, latestRelatedSpan } from "../archive/ancestry.ts";
-import { readCatalogue, writeBase, writeHash, writeMarker } from "../archive/archive-objects.ts";
-import { runningChecksumAtEnd, sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
-import { timeSinceBase } from "../archive/times.ts";
+import { hasDivergedObjects, latestRelatedSpan } from "../archive/ancestry.ts";
+import { listArchivedHistories, writeBase, writeHash, writeMarker } from "../archive/archive-objects.ts";
+import { runningChecksumAtEnd, newestBaseAndLogBytes, type ArchivedHistory } from "../archive/catalogue.ts";
+import { logDurationSinceBaseMs } from "../archive/times.ts";
 import { formatObjectName, historyFolder, markerFormat, type HistoryName } from "../archive/layout.ts";
-import { MissingKey } from "../objects/encryption.ts";
+import { MissingArchiveKeyError } from "../objects/encryption.ts";
 import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
 import { readUpToDateState, findContinuation } from "./continuation.ts";
-import { FolderWatch, KEY_CONFLICT_TEXT } from "./folder-watch.ts";
-import { confirmedGaps, GapWatch } from "./gaps.ts";
-import { hasHashSince, HashSchedule } from "./hash-schedule.ts";
+import { FolderMonitor, KEY_CONFLICT_TEXT } from "./folder-watch.ts";
+import { confirmedGaps, GapTracker } from "./gaps.ts";
+import { hasHashSince, StateHashSchedule } from "./hash-schedule.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { RestoreTester } from "./restore-tester.ts";
 import { IdleMarkerWriter } from "./quiet-notes.ts";
-import type { Source } from "./sources.ts";
+import type { MemberSource } from "./sources.ts";
 import { runArchiveMaintenance } from "./maintenance.ts";
 import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";
@@ -36,16 +36,16 @@ import { drainQueue } from "./draining.ts";
 import { keepReporting, sendReport } from "./reporting.ts";
 
 /** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
-const LONG_CALL_MS = 600_000;
+const SLOW_RPC_TIMEOUT_MS = 600_000;
 /** The minimum log size that triggers a new base snapshot, however small the data is. */
-const MIN_LOG_BYTES = 1024 * 1024;
+const MIN_LOG_BYTES_FOR_NEW_BASE = 1024 * 1024;
 /** How long to wait for a follower to take a snapshot or a state hash, before the leader is asked instead. */
-const FOLLOWER_WAIT_MS = 300;
-const STOP_WAIT_MS = 1000;
+const LEADER_FALLBACK_DELAY_MS = 300;
+const FINAL_STATE_TIMEOUT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
-const UNREACHABLE_MS = 1000;
+const UNREACHABLE_AFTER_MS = 1000;
 /** A new agent marks its progress reports as unsure for this long, or until its first test restore ends. */
-const FIRST_TEST_WAIT_MS = 3000;
+const FIRST_RESTORE_TEST_WAIT_MS = 3000;
 
 export class ClusterBackup {
   readonly #parts: AgentParts;
@@ -54,10 +54,10 @@ export class ClusterBackup {
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #tester: RestoreTester;
-  readonly #idleMarkers: IdleMarkerWriter;
-  readonly #folderWatch: FolderWatch;
-  readonly #gaps: GapWatch;
-  readonly #hashSchedule = new HashSchedule();
+  readonly #idleMarkerWriter: IdleMarkerWriter;
+  readonly #folderMonitor: FolderMonitor;
+  readonly #gaps: GapTracker;
+  readonly #hashSchedule = new StateHashSchedule();
   readonly #listFailures: FailureLog;
   readonly #storeFailures: FailureLog;
   readonly #startMs: number;
@@ -71,7 +71,7 @@ export class ClusterBackup {
   #gaplessSinceIndex: LogIndex = 0;
   #isBaseDue = false;
   /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
-  #nextListingAtBytes = 0;
+  #relistAtUploadedBytes = 0;
   /** When the last complete listing began. */
   #lastListingAtMs = -Infinity;
   /** `finish` waits for a listing of the archive folder that begins at this time or later. */
@@ -84,10 +84,10 @@ export class ClusterBackup {
     this.#divergedFolders = refuted;
     this.#startMs = parts.clock.nowMs();
     this.#condition = new ConditionVariable(parts.clock);
-    this.#queue = new LogQueue(this.#condition, parts.intervalMs);
+    this.#queue = new LogQueue(this.#condition, parts.uploadIntervalMs);
     this.#tester = new RestoreTester(parts, this.#condition);
-    this.#folderWatch = new FolderWatch(parts.store);
-    this.#gaps = new GapWatch(parts);
+    this.#folderMonitor = new FolderMonitor(parts.store);
+    this.#gaps = new GapTracker(parts);
     this.#listFailures = this.#failureLog("list the archive");
     this.#storeFailures = this.#failureLog("bring the archive up to date");
     this.#reader = new LogReader(
@@ -97,32 +97,33 @@ export class ClusterBackup {
       clusterId,
       this.#failureLog("read the log"),
     );
-    this.#idleMarkers = new IdleMarkerWriter(parts, this.#condition, this.#queue, this.#reader);
+    this.#idleMarkerWriter = new IdleMarkerWriter(parts, this.#condition, this.#queue, this.#reader);
   }
 
   /** The archive can restore every write up to this entry. */
   get archivedIndex(): LogIndex {
     if (this.#reader.successor !== null || this.#tester.damage !== null || this.#listFailures.cause !== null)
       return 0;
-    return this.#baseName === null ? this.#restorableIndex : this.#queue.writtenIndex;
+    return this.#baseName === null ? this.#restorableIndex : this.#queue.uploadedIndex;
   }
 
   get #isProgressUncertain(): boolean {
     const nowMs = this.#parts.clock.nowMs();
     // If no member has answered recently, the cluster may have restarted from older files than the archive has.
-    const isUnconfirmed = this.#fault === null && nowMs > this.#reader.lastReadAtMs + UNREACHABLE_MS;
-    return isUnconfirmed || (!this.#tester.hasResult && nowMs < this.#startMs + FIRST_TEST_WAIT_MS);
+    const isUnconfirmed =
+      this.#archiveFault === null && nowMs > this.#reader.lastReadAtMs + UNREACHABLE_AFTER_MS;
+    return isUnconfirmed || (!this.#tester.hasResult && nowMs < this.#startMs + FIRST_RESTORE_TEST_WAIT_MS);
   }
 
   /** The archive's current problem, as text that completes "The archive …"; null if there is none. */
-  get #fault(): string | null {
+  get #archiveFault(): string | null {
     if (this.#queue.awaitsVolume) return "lacks writes that wait for the volume that was mounted before";
     if (this.#reader.successor !== null) return "has another history than the cluster";
     if (this.#listFailures.cause !== null) return `cannot be checked: ${this.#listFailures.cause}`;
-    if (this.#folderWatch.hasKeyConflict) return KEY_CONFLICT_TEXT;
+    if (this.#folderMonitor.hasKeyConflict) return KEY_CONFLICT_TEXT;
     if (this.#baseName === null)
       return `waits for a base${this.#storeFailures.cause === null ? "" : `: ${this.#storeFailures.cause}`}`;
-    return this.#tester.fault ?? (this.#gaps.hasCheckedForGaps ? null : "is not checked for gaps yet");
+    return this.#tester.archiveFault ?? (this.#gaps.hasCheckedForGaps ? null : "is not checked for gaps yet");
   }
 
   /**
@@ -133,13 +134,13 @@ export class ClusterBackup {
     const reader = this.#reader;
     const tasks = Promise.all([
       reader.run(),
-      this.#keepListing(),
+      this.#keepListingArchive(),
       this.#keepReporting(),
       this.#runArchiveTasks(),
     ]);
     await Promise.race([tasks, this.#condition.until(() => reader.successor !== null)]);
     if (reader.hasChecksumMismatch) this.#divergedFolders.add(historyFolder(this.#history));
-    if (reader.successor === this.#history.clusterId) await this.#report().catch(nullIfExpected);
+    if (reader.successor === this.#history.clusterId) await this.#sendReport().catch(nullIfRaftKvError);
     return reader.successor;
   }
 
@@ -156,11 +157,11 @@ export class ClusterBackup {
       this.#condition.until(holds, startMs + timeoutMs - clock.nowMs());
     const isReplaced = (): boolean => reader.successor !== null;
     const isSilent = (): boolean =>
-      isReplaced() || clock.nowMs() > Math.max(startMs, reader.lastReadAtMs) + UNREACHABLE_MS;
-    await until(() => reader.caughtUpMs >= startMs || isSilent());
-    const [isRead, lastIndex] = [reader.caughtUpMs >= startMs, queue.nextIndex - 1];
-    if (queue.writtenIndex < lastIndex) queue.flushThrough(lastIndex);
-    await until(() => queue.writtenIndex >= lastIndex);
+      isReplaced() || clock.nowMs() > Math.max(startMs, reader.lastReadAtMs) + UNREACHABLE_AFTER_MS;
+    await until(() => reader.caughtUpAtMs >= startMs || isSilent());
+    const [isRead, lastIndex] = [reader.caughtUpAtMs >= startMs, queue.nextIndex - 1];
+    if (queue.uploadedIndex < lastIndex) queue.flushThrough(lastIndex);
+    await until(() => queue.uploadedIndex >= lastIndex);
     // List again, because objects may have been lost since the last listing.
     this.#listingRequestedAtMs = clock.nowMs();
     this.#condition.notifyAll();
@@ -170,12 +171,12 @@ export class ClusterBackup {
       this.#tester.hasResult &&
       !this.#tester.needsRetest &&
       this.archivedIndex >= lastIndex;
-    const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.writtenIndex >= lastIndex;
-    if (isDone && isRead) await this.#recordStop(timeMs);
-    this.end();
-    if (this.#folderWatch.hasKeyConflict) return KEY_CONFLICT_TEXT;
-    if (!isDone) return this.#fault ?? "lacks the last writes: the next agent adds them";
-    if (this.#tester.hasResult && this.#tester.passedAtMs === null) return this.#tester.fault;
+    const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.uploadedIndex >= lastIndex;
+    if (isDone && isRead) await this.#saveFinalState(timeMs);
+    this.abort();
+    if (this.#folderMonitor.hasKeyConflict) return KEY_CONFLICT_TEXT;
+    if (!isDone) return this.#archiveFault ?? "lacks the last writes: the next agent adds them";
+    if (this.#tester.hasResult && this.#tester.lastPassedAtMs === null) return this.#tester.archiveFault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
@@ -185,14 +186,14 @@ export class ClusterBackup {
     await drainQueue(this.#queue, this.#condition, {
       log: this.#parts.log,
       checkIntervalMs: this.#parts.listingIntervalMs,
-      hasBase: async () => {
-        const folder = await this.#folderWatch.list(this.#history, base, reader.lineage);
+      volumeHasBase: async () => {
+        const folder = await this.#folderMonitor.list(this.#history, base, reader.lineage);
         if (base === null) return folder !== null && !this.#queue.awaitsVolume;
         return folder?.objects.some(({ name }) => name === base) === true;
       },
-      clusterHasEntries: () => reader.clusterHasEntries(),
+      clusterStillHasLog: () => reader.clusterStillHasLog(),
     });
-    this.end();
+    this.abort();
   }
 
   /** Resolves when uploads have paused because the archive's volume was replaced, or when the backup has ended. */
@@ -201,7 +202,7 @@ export class ClusterBackup {
   }
 
   /** Aborts the backup. In-flight uploads may still complete. */
-  end(): void {
+  abort(): void {
     this.#condition.end();
   }
 
@@ -209,42 +210,42 @@ export class ClusterBackup {
     return this.#condition.hasEnded() || this.#reader.successor !== null;
   }
 
-  async #recordStop(timeMs: number): Promise<void> {
-    const steps = [this.#report(), this.#idleMarkers.writeAtStop(this.#history, timeMs)];
-    if (this.#hashSchedule.isOutdated(this.#queue.uploadedBytes)) steps.push(this.#storeHash());
+  async #saveFinalState(timeMs: number): Promise<void> {
+    const steps = [this.#sendReport(), this.#idleMarkerWriter.writeAtStop(this.#history, timeMs)];
+    if (this.#hashSchedule.isLastHashOutdated(this.#queue.uploadedBytes)) steps.push(this.#storeHash());
     await Promise.race([
-      Promise.all(steps.map((step) => step.catch(nullIfExpected))),
-      this.#condition.pause(STOP_WAIT_MS),
+      Promise.all(steps.map((step) => step.catch(nullIfRaftKvError))),
+      this.#condition.pause(FINAL_STATE_TIMEOUT_MS),
     ]);
   }
 
   async #runArchiveTasks(): Promise<void> {
     await this.#condition.until(() => this.#history.branch !== undefined);
     const subject = {
-      prepare: () => this.#prepareTestRestore(),
+      waitForTestableBase: () => this.#prepareTestRestore(),
       replaceBase: () => void (this.#isBaseDue = true),
     };
     const progress = { queue: this.#queue, reader: this.#reader };
     await Promise.all([
-      this.#queue.upload(this.#parts.store, this.#history, this.#failureLog("write to the archive")),
+      this.#queue.keepUploading(this.#parts.store, this.#history, this.#failureLog("write to the archive")),
       this.#storeBasesAndHashes(),
       this.#tester.run(subject),
       runArchiveMaintenance(this.#parts, this.#history, this.#condition, progress, () =>
-        this.#tester.invalidate(),
+        this.#tester.invalidateLastTest(),
       ),
       this.#watchForGaps(),
     ]);
   }
 
   async #prepareTestRestore(): Promise<string | null> {
-    this.#hashSchedule.isRequested = this.#hashSchedule.isOutdated(this.#queue.uploadedBytes);
+    this.#hashSchedule.isRequested = this.#hashSchedule.isLastHashOutdated(this.#queue.uploadedBytes);
     this.#condition.notifyAll();
     await this.#condition.until(() => this.#baseName !== null && !this.#hashSchedule.isRequested);
     return this.#hasEnded() ? null : this.#baseName;
   }
 
-  async #keepListing(): Promise<void> {
-    const { listingIntervalMs, keepMs, clock } = this.#parts;
+  async #keepListingArchive(): Promise<void> {
+    const { listingIntervalMs, retentionMs, clock } = this.#parts;
     while (!this.#hasEnded()) {
       try {
         if (this.#history.branch === undefined) await this.#findResumePoint();
@@ -255,32 +256,32 @@ export class ClusterBackup {
         this.#condition.notifyAll();
         await this.#condition.until(
           () =>
-            this.#queue.uploadedBytes >= this.#nextListingAtBytes ||
+            this.#queue.uploadedBytes >= this.#relistAtUploadedBytes ||
             startMs < this.#listingRequestedAtMs ||
             (this.#baseName !== null && !this.#gaps.hasCheckedForGaps),
-          Math.min(listingIntervalMs, keepMs / 4),
+          Math.min(listingIntervalMs, retentionMs / 4),
         );
       } catch (error) {
-        if (error instanceof MissingKey) throw error;
+        if (error instanceof MissingArchiveKeyError) throw error;
         if (!this.#hasEnded()) await this.#condition.pause(this.#listFailures.recordFailure(error));
       }
     }
   }
 
-  /** Finds the folder and log index at which to resume. Rejects with MissingKey if an encryption key is needed. */
+  /** Finds the folder and log index at which to resume. Rejects with MissingArchiveKeyError if an encryption key is needed. */
   async #findResumePoint(): Promise<void> {
     const { store, sources, log, wallMs } = this.#parts;
     const { clusterId } = this.#history;
     store.acceptVolume?.();
-    const histories = await readCatalogue(store);
-    const member = await readUpToDateState(await this.#source(), clusterId);
+    const histories = await listArchivedHistories(store);
+    const member = await readUpToDateState(await this.#waitForSource(), clusterId);
     const continuation = await findContinuation(histories, member, sources, this.#divergedFolders);
-    const { history, origins, followsLoad } = continuation;
+    const { history, originMarkers, followsLoad } = continuation;
     const span = history.spans.at(-1);
     const base = (span ?? latestRelatedSpan(histories, clusterId, member))?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
     const stamp = { ...markerFormat(member.waypoints.length > 0), timeMs: Math.floor(wallMs()) };
-    for (const origin of origins) await writeMarker(store, { ...origin, ...stamp });
+    for (const origin of originMarkers) await writeMarker(store, { ...origin, ...stamp });
     this.#reader.setLineage(member);
     this.#history = { clusterId, branch: history.branch };
     if (span === undefined || base === undefined) {
@@ -302,44 +303,45 @@ export class ClusterBackup {
     const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#baseName];
     const { nextUploadIndex, uploadedBytes } = this.#queue;
     const { otherAgentUploadIndex: shared } = this.#gaps;
-    const folder = await this.#folderWatch.list(this.#history, base, reader.lineage);
+    const folder = await this.#folderMonitor.list(this.#history, base, reader.lineage);
     if (this.#hasEnded()) return;
     if (folder === null) {
       this.#queue.awaitsVolume = true;
       return reader.stopReading();
     }
     // Another agent may have archived newer entries. Refresh the lineage before concluding that the logs diverge.
-    if (hasForeignObjects(folder, reader.lineage))
-      reader.advanceLineage(await readUpToDateState(await this.#source(), clusterId));
-    if (hasForeignObjects(folder, reader.lineage)) {
+    if (hasDivergedObjects(folder, reader.lineage))
+      reader.advanceLineage(await readUpToDateState(await this.#waitForSource(), clusterId));
+    if (hasDivergedObjects(folder, reader.lineage)) {
       // Drop the queued entries. The cluster still has them, so the next backup archives them in its new folder.
       reader.continueAt(0, 0);
       return reader.stopReading();
     }
-    if (await this.#folderWatch.detectDamage(folder.objects)) this.#tester.invalidate();
+    if (await this.#folderMonitor.detectDamage(folder.objects)) this.#tester.invalidateLastTest();
     this.#gaps.recordListing(
       confirmedGaps(folder.gaps, nextUploadIndex, shared),
       base !== null && base === this.#baseName,
     );
     this.#scheduleBaseSnapshot(folder, base, nextUploadIndex, uploadedBytes);
     this.#condition.notifyAll();
-    void this.#idleMarkers.writeIfIdle(this.#history, folder);
-    await this.#folderWatch.checkOtherHistories(this.#parts, folder, () => reader.clusterHasEntries());
+    void this.#idleMarkerWriter.writeIfIdle(this.#history, folder);
+    await this.#folderMonitor.checkOtherHistories(this.#parts, folder, () => reader.clusterStillHasLog());
   }
 
   /** Schedules a base if objects are lost or the log is large. The last three arguments must predate the listing. */
   #scheduleBaseSnapshot(
-    { clusterId, spans }: HistoryCatalogue,
+    { clusterId, spans }: ArchivedHistory,
     base: string | null,
     neededIndex: LogIndex,
     uploadedBytes: number,
   ): void {
-    const { log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
+    const { log, retentionMs, minLogBytes = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#parts;
     const span = spans.at(-1);
-    const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
+    const { baseBytes, logBytes } =
+      span === undefined ? { baseBytes: 0, logBytes: 0 } : newestBaseAndLogBytes(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
     // List again when a new base may be due. `uploadedBytes` ignores compression, so that listing may come early.
-    this.#nextListingAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
+    this.#relistAtUploadedBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
     if (base === null || base !== this.#baseName) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
       log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
@@ -350,8 +352,8 @@ export class ClusterBackup {
     }
     if (!span.bases.some(({ name }) => name === base))
       [this.#baseName, this.#hashSchedule.isRequested] = [span.bases.at(-1)?.name ?? null, true];
-    if (base !== this.#baseName) this.#tester.invalidate();
-    this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
+    if (base !== this.#baseName) this.#tester.invalidateLastTest();
+    this.#isBaseDue ||= logBytes >= dueBytes || logDurationSinceBaseMs(span) > retentionMs / 2;
   }
 
   async #storeBasesAndHashes(): Promise<void> {
@@ -382,13 +384,13 @@ export class ClusterBackup {
   async #storeBase(): Promise<void> {
     const { store, log, agentId, clock } = this.#parts;
     const [{ clusterId }, queue] = [this.#history, this.#queue];
-    const source = await this.#source();
-    const base = await source.call("TakeBase", { clusterId }, LONG_CALL_MS);
+    const source = await this.#waitForSource();
+    const base = await source.call("TakeBase", { clusterId }, SLOW_RPC_TIMEOUT_MS);
     const { index, revision, runningChecksum, waypoints } = base;
     this.#reader.advanceLineage({ appliedIndex: index, waypoints });
     const isWanted = (): boolean =>
       !this.#hasEnded() && queue.nextIndex > 0 && index >= this.#gaplessSinceIndex;
-    if (this.#gaplessSinceIndex === 0) this.#gaps.recordHistoryStart(index);
+    if (this.#gaplessSinceIndex === 0) this.#gaps.recordArchivingStart(index);
     if (queue.nextIndex === 0 && index >= this.#gaplessSinceIndex) this.#readLogAfter(index, runningChecksum);
     // Upload the log up to the base first. Otherwise a restarted agent resumes at the base and skips entries.
     queue.flushThrough(index);
@@ -405,26 +407,26 @@ export class ClusterBackup {
     this.#hashSchedule.isRequested = true;
     queue.awaitsBase = false;
     // List the folder now to record the new base, so that later listings can detect if it is altered.
-    this.#nextListingAtBytes = 0;
-    this.#tester.request();
+    this.#relistAtUploadedBytes = 0;
+    this.#tester.requestTest();
   }
 
   async #storeHash(): Promise<void> {
-    const { store, clock, intervalMs } = this.#parts;
+    const { store, clock, uploadIntervalMs } = this.#parts;
     const { clusterId, branch } = this.#history;
-    const source = await this.#source();
+    const source = await this.#waitForSource();
     // Check that the member is up to date. Otherwise it could hash a state that is older than the base snapshot.
     await readUpToDateState(source, clusterId);
     const startMs = clock.nowMs();
-    const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, LONG_CALL_MS);
+    const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, SLOW_RPC_TIMEOUT_MS);
     const tookMs = clock.nowMs() - startMs;
     this.#reader.advanceLineage({ appliedIndex: index, waypoints });
     this.#queue.flushThrough(index);
     await this.#condition.until(() => this.#queue.nextUploadIndex > index || this.#baseName === null);
     if (this.#hasEnded() || this.#baseName === null) return;
-    this.#hashSchedule.bytesAtLastHash = this.#queue.uploadedBytes;
+    this.#hashSchedule.uploadedBytesAtLastHash = this.#queue.uploadedBytes;
     await writeHash(store, clusterId, index, hash, branch);
-    this.#hashSchedule.recordStored(clock.nowMs(), tookMs, intervalMs);
+    this.#hashSchedule.recordStored(clock.nowMs(), tookMs, uploadIntervalMs);
     this.#condition.notifyAll();
   }
 
@@ -455,37 +457,37 @@ export class ClusterBackup {
   #keepReporting(): Promise<void> {
     const failures = this.#failureLog("report to the members");
     const isOver = (): boolean => this.#hasEnded();
-    return keepReporting(() => this.#report(), isOver, this.#condition, failures);
+    return keepReporting(() => this.#sendReport(), isOver, this.#condition, failures);
   }
 
-  async #report(): Promise<void> {
-    const { agentId, archiveName, intervalMs, clock } = this.#parts;
-    const { passedAtMs } = this.#tester;
+  async #sendReport(): Promise<void> {
+    const { agentId, archiveName, uploadIntervalMs, clock } = this.#parts;
+    const { lastPassedAtMs } = this.#tester;
     const report = {
       clusterId: this.#history.clusterId,
       agentId,
       archive: archiveName,
-      intervalMs: Math.ceil(intervalMs),
+      intervalMs: Math.ceil(uploadIntervalMs),
       archivedIndex: this.archivedIndex,
       neededIndex: this.#queue.nextUploadIndex,
       isUnsure: this.#isProgressUncertain,
-      fault: this.#fault ?? "",
-      ...this.#folderWatch.otherHistoryFindings,
-      ...this.#gaps.report(this.#reader.caughtUpTimeOfDayMs),
-      ...(passedAtMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - passedAtMs) }),
+      fault: this.#archiveFault ?? "",
+      ...this.#folderMonitor.otherHistoryFindings,
+      ...this.#gaps.progressReportFields(this.#reader.caughtUpTimeOfDayMs),
+      ...(lastPassedAtMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - lastPassedAtMs) }),
     };
     const { source, lastReadAtMs } = this.#reader;
     if (source === null) return;
     // If no member serves the log, report to all. After a quorum loss, each compares its log with the archive.
-    const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + UNREACHABLE_MS;
+    const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + UNREACHABLE_AFTER_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }
 
-  async #source(): Promise<Source> {
+  async #waitForSource(): Promise<MemberSource> {
     await this.#condition.until(() => this.#reader.source !== null);
     await this.#condition.until(
       () => !this.#reader.isReadingFromLeader || this.#parts.sources.all.length === 1,
-      FOLLOWER_WAIT_MS,
+      LEADER_FALLBACK_DELAY_MS,
     );
     if (this.#reader.source === null) throw new RaftKvError("unavailable", "the agent is stopping");
     return this.#reader.source;

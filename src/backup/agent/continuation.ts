@@ -5,11 +5,11 @@
 import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
-import { BEFORE_FULL_COPY_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { SEVERED_LINEAGE_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
-import { checkObjectAncestry, lastCommonIndex, hasForeignObjects } from "../archive/ancestry.ts";
-import { buildHistoryCatalogue, type HistoryCatalogue } from "../archive/catalogue.ts";
+import { checkObjectAncestry, lastCommonIndex, hasDivergedObjects } from "../archive/ancestry.ts";
+import { buildArchivedHistory, type ArchivedHistory } from "../archive/catalogue.ts";
 import { lastKnownCommittedIndex, findOriginMarker } from "../archive/choice.ts";
 import {
   historyFolder,
@@ -17,8 +17,8 @@ import {
   type ArchivePosition,
   type OriginMarkerName,
 } from "../archive/layout.ts";
-import type { Source, Sources } from "./sources.ts";
-import { readCatalogue, writeMarker } from "../archive/archive-objects.ts";
+import type { MemberSource, MemberSources } from "./sources.ts";
+import { listArchivedHistories, writeMarker } from "../archive/archive-objects.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 
 const CALL_TIMEOUT_MS = 5000;
@@ -27,18 +27,18 @@ const MAX_TIMESTAMP_SEARCH_ENTRIES = 32;
 
 export interface ArchiveContinuation {
   /** The contents of the archive folder to append to. A new folder has no objects. */
-  readonly history: HistoryCatalogue;
+  readonly history: ArchivedHistory;
   /**
    * For a new folder, the markers that record where its log branches off from each existing folder's log. They are
    * stored before any data.
    */
-  readonly origins: readonly Omit<OriginMarkerName, "timeMs">[];
+  readonly originMarkers: readonly Omit<OriginMarkerName, "timeMs">[];
   /** Whether a new folder is needed only because the cluster is a standby that has loaded a fresh copy of its source. */
   readonly followsLoad?: boolean;
 }
 
 /** Reads a member's log position and lineage. Rejects with RaftKvError unless the member has every acknowledged write. */
-export async function readUpToDateState(source: Source, clusterId: string): Promise<LogReply> {
+export async function readUpToDateState(source: MemberSource, clusterId: string): Promise<LogReply> {
   const reply = await source.call("ReadLog", { clusterId }, CALL_TIMEOUT_MS);
   if (reply.isCurrent && reply.clusterId === clusterId) return reply;
   throw new RaftKvError("unavailable", "the cluster has no leader");
@@ -50,9 +50,9 @@ export async function readUpToDateState(source: Source, clusterId: string): Prom
  * even though their lineage samples match. Rejects with RaftKvError.
  */
 export async function findContinuation(
-  histories: readonly HistoryCatalogue[],
+  histories: readonly ArchivedHistory[],
   member: LogReply,
-  sources: Sources,
+  sources: MemberSources,
   divergedFolders: ReadonlySet<string>,
 ): Promise<ArchiveContinuation> {
   const { clusterId, waypoints } = member;
@@ -60,7 +60,7 @@ export async function findContinuation(
     .filter((each) => each.clusterId === clusterId)
     .toSorted((a, b) => b.branch - a.branch);
   for (const history of own.filter((each) => !divergedFolders.has(historyFolder(each))))
-    if (await clusterContinuesHistory(history, member, sources)) return { history, origins: [] };
+    if (await clusterContinuesHistory(history, member, sources)) return { history, originMarkers: [] };
   // Ignore folders without any log entry or snapshot. Their agent has just started, or failed to store its first
   // snapshot.
   const filled = histories.filter((each) => lastKnownCommittedIndex(each) > 0);
@@ -73,9 +73,13 @@ export async function findContinuation(
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownCommittedIndex(other) };
   });
   const followsLoad = own.every(
-    (each) => sampleChecksumAt(waypoints, lastKnownCommittedIndex(each) || 1) === BEFORE_FULL_COPY_CHECKSUM,
+    (each) => sampleChecksumAt(waypoints, lastKnownCommittedIndex(each) || 1) === SEVERED_LINEAGE_CHECKSUM,
   );
-  return { history: buildHistoryCatalogue(clusterId, [], { branch, notes: [] }), origins, followsLoad };
+  return {
+    history: buildArchivedHistory(clusterId, [], { branch, notes: [] }),
+    originMarkers: origins,
+    followsLoad,
+  };
 }
 
 /**
@@ -84,10 +88,10 @@ export async function findContinuation(
  */
 export async function recordClusterStillRunning(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
-  own: HistoryCatalogue,
+  own: ArchivedHistory,
   isRunning: () => Promise<boolean>,
-): Promise<readonly HistoryCatalogue[]> {
-  const all = await readCatalogue(store);
+): Promise<readonly ArchivedHistory[]> {
+  const all = await listArchivedHistories(store);
   const later = all.filter((each) => (findOriginMarker(each, own)?.parentIndex ?? 0) > 0);
   const { clusterId, branch } = own;
   for (const other of later.filter((each) => findOriginMarker(own, each)?.parentIndex !== 0))
@@ -108,12 +112,12 @@ export async function recordClusterStillRunning(
 }
 
 async function clusterContinuesHistory(
-  history: HistoryCatalogue,
+  history: ArchivedHistory,
   member: LogReply,
-  sources: Sources,
+  sources: MemberSources,
 ): Promise<boolean> {
   const last = history.objects.findLast((each) => each.kind !== "hash");
-  if (last === undefined || hasForeignObjects(history, member)) return false;
+  if (last === undefined || hasDivergedObjects(history, member)) return false;
   if (last.trace !== undefined) return checkObjectAncestry(last, member) === "own";
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
   const answers = successfulAnswers(
@@ -128,7 +132,7 @@ async function clusterContinuesHistory(
  * 0.3 have no lineage samples, so this is how they are matched to a cluster.
  */
 async function hasMatchingEntryTime(
-  source: Source,
+  source: MemberSource,
   clusterId: string,
   { index, timeMs }: ArchivePosition,
 ): Promise<boolean> {

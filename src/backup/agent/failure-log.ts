@@ -12,7 +12,7 @@ export class FailureLog {
   cause: string | null = null;
   readonly #clock: Clock;
   readonly #log: Logger;
-  readonly #task: string;
+  readonly #taskDescription: string;
   #consecutiveFailures = 0;
   #suppressLogUntilMs = -Infinity;
   #hasLoggedFailure = false;
@@ -21,7 +21,7 @@ export class FailureLog {
   constructor(clock: Clock, log: Logger, task: string) {
     this.#clock = clock;
     this.#log = log;
-    this.#task = task;
+    this.#taskDescription = task;
   }
 
   /** Records a failure, and returns the delay before the next attempt. Rethrows any error that is not a RaftKvError. */
@@ -32,7 +32,7 @@ export class FailureLog {
     if (this.#clock.nowMs() >= this.#suppressLogUntilMs) {
       this.#suppressLogUntilMs = this.#clock.nowMs() + LOG_INTERVAL_MS;
       this.#hasLoggedFailure = true;
-      this.#log.warn(`cannot ${this.#task}; trying again`, {
+      this.#log.warn(`cannot ${this.#taskDescription}; trying again`, {
         why: describeError(error),
         failures: this.#consecutiveFailures,
       });
@@ -42,7 +42,7 @@ export class FailureLog {
 
   recordSuccess(): void {
     if (this.#hasLoggedFailure)
-      this.#log.info(`can ${this.#task} again`, { failures: this.#consecutiveFailures });
+      this.#log.info(`can ${this.#taskDescription} again`, { failures: this.#consecutiveFailures });
     this.#hasLoggedFailure = false;
     this.#consecutiveFailures = 0;
     this.cause = null;

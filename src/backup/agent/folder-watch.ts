@@ -3,12 +3,12 @@
  * (rule K6 in RULES.md). It also detects other folders that make it unclear which cluster to restore (rule K7).
  */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
-import { MissingKey } from "../objects/encryption.ts";
-import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
-import { readCatalogue, readHistoryCatalogue } from "../archive/archive-objects.ts";
+import type { ArchiveObject, ArchivedHistory } from "../archive/catalogue.ts";
+import { MissingArchiveKeyError } from "../objects/encryption.ts";
+import { type ObjectStore, ArchiveVolumeChangedError } from "../objects/object-store.ts";
+import { listArchivedHistories, readArchivedHistory } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
-import { hasForeignObjects, type AppliedLineage } from "../archive/ancestry.ts";
+import { hasDivergedObjects, type AppliedLineage } from "../archive/ancestry.ts";
 import { findHistoryLostToEmptyStart } from "../archive/emptied.ts";
 import { historyChoiceAdvice, fullHistoryId } from "../archive/choice-advice.ts";
 import type { AgentParts } from "./agent-parts.ts";
@@ -26,7 +26,7 @@ const LISTINGS_TO_CLEAR_KEY_CONFLICT = 3;
 export const KEY_CONFLICT_TEXT =
   "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
-export class FolderWatch {
+export class FolderMonitor {
   /** What the last `checkOtherHistories` has found, as fields of the agent's report. */
   otherHistoryFindings: { readonly lostHistory?: string; readonly choice?: string } = {};
   #lastLoggedAdvice: string | null = null;
@@ -34,7 +34,7 @@ export class FolderWatch {
   /** The size and modification time of each object in the last listing, by object name. */
   #fingerprints: ReadonlyMap<string, string> | null = null;
   #listingsSinceKeyConflict = Infinity;
-  #isRemounted = false;
+  #hasUncheckedRemount = false;
 
   constructor(store: ObjectStore) {
     this.#store = store;
@@ -53,18 +53,18 @@ export class FolderWatch {
     { clusterId, branch }: HistoryName,
     base: string | null,
     lineage: AppliedLineage,
-  ): Promise<HistoryCatalogue | null> {
+  ): Promise<ArchivedHistory | null> {
     try {
-      return await readHistoryCatalogue(this.#store, clusterId, branch);
+      return await readArchivedHistory(this.#store, clusterId, branch);
     } catch (error) {
-      if (!(error instanceof ReplacedArchive)) throw error;
+      if (!(error instanceof ArchiveVolumeChangedError)) throw error;
     }
-    const found = (await readCatalogue(this.#store)).find(({ objects }) =>
+    const found = (await listArchivedHistories(this.#store)).find(({ objects }) =>
       objects.some(({ name }) => name === base),
     );
-    if (found === undefined || hasForeignObjects(found, lineage)) return null;
+    if (found === undefined || hasDivergedObjects(found, lineage)) return null;
     this.#store.acceptVolume?.();
-    this.#isRemounted = true;
+    this.#hasUncheckedRemount = true;
     return found;
   }
 
@@ -74,8 +74,8 @@ export class FolderWatch {
     const before = this.#fingerprints;
     this.#fingerprints = new Map(objects.map((each) => [each.name, fingerprintOf(each)]));
     if (before === null) return false;
-    if (this.#isRemounted) {
-      this.#isRemounted = false;
+    if (this.#hasUncheckedRemount) {
+      this.#hasUncheckedRemount = false;
       return true;
     }
     const changed = objects.filter((each) => before.get(each.name) !== fingerprintOf(each));
@@ -83,7 +83,7 @@ export class FolderWatch {
       all.slice(-OBJECTS_TO_SAMPLE_PER_KIND),
     );
     const errors = await Promise.all(sample.map(({ name }) => this.#tryOpenObject(name)));
-    const isLocked = errors.some((error) => error instanceof MissingKey);
+    const isLocked = errors.some((error) => error instanceof MissingArchiveKeyError);
     this.#listingsSinceKeyConflict = isLocked ? 0 : this.#listingsSinceKeyConflict + 1;
     const isAltered = ({ name, size }: ArchiveObject): boolean =>
       before.has(name) || size === 0 || size !== (this.#store.uploadedSize?.(name) ?? size);
@@ -97,7 +97,7 @@ export class FolderWatch {
    */
   async checkOtherHistories(
     parts: AgentParts,
-    own: HistoryCatalogue,
+    own: ArchivedHistory,
     isRunning: () => Promise<boolean>,
   ): Promise<void> {
     const { log, archiveArguments = [this.#store.location] } = parts;

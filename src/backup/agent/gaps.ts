@@ -3,7 +3,7 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { Gap } from "../archive/catalogue.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { archivePositionText, isoTimeText } from "../archive/coverage-text.ts";
-import { MAX_TIME_MS } from "../../base/time.ts";
+import { MAX_DATE_MS } from "../../base/time.ts";
 
 /** A report names at most this many gaps, and counts the earlier ones. */
 const MAX_LISTED_GAPS = 3;
@@ -15,7 +15,7 @@ const MAX_LISTED_GAPS = 3;
 const OTHER_AGENT_GRACE_MS = 3000;
 
 /** Tracks the gaps in one archive folder. A gap is a range of the log that cannot be restored. */
-export class GapWatch {
+export class GapTracker {
   /**
    * Whether the folder was listed since the agent got a usable base snapshot. An earlier listing cannot show a gap
    * before that snapshot.
@@ -24,7 +24,7 @@ export class GapWatch {
   readonly #parts: AgentParts;
   #gaps: readonly Gap[] = [];
   /** The log index and the time at which this agent began to archive into a new folder. */
-  #historyStart = { index: 0, atMs: -Infinity };
+  #archivingStart = { index: 0, atMs: -Infinity };
 
   constructor(parts: AgentParts) {
     this.#parts = parts;
@@ -32,14 +32,14 @@ export class GapWatch {
 
   /** The last log index that a concurrent agent may still be uploading; 0 after the grace period. */
   get otherAgentUploadIndex(): LogIndex {
-    const { clock, intervalMs } = this.#parts;
-    return clock.nowMs() < this.#historyStart.atMs + intervalMs + OTHER_AGENT_GRACE_MS
-      ? this.#historyStart.index
+    const { clock, uploadIntervalMs } = this.#parts;
+    return clock.nowMs() < this.#archivingStart.atMs + uploadIntervalMs + OTHER_AGENT_GRACE_MS
+      ? this.#archivingStart.index
       : 0;
   }
 
-  recordHistoryStart(index: LogIndex): void {
-    this.#historyStart = { index, atMs: this.#parts.clock.nowMs() };
+  recordArchivingStart(index: LogIndex): void {
+    this.#archivingStart = { index, atMs: this.#parts.clock.nowMs() };
   }
 
   recordListing(gaps: readonly Gap[], hasBase: boolean): void {
@@ -51,9 +51,9 @@ export class GapWatch {
    * Returns the `gaps` field of the agent's progress report. Gaps older than the retention period are omitted. Their
    * age is measured by the earlier of the agent's and the member's clocks, so that one fast clock cannot hide a gap.
    */
-  report(memberTimeMs: number): { readonly gaps?: string } {
-    const { wallMs, keepMs } = this.#parts;
-    const gaps = gapsText(this.#gaps, Math.min(wallMs(), memberTimeMs), keepMs);
+  progressReportFields(memberTimeMs: number): { readonly gaps?: string } {
+    const { wallMs, retentionMs } = this.#parts;
+    const gaps = gapsText(this.#gaps, Math.min(wallMs(), memberTimeMs), retentionMs);
     return gaps === null ? {} : { gaps };
   }
 }
@@ -87,7 +87,7 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
   const end =
     lastMs === Infinity
       ? "when --keep has passed after the next base"
-      : `at ${isoTimeText(Math.min(MAX_TIME_MS, lastMs + keepMs))}, when --keep has passed`;
+      : `at ${isoTimeText(Math.min(MAX_DATE_MS, lastMs + keepMs))}, when --keep has passed`;
   return `has ${count}: it cannot restore ${named}${others}. This report ends ${end}`;
 }
 

@@ -1,30 +1,30 @@
 /** Queues the log entries read from the members, and uploads them to the archive. */
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/entry.ts";
-import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
-import { timesForLogName, timeOfEntry } from "../archive/times.ts";
+import { MAX_LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
+import { timesForLogObjectName, timeOfEntry } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
 import type { HistoryName, ObjectLineage } from "../archive/layout.ts";
-import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
+import { changesUserData } from "../../engine/kv/commands/declarations.ts";
 
 /** The memory limit of the queue. When it is reached, reading pauses and the members retain the log. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
-const TARGET_OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
+const TARGET_OBJECT_BYTES = MAX_LOG_OBJECT_BYTES / 4;
 /** Internal log entries, unlike user writes, do not trigger an upload until they add up to this size. */
-const MAX_INTERNAL_ENTRY_BYTES = 2 * 1024 * 1024;
+const INTERNAL_ENTRIES_FLUSH_BYTES = 2 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES = 200;
 
-/** The log entries of one ReadLog reply. `revision` and `timeMs` describe the state after the last entry; 0 means unknown. */
-export interface ReadLogEntries {
+/** The log entries of one ReadLog reply. `revision` and `endTimeMs` describe the state after the last entry; 0 means unknown. */
+export interface ReceivedLogEntries {
   readonly entries: readonly Entry[];
-  readonly revision: number;
-  readonly timeMs: number;
+  readonly endRevision: number;
+  readonly endTimeMs: number;
   readonly trace?: ObjectLineage;
 }
 
-interface Batch extends ReadLogEntries {
+interface QueuedLogBatch extends ReceivedLogEntries {
   readonly firstIndex: LogIndex;
   readonly bytes: number;
   readonly hasUserWrite: boolean;
@@ -41,13 +41,13 @@ export class LogQueue {
   awaitsVolume = false;
   isUploading = false;
   readonly #condition: ConditionVariable;
-  readonly #intervalMs: number;
-  #batches: Batch[] = [];
+  readonly #uploadIntervalMs: number;
+  #batches: QueuedLogBatch[] = [];
   #queuedBytes = 0;
-  #flushIndex: LogIndex = 0;
+  #flushThroughIndex: LogIndex = 0;
 
   constructor(condition: ConditionVariable, intervalMs: number) {
-    this.#intervalMs = intervalMs;
+    this.#uploadIntervalMs = intervalMs;
     this.#condition = condition;
   }
 
@@ -61,16 +61,16 @@ export class LogQueue {
   }
 
   /** The log index up to which all user writes are uploaded. Entries of other kinds may still be queued. */
-  get writtenIndex(): LogIndex {
+  get uploadedIndex(): LogIndex {
     return (this.#batches.find(({ hasUserWrite }) => hasUserWrite)?.firstIndex ?? this.nextIndex) - 1;
   }
 
   /** Appends entries, which must begin at `nextIndex`. */
-  add(read: ReadLogEntries): void {
+  add(read: ReceivedLogEntries): void {
     const { entries } = read;
     const bytes = entries.reduce((sum, entry) => sum + entryByteLength(entry) + ENTRY_OVERHEAD_BYTES, 0);
     const hasWrite = entries.some(
-      ({ payload }) => payload.kind === "command" && isUserWrite(decodeForApplying(payload.command)),
+      ({ payload }) => payload.kind === "command" && changesUserData(decodeForApplying(payload.command)),
     );
     this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasUserWrite: hasWrite });
     this.#queuedBytes += bytes;
@@ -85,18 +85,20 @@ export class LogQueue {
 
   /** Requests an immediate upload of all entries up to `index`, even if none is a user write. */
   flushThrough(index: LogIndex): void {
-    this.#flushIndex = Math.max(this.#flushIndex, index);
+    this.#flushThroughIndex = Math.max(this.#flushThroughIndex, index);
     this.#condition.notifyAll();
   }
 
   /** Uploads queued entries until the backup ends. */
-  async upload(store: ObjectStore, history: HistoryName, failures: FailureLog): Promise<void> {
+  async keepUploading(store: ObjectStore, history: HistoryName, failures: FailureLog): Promise<void> {
     const condition = this.#condition;
     const isUrgent = (): boolean =>
       this.#queuedBytes >= TARGET_OBJECT_BYTES ||
-      (this.#queuedBytes > 0 && this.nextUploadIndex <= this.#flushIndex);
+      (this.#queuedBytes > 0 && this.nextUploadIndex <= this.#flushThroughIndex);
     const isDue = (): boolean =>
-      isUrgent() || this.#queuedBytes >= MAX_INTERNAL_ENTRY_BYTES || this.writtenIndex < this.nextIndex - 1;
+      isUrgent() ||
+      this.#queuedBytes >= INTERNAL_ENTRIES_FLUSH_BYTES ||
+      this.uploadedIndex < this.nextIndex - 1;
     while (
       (await condition.until(() => !this.awaitsBase && !this.awaitsVolume && isDue())) &&
       !condition.hasEnded()
@@ -108,7 +110,7 @@ export class LogQueue {
         await this.#uploadOne(store, history).finally(() => (this.isUploading = false));
         condition.notifyAll();
         failures.recordSuccess();
-        await condition.until(isUrgent, startMs + this.#intervalMs - condition.clock.nowMs());
+        await condition.until(isUrgent, startMs + this.#uploadIntervalMs - condition.clock.nowMs());
       } catch (error) {
         await condition.pause(failures.recordFailure(error));
       }
@@ -118,13 +120,13 @@ export class LogQueue {
   async #uploadOne(store: ObjectStore, history: HistoryName): Promise<void> {
     const batches = this.#batchesForNextObject();
     const entries = batches.flatMap((batch) => batch.entries);
-    const { revision = 0, timeMs: knownMs = 0, trace } = batches.at(-1) ?? {};
+    const { endRevision = 0, endTimeMs: knownMs = 0, trace } = batches.at(-1) ?? {};
     await writeLog(store, {
       ...history,
       ...(trace !== undefined && { trace }),
       entries,
-      revision,
-      ...timesForLogName(entries.map(timeOfEntry), revision > 0 ? knownMs : 0),
+      revision: endRevision,
+      ...timesForLogObjectName(entries.map(timeOfEntry), endRevision > 0 ? knownMs : 0),
     });
     if (this.#batches[0] !== batches[0]) return;
     this.#batches.splice(0, batches.length);
@@ -137,12 +139,12 @@ export class LogQueue {
    * Returns the batches to upload as the next log object. If possible, the last batch is one whose revision is known,
    * because the object records the revision at its end.
    */
-  #batchesForNextObject(): readonly Batch[] {
+  #batchesForNextObject(): readonly QueuedLogBatch[] {
     let bytes = 0;
     const fitting = this.#batches.filter(
       (batch) => (bytes += batch.bytes) - batch.bytes < TARGET_OBJECT_BYTES,
     );
-    const known = fitting.findLastIndex(({ revision }) => revision > 0);
+    const known = fitting.findLastIndex(({ endRevision }) => endRevision > 0);
     return known < 0 ? fitting : fitting.slice(0, known + 1);
   }
 }

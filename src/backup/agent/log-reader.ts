@@ -11,7 +11,7 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import type { LogQueue } from "./log-queue.ts";
-import type { Source, Sources } from "./sources.ts";
+import type { MemberSource, MemberSources } from "./sources.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
 import { lineageChecksumAfter, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
@@ -24,20 +24,20 @@ const LONG_POLL_WAIT_MS = 200;
 const HEDGE_AFTER_MS = 400;
 const CALL_TIMEOUT_MS = 30_000;
 /** The pause between ReadLog calls, because larger batches cost the member less. */
-const POLL_MS = 50;
+const READ_LOG_PAUSE_MS = 50;
 /** How long the reader prefers other members after a member has failed or turned out to be the leader. */
 const AVOID_SOURCE_FOR_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
-const FAILURE_GRACE_MS = 3000;
+const READ_FAILURE_GRACE_MS = 3000;
 /** How long all members must be silent before another cluster at their addresses counts as a replacement. */
-const CLUSTER_REPLACED_TIMEOUT_MS = 500;
+const REPLACED_AFTER_SILENCE_MS = 500;
 
 export class LogReader {
   /** The member that most recently served the log. */
-  source: Source | null = null;
+  source: MemberSource | null = null;
   isReadingFromLeader = false;
   /** The start time of the last ReadLog call that brought the reader fully up to date. */
-  caughtUpMs = -Infinity;
+  caughtUpAtMs = -Infinity;
   /** The wall-clock time that the member reported when the reader last caught up, or Infinity if it reported none. */
   caughtUpTimeOfDayMs = Infinity;
   /** When a source last served the log. Initially the reader's start time. */
@@ -57,19 +57,19 @@ export class LogReader {
   /** The running checksum of all log entries before `queue.nextIndex`, or 0 if it is unknown. */
   #runningLogChecksum = 0;
   readonly #condition: ConditionVariable;
-  readonly #sources: Sources;
+  readonly #sources: MemberSources;
   readonly #queue: LogQueue;
   readonly #clusterId: string;
-  readonly #failures: FailureLog;
-  readonly #sourcesWithPendingRead = new Set<Source>();
-  readonly #avoidedSinceMs = new WeakMap<Source, number>();
+  readonly #failureLog: FailureLog;
+  readonly #sourcesWithPendingRead = new Set<MemberSource>();
+  readonly #avoidedSinceMs = new WeakMap<MemberSource, number>();
   /** The sources that no longer have the next entry. */
-  readonly #compactedSources = new Set<Source>();
+  readonly #sourcesLackingNextEntry = new Set<MemberSource>();
   #lastError: unknown = null;
 
   constructor(
     condition: ConditionVariable,
-    sources: Sources,
+    sources: MemberSources,
     queue: LogQueue,
     clusterId: string,
     failures: FailureLog,
@@ -78,15 +78,15 @@ export class LogReader {
     this.#sources = sources;
     this.#queue = queue;
     this.#clusterId = clusterId;
-    this.#failures = failures;
+    this.#failureLog = failures;
     this.lastReadAtMs = condition.clock.nowMs();
   }
 
   /** Whether no member has the next entry any more. */
   get isNextEntryCompacted(): boolean {
-    if (this.#compactedSources.size === 0) return false;
-    const isLate = this.#condition.clock.nowMs() > this.lastReadAtMs + FAILURE_GRACE_MS;
-    return isLate || this.#sources.all.every((source) => this.#compactedSources.has(source));
+    if (this.#sourcesLackingNextEntry.size === 0) return false;
+    const isLate = this.#condition.clock.nowMs() > this.lastReadAtMs + READ_FAILURE_GRACE_MS;
+    return isLate || this.#sources.all.every((source) => this.#sourcesLackingNextEntry.has(source));
   }
 
   /**
@@ -96,7 +96,7 @@ export class LogReader {
   continueAt(index: LogIndex, checksum: number): void {
     this.#queue.continueAt(index);
     this.#runningLogChecksum = checksum;
-    this.#compactedSources.clear();
+    this.#sourcesLackingNextEntry.clear();
   }
 
   setLineage({ appliedIndex, waypoints }: AppliedLineage): void {
@@ -110,7 +110,7 @@ export class LogReader {
   }
 
   /** Resolves to whether an up-to-date member confirms that the cluster still has every entry that this reader has read. */
-  async clusterHasEntries(): Promise<boolean> {
+  async clusterStillHasLog(): Promise<boolean> {
     const { appliedIndex } = this.lineage;
     const asked = this.#sources.all.map((source) => readUpToDateState(source, this.#clusterId));
     const member = await Promise.any(asked).catch(() => null);
@@ -142,15 +142,17 @@ export class LogReader {
       const hasMore =
         reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#queue.nextIndex;
       const isGood = reply !== null && (reply.isCurrent || hasMore);
-      if (isGood) this.#failures.recordSuccess();
-      else if (nowMs > this.lastReadAtMs + FAILURE_GRACE_MS && this.#compactedSources.size === 0)
-        this.#failures.recordFailure(this.#lastError ?? new RaftKvError("unavailable", "no member answers"));
+      if (isGood) this.#failureLog.recordSuccess();
+      else if (nowMs > this.lastReadAtMs + READ_FAILURE_GRACE_MS && this.#sourcesLackingNextEntry.size === 0)
+        this.#failureLog.recordFailure(
+          this.#lastError ?? new RaftKvError("unavailable", "no member answers"),
+        );
       if (!isGood || reply.isLeader) this.#avoidedSinceMs.set(source, nowMs);
       if (!isGood) source = this.#nextSource(source);
       else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#preferredSource(source);
       condition.notifyAll();
       if (!hasMore)
-        await condition.pause(isGood && this.#queue.nextIndex === 0 ? LONG_POLL_WAIT_MS : POLL_MS);
+        await condition.pause(isGood && this.#queue.nextIndex === 0 ? LONG_POLL_WAIT_MS : READ_LOG_PAUSE_MS);
     }
   }
 
@@ -158,7 +160,7 @@ export class LogReader {
    * Reads from `source`. Resolves with a null reply after `HEDGE_AFTER_MS`, so that the caller can try another member.
    * Entries that arrive later are still queued.
    */
-  async #hedgedRead(source: Source): Promise<{ readonly reply: LogReply | null }> {
+  async #hedgedRead(source: MemberSource): Promise<{ readonly reply: LogReply | null }> {
     const outcome: { reply: LogReply | null } = { reply: null };
     if (this.#sourcesWithPendingRead.has(source)) return outcome;
     this.#sourcesWithPendingRead.add(source);
@@ -173,7 +175,7 @@ export class LogReader {
   }
 
   /** Makes one ReadLog call and queues its entries. Resolves to null if the member cannot serve the log. */
-  async #read(source: Source): Promise<LogReply | null> {
+  async #read(source: MemberSource): Promise<LogReply | null> {
     const queue = this.#queue;
     const from = queue.hasCapacity ? queue.nextIndex : 0;
     const knownIndex = this.lineage.appliedIndex;
@@ -185,7 +187,7 @@ export class LogReader {
         if (
           source.isConfigured &&
           reply.isCurrent &&
-          askedMs > this.lastReadAtMs + CLUSTER_REPLACED_TIMEOUT_MS &&
+          askedMs > this.lastReadAtMs + REPLACED_AFTER_SILENCE_MS &&
           this.#haveOtherSourcesFailed(source)
         )
           this.successor = reply.clusterId;
@@ -200,7 +202,7 @@ export class LogReader {
         this.stopReading();
       this.advanceLineage(reply);
       if (reply.isGone) {
-        if (from === queue.nextIndex) this.#compactedSources.add(source);
+        if (from === queue.nextIndex) this.#sourcesLackingNextEntry.add(source);
         this.source ??= source;
         return null;
       }
@@ -213,7 +215,7 @@ export class LogReader {
     }
   }
 
-  #enqueueReply(source: Source, reply: LogReply, from: LogIndex, askedMs: number): void {
+  #enqueueReply(source: MemberSource, reply: LogReply, from: LogIndex, askedMs: number): void {
     const queue = this.#queue;
     const entries = entriesFromWire(from, reply.entries);
     if (entries.length === 0 && !reply.isCurrent)
@@ -233,26 +235,26 @@ export class LogReader {
     if (this.hasChecksumMismatch) return this.stopReading();
     this.#runningLogChecksum = checksum;
     const trace = lineageField(keys, checksum, sampleChecksumAt(waypoints, from + entries.length - 1));
-    this.#compactedSources.clear();
+    this.#sourcesLackingNextEntry.clear();
     if (reply.isCurrent && from + entries.length > reply.appliedIndex) {
-      this.caughtUpMs = askedMs;
+      this.caughtUpAtMs = askedMs;
       this.caughtUpTimeOfDayMs = reply.timeOfDayMs ?? Infinity;
     }
-    if (entries.length > 0) queue.add({ entries, revision, timeMs, ...trace });
+    if (entries.length > 0) queue.add({ entries, endRevision: revision, endTimeMs: timeMs, ...trace });
   }
 
-  #haveOtherSourcesFailed(source: Source): boolean {
+  #haveOtherSourcesFailed(source: MemberSource): boolean {
     return this.#sources.all.every(
       (other) => other === source || (this.#avoidedSinceMs.get(other) ?? -Infinity) > this.lastReadAtMs,
     );
   }
 
-  #nextSource(source: Source | null): Source {
+  #nextSource(source: MemberSource | null): MemberSource {
     const { all } = this.#sources;
     return defined(all[(all.findIndex((each) => each === source) + 1) % all.length], "there is a source");
   }
 
-  #preferredSource(source: Source): Source {
+  #preferredSource(source: MemberSource): MemberSource {
     const { all } = this.#sources;
     const sinceMs = this.#condition.clock.nowMs() - AVOID_SOURCE_FOR_MS;
     const better = all.find((other) => (this.#avoidedSinceMs.get(other) ?? -Infinity) < sinceMs);

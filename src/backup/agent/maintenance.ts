@@ -17,12 +17,12 @@ export interface ArchiveMaintenanceParts {
   /** Returns the time of day, which may be wrong. */
   readonly wallMs: () => number;
   /** The retention period: how far into the past the archive must be able to restore. */
-  readonly keepMs: number;
+  readonly retentionMs: number;
 }
 
 /** Runs maintenance until the backup ends. Calls `onFault` after a round that found a new damaged or unreadable object. */
 export async function runArchiveMaintenance(
-  { store, keepMs, log, wallMs }: ArchiveMaintenanceParts,
+  { store, retentionMs, log, wallMs }: ArchiveMaintenanceParts,
   { clusterId, branch }: HistoryName,
   condition: ConditionVariable,
   { queue, reader }: { readonly queue: LogQueue; readonly reader: Pick<LogReader, "lineage"> },
@@ -30,13 +30,13 @@ export async function runArchiveMaintenance(
 ): Promise<void> {
   const maintenance = new ArchiveMaintenance({
     store,
-    keepMs,
+    retentionMs,
     log,
     isForeign: (object) => checkObjectAncestry(object, reader.lineage) === "foreign",
     clock: { wallMs, monotonicMs: () => condition.clock.nowMs() },
   });
   const failures = new FailureLog(condition.clock, log, "remove or merge old objects");
-  const pauseMs = Math.min(MAINTENANCE_INTERVAL_MS, keepMs / 4);
+  const pauseMs = Math.min(MAINTENANCE_INTERVAL_MS, retentionMs / 4);
   for (;;) {
     await condition.pause(pauseMs);
     const { uploadedBytes } = queue;
@@ -44,7 +44,7 @@ export async function runArchiveMaintenance(
     const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
     if (condition.hasEnded()) return;
     const { faultyObjectCount } = maintenance;
-    await maintenance.run(clusterId, merges, branch).then(
+    await maintenance.runRound(clusterId, merges, branch).then(
       () => failures.recordSuccess(),
       (error: unknown) => failures.recordFailure(error),
     );

@@ -4,7 +4,7 @@
  */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { writeMarker } from "../archive/archive-objects.ts";
-import type { HistoryCatalogue } from "../archive/catalogue.ts";
+import type { ArchivedHistory } from "../archive/catalogue.ts";
 import { markerFormat, type HistoryName } from "../archive/layout.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import type { ConditionVariable } from "./condition.ts";
@@ -24,7 +24,7 @@ export class IdleMarkerWriter {
   readonly #condition: ConditionVariable;
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
-  readonly #failures: FailureLog;
+  readonly #failureLog: FailureLog;
   #isWritingMarker = false;
   #isStopping = false;
   #wasThrottled = false;
@@ -35,14 +35,14 @@ export class IdleMarkerWriter {
     this.#condition = condition;
     this.#queue = queue;
     this.#reader = reader;
-    this.#failures = new FailureLog(parts.clock, parts.log, "note that the cluster is quiet");
+    this.#failureLog = new FailureLog(parts.clock, parts.log, "note that the cluster is quiet");
   }
 
   /**
    * Stores an idle marker (a "quiet" note) if a member confirms that no write follows the last archived entry. Logs a
    * failure.
    */
-  async writeIfIdle(history: HistoryName, { spans, notes }: HistoryCatalogue): Promise<void> {
+  async writeIfIdle(history: HistoryName, { spans, notes }: ArchivedHistory): Promise<void> {
     const end = spans.at(-1)?.last;
     if (end === undefined || this.#isWritingMarker) return;
     const { clock, wallMs, listingIntervalMs, log } = this.#parts;
@@ -59,14 +59,17 @@ export class IdleMarkerWriter {
     const startMs = clock.nowMs();
     this.#isWritingMarker = true;
     try {
-      const isRead = await this.#condition.until(() => this.#reader.caughtUpMs > startMs, listingIntervalMs);
+      const isRead = await this.#condition.until(
+        () => this.#reader.caughtUpAtMs > startMs,
+        listingIntervalMs,
+      );
       const timeMs = this.#confirmedIdleUntilMs(agentMs);
       if (!isRead || !this.#hasNoWriteAfter(end.index) || timeMs <= end.timeMs) return;
-      await this.#write(history, end.index, timeMs);
+      await this.#writeIdleMarker(history, end.index, timeMs);
       this.#lastMarkerAtMs = startMs;
-      this.#failures.recordSuccess();
+      this.#failureLog.recordSuccess();
     } catch (error) {
-      this.#failures.recordFailure(error);
+      this.#failureLog.recordFailure(error);
     } finally {
       this.#isWritingMarker = false;
     }
@@ -82,7 +85,7 @@ export class IdleMarkerWriter {
     const timeMs = this.#confirmedIdleUntilMs(agentMs);
     this.#queue.flushThrough(index);
     if (await this.#condition.until(() => this.#queue.nextUploadIndex > index))
-      await this.#write(history, index, timeMs);
+      await this.#writeIdleMarker(history, index, timeMs);
   }
 
   /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead cannot overstate the idle period. */
@@ -92,14 +95,14 @@ export class IdleMarkerWriter {
 
   #hasNoWriteAfter(index: LogIndex): boolean {
     if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
-    const { nextUploadIndex, writtenIndex, nextIndex } = this.#queue;
-    const isWriteQueued = writtenIndex < nextIndex - 1;
+    const { nextUploadIndex, uploadedIndex, nextIndex } = this.#queue;
+    const isWriteQueued = uploadedIndex < nextIndex - 1;
     // `index`, the last archived entry, may still be in this agent's queue, because another agent may have uploaded it
     // first.
     return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndex;
   }
 
-  #write(history: HistoryName, index: LogIndex, timeMs: number): Promise<void> {
+  #writeIdleMarker(history: HistoryName, index: LogIndex, timeMs: number): Promise<void> {
     const format = markerFormat(this.#reader.lineage.waypoints.length > 0);
     return writeMarker(this.#parts.store, { ...history, ...format, kind: "quiet", index, timeMs });
   }

@@ -2,11 +2,11 @@
  * Reports to the cluster up to which index the log is archived. The member that receives a report forwards it to the
  * other members.
  */
-import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
+import { RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
 import type { ArchiveReport } from "../../engine/node/feed/archive-progress.ts";
 import type { ConditionVariable } from "./condition.ts";
 import type { FailureLog } from "./failure-log.ts";
-import type { Source } from "./sources.ts";
+import type { MemberSource } from "./sources.ts";
 
 const REPORT_EVERY_MS = 250;
 const REPORT_TIMEOUT_MS = 1000;
@@ -32,10 +32,10 @@ export async function keepReporting(
  */
 export async function sendReport(
   report: ArchiveReport & { readonly clusterId: string },
-  source: Source,
-  further: readonly Source[],
+  source: MemberSource,
+  further: readonly MemberSource[],
 ): Promise<void> {
-  const send = (to: Source): Promise<unknown> => to.call("ReportArchived", report, REPORT_TIMEOUT_MS);
-  for (const other of further) if (other !== source) send(other).catch(nullIfExpected);
+  const send = (to: MemberSource): Promise<unknown> => to.call("ReportArchived", report, REPORT_TIMEOUT_MS);
+  for (const other of further) if (other !== source) send(other).catch(nullIfRaftKvError);
   await send(source);
 }

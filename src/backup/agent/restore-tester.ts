@@ -8,7 +8,7 @@ import type { ConditionVariable } from "./condition.ts";
  * was stored.
  */
 const COOLDOWN_TO_RUNTIME_RATIO = 10;
-const FIRST_RETRY_MS = 1000;
+const FIRST_RETRY_DELAY_MS = 1000;
 const MAX_RETRY_DELAY_MS = 60_000;
 /** A test restore is reported as overdue when it is this late, not counting the pause after the previous one. */
 const TEST_OVERDUE_AFTER_MS = 1_800_000;
@@ -16,17 +16,17 @@ const TEST_OVERDUE_AFTER_MS = 1_800_000;
 export interface TestRestoreParts {
   /** Runs a test restore from a base snapshot. Resolves to the damage found, or null. */
   readonly runTestRestore: (baseName: string) => Promise<string | null>;
-  readonly proveEveryMs: number;
+  readonly testRestoreIntervalMs: number;
   readonly log: Logger;
 }
 
 /** The archive under test. */
-interface TestedArchive {
+interface ArchiveUnderTest {
   /**
    * Waits until the archive has a recent state hash, and resolves to the name of the newest base snapshot; null if the
    * agent ends.
    */
-  prepare(): Promise<string | null>;
+  waitForTestableBase(): Promise<string | null>;
   replaceBase(): void;
 }
 
@@ -34,7 +34,7 @@ export class RestoreTester {
   /** The damage that the last test restore found, or null. */
   damage: string | null = null;
   /** When the last successful test restore began. */
-  passedAtMs: number | null = null;
+  lastPassedAtMs: number | null = null;
   readonly #parts: TestRestoreParts;
   readonly #condition: ConditionVariable;
   /** Why the last test restore could not run. */
@@ -51,79 +51,84 @@ export class RestoreTester {
   }
 
   get hasResult(): boolean {
-    return (this.passedAtMs ?? this.damage ?? this.#runError) !== null;
+    return (this.lastPassedAtMs ?? this.damage ?? this.#runError) !== null;
   }
 
   /** The current problem, as text that completes "The archive …"; null if the last test restore passed and still holds. */
-  get fault(): string | null {
+  get archiveFault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
     if (this.#runError !== null) return `could not be proven: ${this.#runError}`;
     if (this.needsRetest)
       return "has objects that were lost or altered, or do not open, and is not proven again yet";
-    if (this.passedAtMs === null) return "is not proven yet";
+    if (this.lastPassedAtMs === null) return "is not proven yet";
     return this.#condition.clock.nowMs() >
-      this.passedAtMs + this.#parts.proveEveryMs + this.#cooldownMs + TEST_OVERDUE_AFTER_MS
+      this.lastPassedAtMs + this.#parts.testRestoreIntervalMs + this.#cooldownMs + TEST_OVERDUE_AFTER_MS
       ? "is overdue for a proof"
       : null;
   }
 
   get needsRetest(): boolean {
-    return this.#invalidatedAtMs > (this.passedAtMs ?? -Infinity);
+    return this.#invalidatedAtMs > (this.lastPassedAtMs ?? -Infinity);
   }
 
   /** Invalidates the last test restore, and requests another at once. */
-  invalidate(): void {
+  invalidateLastTest(): void {
     this.#invalidatedAtMs = this.#condition.clock.nowMs();
-    this.request();
+    this.requestTest();
   }
 
-  request(): void {
+  requestTest(): void {
     this.#isTestRequested = true;
     this.#condition.notifyAll();
   }
 
   /** Runs test restores until the backup ends. */
-  async run(subject: TestedArchive): Promise<void> {
+  async run(subject: ArchiveUnderTest): Promise<void> {
     const condition = this.#condition;
-    for (let base = await subject.prepare(); base !== null; base = await subject.prepare()) {
+    for (
+      let base = await subject.waitForTestableBase();
+      base !== null;
+      base = await subject.waitForTestableBase()
+    ) {
       this.#isTestRequested = false;
       const startMs = condition.clock.nowMs();
       await this.#testRestore(base, startMs);
-      this.#consecutiveFailures = this.passedAtMs === startMs ? 0 : this.#consecutiveFailures + 1;
+      this.#consecutiveFailures = this.lastPassedAtMs === startMs ? 0 : this.#consecutiveFailures + 1;
       // Store a new base snapshot only after 1, 2, 4, … failures. A new base does not always help, for example if the
       // agent may not read the archive.
       if (this.damage !== null && Number.isInteger(Math.log2(this.#consecutiveFailures)))
         subject.replaceBase();
       condition.notifyAll();
-      const { proveEveryMs } = this.#parts;
+      const { testRestoreIntervalMs } = this.#parts;
       this.#cooldownMs = COOLDOWN_TO_RUNTIME_RATIO * (condition.clock.nowMs() - startMs);
-      const restMs = Math.min(proveEveryMs, this.#cooldownMs);
+      const restMs = Math.min(testRestoreIntervalMs, this.#cooldownMs);
       if (this.#consecutiveFailures === 0) await condition.until(() => this.needsRetest, restMs);
       const retryMs = Math.max(
         restMs,
-        Math.min(MAX_RETRY_DELAY_MS, FIRST_RETRY_MS * this.#consecutiveFailures),
+        Math.min(MAX_RETRY_DELAY_MS, FIRST_RETRY_DELAY_MS * this.#consecutiveFailures),
       );
       await condition.until(
         () => this.#isTestRequested,
-        this.#consecutiveFailures === 0 ? proveEveryMs - restMs : retryMs,
+        this.#consecutiveFailures === 0 ? testRestoreIntervalMs - restMs : retryMs,
       );
     }
   }
 
   async #testRestore(base: string, startMs: number): Promise<void> {
     const { runTestRestore, log } = this.#parts;
-    const before = this.fault;
+    const before = this.archiveFault;
     try {
       const damage = await runTestRestore(base);
       if (this.damage === null && damage !== null) this.#consecutiveFailures = 0;
       [this.damage, this.#runError] = [damage, null];
-      if (damage === null) this.passedAtMs = startMs;
+      if (damage === null) this.lastPassedAtMs = startMs;
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       this.#runError = error.message;
     }
     if (this.#condition.hasEnded()) return;
-    if (this.fault === null) log.info("the archive is proven", { base });
-    else if (this.fault !== before) log.error("the proof has failed", { why: `the archive ${this.fault}` });
+    if (this.archiveFault === null) log.info("the archive is proven", { base });
+    else if (this.archiveFault !== before)
+      log.error("the proof has failed", { why: `the archive ${this.archiveFault}` });
   }
 }

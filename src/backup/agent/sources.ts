@@ -1,11 +1,11 @@
 /** Finds the members that a backup agent can read from: at the configured addresses, behind a frontend, or in a member list. */
 import { askAll } from "../../base/ask-all.ts";
 import { defined } from "../../base/assert.ts";
-import { nullIfExpected, RaftKvError, expectedError } from "../../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError, raftKvErrorOrRethrow } from "../../base/errors.ts";
 import { callWithLoginRetry, DirectTransport } from "../../client-core/direct.ts";
 import { type Account, type Authenticate, Login } from "../../client-core/login.ts";
 import { isUnimplemented } from "../../client-core/classify.ts";
-import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { reportedVersion, MIN_VERSION_FOR_STAMPS } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { NO_CREDENTIALS } from "../../net/credentials.ts";
 import type { Dialer } from "../../net/dialer.ts";
@@ -28,7 +28,7 @@ const GC_AFTER_BYTES = 16 * 1024 * 1024;
 const NO_ADDRESSES: ReadonlySet<string> = new Set();
 
 /** A route to one member, direct or through a frontend. */
-export interface Source {
+export interface MemberSource {
   /** Whether the address was configured, not discovered. Only a configured address may switch the agent to another cluster. */
   readonly isConfigured: boolean;
   /** Calls a method of the member's Backup service. Rejects with RaftKvError. */
@@ -39,9 +39,9 @@ export interface Source {
   ): Promise<ResponseOf<"Backup", M>>;
 }
 
-export interface Sources {
+export interface MemberSources {
   /** The known sources, never empty. A source keeps its object identity while it is listed. */
-  readonly all: readonly Source[];
+  readonly all: readonly MemberSource[];
   /** Looks for members that were added or removed. */
   refresh(): Promise<void>;
 }
@@ -55,16 +55,16 @@ interface EndpointInfo {
 }
 
 /** The user that the agent logs in as. */
-export interface AgentUser {
+export interface AgentLoginOptions {
   readonly accounts: () => Promise<readonly Account[]>;
   /** The timeout of a login. */
-  readonly timeoutMs: number;
+  readonly loginTimeoutMs: number;
 }
 
-export class RemoteSources implements Sources {
-  all: readonly Source[] = [];
+export class RemoteSources implements MemberSources {
+  all: readonly MemberSource[] = [];
   readonly #dialer: Dialer;
-  readonly #user: AgentUser | null;
+  readonly #loginOptions: AgentLoginOptions | null;
   readonly #configuredEndpoints: Map<string, EndpointInfo>;
   /** The members' client addresses, by cluster id. They are kept even if the configured addresses stop answering. */
   readonly #addressesByCluster = new Map<string, ReadonlySet<string>>();
@@ -77,13 +77,13 @@ export class RemoteSources implements Sources {
    */
   readonly #logins = new Map<string, Login>();
   /** Bytes received since the last forced garbage collection. */
-  #receivedBytes = 0;
-  #sources = new Map<string, Source>();
+  #bytesReceivedSinceGc = 0;
+  #sources = new Map<string, MemberSource>();
 
   /** If `user` is null, the agent does not log in, and calls use the credentials of `dialer`. */
-  constructor(addresses: readonly string[], dialer: Dialer, user: AgentUser | null) {
+  constructor(addresses: readonly string[], dialer: Dialer, user: AgentLoginOptions | null) {
     this.#dialer = dialer;
-    this.#user = user;
+    this.#loginOptions = user;
     this.#configuredEndpoints = new Map(
       addresses.map((address) => [address, { memberIds: [], clusterId: null }]),
     );
@@ -161,19 +161,19 @@ export class RemoteSources implements Sources {
   /** Resolves to the error for a member without the Backup service: it is either too old or still starting. */
   async #missingServiceError(address: string): Promise<RaftKvError> {
     const status = await this.#callOnNewConnection(address, nativeRpc("KeyValueStore", "Status")).catch(
-      nullIfExpected,
+      nullIfRaftKvError,
     );
     const tooOld = "runs a release that is too old for a continuous backup";
-    return status !== null && reportedVersion(status.supportedVersion) < STAMPS_VERSION
+    return status !== null && reportedVersion(status.supportedVersion) < MIN_VERSION_FOR_STAMPS
       ? new RaftKvError("failedPrecondition", `${address} ${tooOld}: upgrade the cluster`)
       : new RaftKvError("unavailable", `${address} is still starting, or ${tooOld}`);
   }
 
   #rebuildSources(): void {
-    const sources = new Map<string, Source>();
+    const sources = new Map<string, MemberSource>();
     const add = (address: string, to: MemberId | null): void => {
       const name = `${address} ${to}`;
-      const source: Source = this.#sources.get(name) ?? {
+      const source: MemberSource = this.#sources.get(name) ?? {
         isConfigured: this.#configuredEndpoints.has(address),
         call: async (method, request, timeoutMs) => {
           if (method === "ReadLog")
@@ -218,8 +218,8 @@ export class RemoteSources implements Sources {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    if (this.#receivedBytes > GC_AFTER_BYTES) {
-      this.#receivedBytes = 0;
+    if (this.#bytesReceivedSinceGc > GC_AFTER_BYTES) {
+      this.#bytesReceivedSinceGc = 0;
       Bun.gc(true);
     }
     const send = (): Promise<ResponseOf<"Backup", M>> =>
@@ -229,7 +229,7 @@ export class RemoteSources implements Sources {
         this.#buildCallOptions(address, timeoutMs),
       );
     try {
-      return await callWithLoginRetry(send, this.#loginAt(address), (account) =>
+      return await callWithLoginRetry(send, this.#getOrCreateLogin(address), (account) =>
         this.#authenticate(address, account),
       );
     } catch (error) {
@@ -238,11 +238,11 @@ export class RemoteSources implements Sources {
   }
 
   async #authenticate(address: string, account: Account): ReturnType<Authenticate> {
-    const { timeoutMs } = defined(this.#user, "only a user logs in");
-    const options = { timeoutMs, metadata: this.#dialer.credentials(address) };
+    const { loginTimeoutMs } = defined(this.#loginOptions, "only a user logs in");
+    const options = { timeoutMs: loginTimeoutMs, metadata: this.#dialer.credentials(address) };
     const answer = await this.#transportTo(address)
       .send(RPCS.authenticate, account, options)
-      .catch(expectedError);
+      .catch(raftKvErrorOrRethrow);
     if (!(answer instanceof RaftKvError)) return answer;
     const code = answer.code === "invalidArgument" ? "permissionDenied" : answer.code;
     throw new RaftKvError(code, `cannot log in: ${answer.message.replace("etcdserver: ", "")}`, {
@@ -259,13 +259,14 @@ export class RemoteSources implements Sources {
   #buildCallOptions(address: string, timeoutMs: number): GrpcCallOptions {
     return {
       timeoutMs,
-      metadata: this.#loginAt(address)?.credentials(this.#dialer.credentials)(address) ?? [],
+      metadata: this.#getOrCreateLogin(address)?.credentials(this.#dialer.credentials)(address) ?? [],
     };
   }
 
-  #loginAt(address: string): Login | null {
-    if (this.#user === null) return null;
-    const login = this.#logins.get(address) ?? new Login(this.#user.accounts, this.#dialer.network.clock);
+  #getOrCreateLogin(address: string): Login | null {
+    if (this.#loginOptions === null) return null;
+    const login =
+      this.#logins.get(address) ?? new Login(this.#loginOptions.accounts, this.#dialer.network.clock);
     this.#logins.set(address, login);
     return login;
   }
@@ -279,7 +280,7 @@ export class RemoteSources implements Sources {
   #newTransport(address: string): DirectTransport {
     // Let the client compute the credentials for each new connection. A server rejects a proof of the cluster secret
     // that was made before the server began to listen.
-    const metadata = this.#user === null ? this.#dialer.credentials : NO_CREDENTIALS;
+    const metadata = this.#loginOptions === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,
       silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
@@ -287,7 +288,7 @@ export class RemoteSources implements Sources {
     });
     return new DirectTransport(client, {
       toCallerError: (status, isUnprocessed) => errorOfStatus(address, status, isUnprocessed),
-      onBytesReceived: (bytes) => (this.#receivedBytes += bytes),
+      onBytesReceived: (bytes) => (this.#bytesReceivedSinceGc += bytes),
     });
   }
 }

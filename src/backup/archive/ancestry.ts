@@ -3,12 +3,12 @@
  * in RULES.md).
  */
 import {
-  BEFORE_FULL_COPY_CHECKSUM,
+  SEVERED_LINEAGE_CHECKSUM,
   sampleChecksumAt,
   type LineageSample,
 } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { type ArchiveObject, type HistoryCatalogue, lastIdleMarkerIndex } from "./catalogue.ts";
+import { type ArchiveObject, type ArchivedHistory, lastIdleMarkerIndex } from "./catalogue.ts";
 
 /** A member's applied index, and samples of the running checksum of its log. */
 export interface AppliedLineage {
@@ -26,7 +26,7 @@ export function checkObjectAncestry(
 ): "own" | "foreign" | "unknown" {
   if (object.index > appliedIndex) return "foreign";
   const waypoint = sampleChecksumAt(waypoints, object.index);
-  if (waypoint === BEFORE_FULL_COPY_CHECKSUM) return "foreign";
+  if (waypoint === SEVERED_LINEAGE_CHECKSUM) return "foreign";
   if (object.kind === "hash" || object.trace === undefined || waypoint === 0) return "unknown";
   return object.trace.waypoint === waypoint ? "own" : "foreign";
 }
@@ -35,7 +35,7 @@ export function checkObjectAncestry(
  * Returns whether an archive folder has objects from a log that diverges from the member's. `member` must be read from
  * an up-to-date member after the folder was listed.
  */
-export function hasForeignObjects({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
+export function hasDivergedObjects({ objects, notes }: ArchivedHistory, member: AppliedLineage): boolean {
   return (
     lastIdleMarkerIndex(notes) > member.appliedIndex ||
     objects.some((each) => checkObjectAncestry(each, member) === "foreign")
@@ -47,7 +47,7 @@ export function hasForeignObjects({ objects, notes }: HistoryCatalogue, member: 
  * checksums in the object names are compared.
  */
 export function lastCommonIndex(
-  { objects }: HistoryCatalogue,
+  { objects }: ArchivedHistory,
   { appliedIndex, waypoints }: AppliedLineage,
 ): LogIndex {
   const ends = new Map(
@@ -59,7 +59,7 @@ export function lastCommonIndex(
     (each) => each.kind !== "hash" && checkObjectAncestry(each, { appliedIndex, waypoints }) === "foreign",
   );
   return objects.slice(0, foreign + 1 || undefined).reduce((shared, each) => {
-    if (sampleChecksumAt(waypoints, each.index) === BEFORE_FULL_COPY_CHECKSUM) return shared;
+    if (sampleChecksumAt(waypoints, each.index) === SEVERED_LINEAGE_CHECKSUM) return shared;
     const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
     return Math.max(shared, Math.min(each.index, end));
   }, 0);
@@ -70,10 +70,10 @@ export function lastCommonIndex(
  * last restorable range.
  */
 export function latestRelatedSpan(
-  histories: readonly HistoryCatalogue[],
+  histories: readonly ArchivedHistory[],
   clusterId: string,
   lineage: AppliedLineage,
-): HistoryCatalogue["spans"][number] | undefined {
+): ArchivedHistory["spans"][number] | undefined {
   const history = histories.findLast(
     (each) => each.clusterId === clusterId || lastCommonIndex(each, lineage) > 0,
   );

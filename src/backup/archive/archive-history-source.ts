@@ -15,7 +15,7 @@ import {
   resolveTimeAcrossClockJumps,
   archiveEndsBeforeTime,
 } from "./archived-state.ts";
-import type { HistoryCatalogue, RestorableSpan } from "./catalogue.ts";
+import type { ArchivedHistory, RestorableSpan } from "./catalogue.ts";
 import {
   chooseBaseSnapshot,
   spanCoversRestorePoint,
@@ -28,8 +28,8 @@ import type { DamagedObjects } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
 import { verifyLegacyLog } from "./confirmation.ts";
 
-const PAGE_KEYS = 4096;
-const PAGE_BYTES = 1024 * 1024;
+const MAX_KEYS_PER_PAGE = 4096;
+const MAX_BYTES_PER_PAGE = 1024 * 1024;
 
 type RevisionOrTimePoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
 
@@ -37,7 +37,7 @@ type RevisionOrTimePoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
 export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly kind = "archive";
   readonly #readContext: ArchiveReadContext;
-  readonly #catalogue: HistoryCatalogue;
+  readonly #archivedHistory: ArchivedHistory;
   readonly #damagedObjects: DamagedObjects = new Map();
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
@@ -46,21 +46,21 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * Caches the archive's last revision. It is set only if the last object's name lacks the revision, so that the log
    * had to be replayed to find it.
    */
-  #lastRevision: Revision | null = null;
+  #cachedNewestRevision: Revision | null = null;
   /** The replays that running iterators still read, and that must therefore stay open. A replay is listed once per iterator. */
   readonly #replaysInUse: ArchiveReplay[] = [];
 
   /** `warn` receives a message for each incomplete result and each damaged object that was skipped. */
-  constructor(readContext: ArchiveReadContext, cluster: HistoryCatalogue, warn: (warning: string) => void) {
+  constructor(readContext: ArchiveReadContext, cluster: ArchivedHistory, warn: (warning: string) => void) {
     this.#readContext = readContext;
-    this.#catalogue = cluster;
+    this.#archivedHistory = cluster;
     this.#warn = warn;
   }
 
   async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
     const nowMs = (this.#readContext.wallMs ?? Date.now)();
     if ("revision" in query ? query.revision > (await this.#newestRevision()) : query.timeMs > nowMs) {
-      const { revision, timeMs } = this.#catalogue.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
+      const { revision, timeMs } = this.#archivedHistory.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
       const newest = await this.#newestRevision();
       return { outcome: "future", revision: newest, timeMs: revision === newest ? timeMs : 0 };
     }
@@ -70,7 +70,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       point.kind === "time"
         ? await resolveTimeAcrossClockJumps(
             this.#readContext,
-            this.#catalogue,
+            this.#archivedHistory,
             point.timeMs,
             this.#damagedObjects,
           )
@@ -79,13 +79,13 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       return { outcome: "ambiguous", revision: found.first, timeMs: 0, lastCandidate: found.last };
     if (found?.kind === "before") {
       const oldest = await this.#openNearestReplay({ kind: "revision", revision: 1 });
-      return runAllSteps(resolveRevisionTime(oldest.history(), query, nowMs));
+      return runAllSteps(resolveRevisionTime(oldest.uncompactedStore(), query, nowMs));
     }
     const replay = await (found === null ? this.#openNearestReplay(point) : this.#restore(found));
     if (point.kind === "revision") replay.throwIfRevisionSkipped(point.revision);
     const moment = runAllSteps(
       resolveRevisionTime(
-        replay.history(),
+        replay.uncompactedStore(),
         found === null ? query : { revision: replay.appliedPosition.revision },
         nowMs,
       ),
@@ -94,11 +94,11 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     // the gap.
     if (
       moment.outcome !== "found" &&
-      lastSpanStartingBefore(this.#intactCatalogue(), point) !== null &&
+      lastSpanStartingBefore(this.#intactHistory(), point) !== null &&
       this.#findRestorableSpan(point) === null
     )
       await this.#restore(point);
-    if (!archiveEndsBeforeTime(this.#readContext, this.#catalogue, point, replay, found?.endMs))
+    if (!archiveEndsBeforeTime(this.#readContext, this.#archivedHistory, point, replay, found?.endMs))
       return moment;
     this.#warnOnce(
       `the archive ends at ${archivePositionText(replay.appliedPosition)}. It lacks any write that came later`,
@@ -118,13 +118,14 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     const replay = await this.#replayAt(revision);
     await using _ = this.#keepOpen(replay);
     let [page, bytes, left] = [[] as StoredKey[], 0, limit];
-    for (const version of replay.history().versionsAt(range, revision)) {
+    for (const version of replay.uncompactedStore().versionsAt(range, revision)) {
       if (version === null) continue;
       if (left-- === 0) break;
       const { key, lease, modRevision } = version;
       const value = keysOnly === true ? "" : version.value;
       bytes += key.length + value.length;
-      if (page.push({ key, value, lease, modRevision }) < PAGE_KEYS && bytes < PAGE_BYTES) continue;
+      if (page.push({ key, value, lease, modRevision }) < MAX_KEYS_PER_PAGE && bytes < MAX_BYTES_PER_PAGE)
+        continue;
       yield page;
       [page, bytes] = [[], 0];
     }
@@ -152,7 +153,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       let cursor = "";
       do {
         const page = runAllSteps(
-          changesPage(replay.history(), { ...query, firstRevision: first, lastRevision, cursor }),
+          changesPage(replay.uncompactedStore(), { ...query, firstRevision: first, lastRevision, cursor }),
         );
         yield page;
         ({ cursor } = page);
@@ -161,7 +162,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     }
   }
 
-  async leaseTtl(lease: LeaseId, revision: Revision): Promise<number | null> {
+  async grantedTtlSeconds(lease: LeaseId, revision: Revision): Promise<number | null> {
     const replay = await this.#openNearestReplay(
       { kind: "revision", revision: revision || (await this.#newestRevision()) },
       true,
@@ -173,31 +174,31 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return this.#replaceCurrentReplay(null);
   }
 
-  #intactCatalogue(): HistoryCatalogue {
+  #intactHistory(): ArchivedHistory {
     return this.#damagedObjects.size === 0
-      ? this.#catalogue
-      : withoutDamagedObjects(this.#catalogue, this.#damagedObjects);
+      ? this.#archivedHistory
+      : withoutDamagedObjects(this.#archivedHistory, this.#damagedObjects);
   }
 
   /** Returns the restorable range of the log that contains the requested revision or time, or null. */
   #findRestorableSpan(point: RevisionOrTimePoint): RestorableSpan | null {
-    const span = lastSpanStartingBefore(this.#intactCatalogue(), point);
-    return span !== null && spanCoversRestorePoint(span, point, this.#catalogue) ? span : null;
+    const span = lastSpanStartingBefore(this.#intactHistory(), point);
+    return span !== null && spanCoversRestorePoint(span, point, this.#archivedHistory) ? span : null;
   }
 
   /** Resolves to the highest revision in the archive, even if a gap makes it impossible to restore. */
   async #newestRevision(): Promise<Revision> {
-    const marks = this.#catalogue.objects.filter((each) => each.kind !== "hash");
+    const marks = this.#archivedHistory.objects.filter((each) => each.kind !== "hash");
     const named = marks.reduce((most, { revision }) => Math.max(most, revision), 0);
     const last = marks.at(-1);
-    const gap = this.#catalogue.gaps.find(({ before }) => before === null);
+    const gap = this.#archivedHistory.gaps.find(({ before }) => before === null);
     if (gap !== undefined)
       this.#warnOnce(
-        `the end of the archive cannot be read: ${missingObjectsText(this.#catalogue.clusterId, gap, this.#catalogue.branch)}`,
+        `the end of the archive cannot be read: ${missingObjectsText(this.#archivedHistory.clusterId, gap, this.#archivedHistory.branch)}`,
       );
-    if (last?.revision !== 0 || last.index !== this.#catalogue.spans.at(-1)?.last.index) return named;
-    this.#lastRevision ??= (await this.#restore(null)).machine.revision;
-    return this.#lastRevision;
+    if (last?.revision !== 0 || last.index !== this.#archivedHistory.spans.at(-1)?.last.index) return named;
+    this.#cachedNewestRevision ??= (await this.#restore(null)).machine.revision;
+    return this.#cachedNewestRevision;
   }
 
   /**
@@ -207,7 +208,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   async #firstReadableRevision(revision: Revision): Promise<Revision> {
     const point = { kind: "revision", revision } as const;
     if (this.#findRestorableSpan(point) !== null || this.#damagedObjects.size > 0) return revision;
-    if (this.#intactCatalogue().spans.every(({ first }) => first.revision < revision)) return Infinity;
+    if (this.#intactHistory().spans.every(({ first }) => first.revision < revision)) return Infinity;
     return Math.max(revision, (await this.#openNearestReplay(point)).baseCompactedRevision);
   }
 
@@ -238,7 +239,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       }
       return this.#restore(point);
     }
-    const base = this.#intactCatalogue().spans.find((each) =>
+    const base = this.#intactHistory().spans.find((each) =>
       point.kind === "time"
         ? earliestRestorableTimeMs(each) > point.timeMs
         : each.first.revision > point.revision,
@@ -256,7 +257,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * revision reached.
    */
   async #extendReplay(replay: ArchiveReplay, from: Revision, last: Revision): Promise<Revision> {
-    const span = this.#intactCatalogue().spans.findLast(({ first }) => first.index <= replay.base.index);
+    const span = this.#intactHistory().spans.findLast(({ first }) => first.index <= replay.base.index);
     const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);
     const point = { kind: "revision", revision: Math.min(last, next?.revision ?? Infinity) } as const;
     if (span !== undefined) await this.#advance(replay, span, point);
@@ -264,9 +265,9 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   async #advance(replay: ArchiveReplay, span: RestorableSpan, point: RevisionOrTimePoint): Promise<boolean> {
-    const isThere = await replay.advance(span.logs, point, this.#damagedObjects);
+    const isThere = await replay.replayUpTo(span.logs, point, this.#damagedObjects);
     await verifyLegacyLog(
-      { readContext: this.#readContext, history: this.#catalogue, span, damaged: this.#damagedObjects },
+      { readContext: this.#readContext, history: this.#archivedHistory, span, damaged: this.#damagedObjects },
       replay,
     );
     return isThere;
@@ -274,7 +275,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
 
   async #restore(point: ArchivePoint | null): Promise<ArchiveReplay> {
     await this.#replaceCurrentReplay(null);
-    const replay = await replayTo(this.#readContext, this.#catalogue, point, this.#damagedObjects);
+    const replay = await replayTo(this.#readContext, this.#archivedHistory, point, this.#damagedObjects);
     await this.#replaceCurrentReplay(replay);
     return replay;
   }

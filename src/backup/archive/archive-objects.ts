@@ -12,18 +12,18 @@ import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
-import { objectBytes, type ObjectStore } from "../objects/object-store.ts";
+import { contentToBuffer, type ObjectStore } from "../objects/object-store.ts";
 import {
   buildArchiveCatalogue,
-  buildHistoryCatalogue,
-  type HistoryCatalogue,
+  buildArchivedHistory,
+  type ArchivedHistory,
   type HashObject,
   type LogObject,
 } from "./catalogue.ts";
 import {
   formatObjectName,
-  type BaseName,
-  type LogName,
+  type BaseObjectName,
+  type LogObjectName,
   historyFolder,
   type HistoryName,
   type MarkerName,
@@ -31,7 +31,7 @@ import {
 } from "./layout.ts";
 
 /** The size limit of a log object's entries. It bounds the memory of a reader, which holds several objects. */
-export const LOG_OBJECT_BYTES = 16 * 1024 * 1024;
+export const MAX_LOG_OBJECT_BYTES = 16 * 1024 * 1024;
 
 const ENTRIES_FIELD = 1;
 
@@ -53,18 +53,18 @@ export interface LogBatch extends HistoryName {
 }
 
 /** Lists the archive, and returns one catalogue per folder. Rejects with the store's errors or NewerFormatError. */
-export async function readCatalogue(store: ReadableStore): Promise<readonly HistoryCatalogue[]> {
+export async function listArchivedHistories(store: ReadableStore): Promise<readonly ArchivedHistory[]> {
   return buildArchiveCatalogue(await store.list(""));
 }
 
 /** Lists one archive folder of a cluster. If the folder has no base snapshot, the result has no restorable ranges (`spans`). */
-export async function readHistoryCatalogue(
+export async function readArchivedHistory(
   store: ReadableStore,
   clusterId: string,
   branch: number = 1,
-): Promise<HistoryCatalogue> {
+): Promise<ArchivedHistory> {
   const [found] = buildArchiveCatalogue(await store.list(`${historyFolder({ clusterId, branch })}/`));
-  return found ?? buildHistoryCatalogue(clusterId, [], { branch, notes: [] });
+  return found ?? buildArchivedHistory(clusterId, [], { branch, notes: [] });
 }
 
 export function writeMarker(store: ObjectStore, note: MarkerName): Promise<void> {
@@ -77,7 +77,7 @@ export function writeMarker(store: ObjectStore, note: MarkerName): Promise<void>
  */
 export function writeBase(
   store: ObjectStore,
-  base: Omit<BaseName, "kind">,
+  base: Omit<BaseObjectName, "kind">,
   chunks: AsyncIterable<Uint8Array>,
   expectedBytes?: number,
 ): Promise<void> {
@@ -85,7 +85,7 @@ export function writeBase(
 }
 
 /** Stores a batch of entries as one log object, and resolves to the fields of its name. */
-export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBatch): Promise<LogName> {
+export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBatch): Promise<LogObjectName> {
   const firstIndex = defined(entries[0], "a log object has entries").index;
   assert(
     entries.every(({ index }, at) => index === firstIndex + at),
@@ -93,9 +93,9 @@ export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBat
   );
   const writer = new MessageWriter();
   for (const entry of entries.toReversed())
-    writer.messageField(ENTRIES_FIELD, () => writeEntry(writer, entry));
-  const name: LogName = { ...batch, kind: "log", firstIndex, index: firstIndex + entries.length - 1 };
-  await store.put(formatObjectName(name), writer.buffer.subarray(writer.start));
+    writer.writeMessageField(ENTRIES_FIELD, () => writeEntry(writer, entry));
+  const name: LogObjectName = { ...batch, kind: "log", firstIndex, index: firstIndex + entries.length - 1 };
+  await store.put(formatObjectName(name), writer.buffer.subarray(writer.startOffset));
   return name;
 }
 
@@ -115,13 +115,13 @@ export async function readLogObject(
   store: ReadableStore,
   { name, firstIndex, index }: Pick<LogObject, "name" | "firstIndex" | "index">,
 ): Promise<readonly Entry[]> {
-  const cursor = new MessageCursor(await objectBytes(store.get(name)));
+  const cursor = new MessageCursor(await contentToBuffer(store.get(name)));
   const entries: Entry[] = [];
   const damage = (what: string): RaftKvError =>
     new RaftKvError("corruption", `${store.location}/${name} is damaged: ${what}`);
   try {
-    while (cursor.find(bytesTag(ENTRIES_FIELD)))
-      entries.push(decodeEntry(firstIndex + entries.length, cursor.message()));
+    while (cursor.seekToTag(bytesTag(ENTRIES_FIELD)))
+      entries.push(decodeEntry(firstIndex + entries.length, cursor.readMessage()));
   } catch (error) {
     throw error instanceof RaftKvError ? damage(error.message) : error;
   }
@@ -130,5 +130,5 @@ export async function readLogObject(
 }
 
 export async function readHash(store: ReadableStore, { name }: HashObject): Promise<string> {
-  return (await objectBytes(store.get(name))).toString();
+  return (await contentToBuffer(store.get(name))).toString();
 }

@@ -6,11 +6,11 @@ import { RaftKvError } from "../../base/errors.ts";
 import { closeOnError } from "../../engine/storage/fs/file-system.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { ambiguousTimeError } from "../undo/history-source.ts";
-import { readCatalogue, readHistoryCatalogue } from "./archive-objects.ts";
-import { buildHistoryCatalogue, type HistoryCatalogue, type RestorableSpan } from "./catalogue.ts";
+import { listArchivedHistories, readArchivedHistory } from "./archive-objects.ts";
+import { buildArchivedHistory, type ArchivedHistory, type RestorableSpan } from "./catalogue.ts";
 import {
   chooseBaseSnapshot,
-  chooseCluster,
+  chooseHistoryToRestore,
   lastKnownCommittedIndex,
   restorePointText,
   spanCoversRestorePoint,
@@ -19,7 +19,7 @@ import {
   findOriginMarker,
 } from "./choice.ts";
 import {
-  atFlagValue,
+  restorePointArgument,
   coverageText,
   archivePositionText,
   missingObjectsText,
@@ -40,7 +40,7 @@ export interface ArchivedState extends AsyncDisposable {
 
 /**
  * Restores the state at `point`, or the archive's latest state if `point` is null. `clusterId` selects one of the
- * archived clusters (see `chooseCluster`). Rejects with the store's errors, or with RaftKvError:
+ * archived clusters (see `chooseHistoryToRestore`). Rejects with the store's errors, or with RaftKvError:
  * - "corruption" if a required object is missing or damaged.
  * - "failedPrecondition" if the archive does not cover `point`.
  */
@@ -50,8 +50,8 @@ export async function openArchivedState(
   point: ArchivePoint | null,
 ): Promise<ArchivedState> {
   const { store } = readContext;
-  const histories = await readCatalogue(store);
-  const cluster = chooseCluster(store.location, histories, clusterId, point, readContext.wallMs?.());
+  const histories = await listArchivedHistories(store);
+  const cluster = chooseHistoryToRestore(store.location, histories, clusterId, point, readContext.wallMs?.());
   const damaged: DamagedObjects = new Map();
   const found =
     point?.kind === "time"
@@ -93,7 +93,7 @@ type TimeLookupResult =
  */
 export async function resolveTimeAcrossClockJumps(
   readContext: ArchiveReadContext,
-  history: HistoryCatalogue,
+  history: ArchivedHistory,
   timeMs: number,
   damaged: DamagedObjects,
 ): Promise<TimeLookupResult | null> {
@@ -119,7 +119,7 @@ export async function resolveTimeAcrossClockJumps(
  */
 export function archiveEndsBeforeTime(
   { wallMs = Date.now }: ArchiveReadContext,
-  history: HistoryCatalogue,
+  history: ArchivedHistory,
   point: ArchivePoint,
   { appliedPosition }: ArchiveReplay,
   endMs: number = appliedPosition.timeMs,
@@ -135,10 +135,10 @@ export function archiveEndsBeforeTime(
 
 /** Returns a copy of the catalogue without the damaged objects, with its restorable ranges recalculated. */
 export function withoutDamagedObjects(
-  { clusterId, objects, ...rest }: HistoryCatalogue,
+  { clusterId, objects, ...rest }: ArchivedHistory,
   damaged: DamagedObjects,
-): HistoryCatalogue {
-  return buildHistoryCatalogue(
+): ArchivedHistory {
+  return buildArchivedHistory(
     clusterId,
     objects.filter(({ name }) => !damaged.has(name)),
     rest,
@@ -151,7 +151,7 @@ export function withoutDamagedObjects(
  */
 export async function replayTo(
   readContext: ArchiveReadContext,
-  cluster: HistoryCatalogue,
+  cluster: ArchivedHistory,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
 ): Promise<ArchiveReplay> {
@@ -180,7 +180,7 @@ export async function replayTo(
 
 async function replaySkippingDamage(
   readContext: ArchiveReadContext,
-  cluster: HistoryCatalogue,
+  cluster: ArchivedHistory,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
 ): Promise<ArchiveReplay> {
@@ -204,7 +204,7 @@ async function replaySkippingDamage(
       const close = (): Promise<void> => replay[Symbol.asyncDispose]();
       const isThere = await closeOnError({ close }, async () => {
         await verifyHashBeforePoint(confirming, replay, point);
-        const hasReached = await replay.advance(span.logs, point, damaged);
+        const hasReached = await replay.replayUpTo(span.logs, point, damaged);
         if (point.kind === "revision" && point.cutsEntry === true)
           replay.throwIfRevisionSkipped(point.revision);
         await verifyLegacyLog(confirming, replay);
@@ -226,19 +226,19 @@ async function replaySkippingDamage(
  */
 async function relistHistory(
   { store }: ArchiveReadContext,
-  before: HistoryCatalogue,
+  before: ArchivedHistory,
   damaged: DamagedObjects,
-): Promise<HistoryCatalogue> {
-  const { objects } = await readHistoryCatalogue(store, before.clusterId, before.branch);
+): Promise<ArchivedHistory> {
+  const { objects } = await readArchivedHistory(store, before.clusterId, before.branch);
   const names = new Set(objects.map(({ name }) => name));
   const gone = before.objects.filter(({ name }) => damaged.has(name) && !names.has(name));
-  return buildHistoryCatalogue(before.clusterId, [...objects, ...gone], before);
+  return buildArchivedHistory(before.clusterId, [...objects, ...gone], before);
 }
 
 /** Returns the error for a point that cannot be restored. `span` is the last restorable range of the log before the point. */
 function unrestorableError(
   location: string,
-  all: HistoryCatalogue,
+  all: ArchivedHistory,
   damaged: DamagedObjects,
   point: ArchivePoint | null,
   span: RestorableSpan | null,
@@ -257,7 +257,7 @@ function unrestorableError(
   const ways = [
     span === null
       ? "Nothing before it can be restored"
-      : `The last state before it that can be restored is ${archivePositionText(span.last)}: use --at ${atFlagValue(span.last)}`,
+      : `The last state before it that can be restored is ${archivePositionText(span.last)}: use --at ${restorePointArgument(span.last)}`,
     ...(next === undefined ? [] : [`The next one is ${archivePositionText(next.first)}`]),
   ];
   return new RaftKvError("corruption", `${what}: ${causes.join("; ")}. ${ways.join(". ")}`);

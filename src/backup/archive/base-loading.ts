@@ -29,7 +29,7 @@ export async function loadBase(
   const copy = async (sum: SizeAndChecksum, file: ScratchFile): Promise<FilePart> => {
     const start = file.size;
     for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
-      const chunk = await reader.next(({ length }) => Math.min(length, check.remainingBytes));
+      const chunk = await reader.readChunk(({ length }) => Math.min(length, check.remainingBytes));
       check.add(chunk);
       file.append(chunk);
     }
@@ -37,23 +37,23 @@ export async function loadBase(
   };
   const content = await loadSnapshot(path, readCheckpointChunks(reader));
   await loadSegments(content, {
-    closesKeysFiles: false,
-    keys: (info) => copy(info.keys, sharedFile),
-    async values(info) {
+    closesKeysFilesAfterLoad: false,
+    openKeysFile: (info) => copy(info.keys, sharedFile),
+    async openValuesFile(info) {
       const own = (await createSegmentFile?.()) ?? null;
       const file = spoolFileOf(await copy(info.values, own ?? sharedFile));
-      return own === null ? file : { ...file, moveTo: own.finish() };
+      return own === null ? file : { ...file, moveTo: own.startSyncForRename() };
     },
   });
   // Reading to the end of the stream also verifies the checksum at the end of the archive object.
-  if ((await reader.next(({ length }) => length)).length > 0)
+  if ((await reader.readChunk(({ length }) => length)).length > 0)
     throw corruptFileError(path, null, "it has bytes after its last segment");
   return content;
 }
 
 async function* readCheckpointChunks(reader: PrefetchingReader): AsyncGenerator<Uint8Array> {
   for (const end = new SnapshotEndDetector(); !end.hasReachedEnd;) {
-    const chunk = await reader.next((bytes) => end.consume(bytes));
+    const chunk = await reader.readChunk((bytes) => end.consume(bytes));
     if (chunk.length === 0) return;
     yield chunk;
   }
@@ -62,30 +62,30 @@ async function* readCheckpointChunks(reader: PrefetchingReader): AsyncGenerator<
 /** Reads slices of a stream without copying. The next chunk is fetched and decompressed while the current one is used. */
 class PrefetchingReader implements AsyncDisposable {
   readonly #chunks: AsyncIterator<Uint8Array>;
-  readonly #onBytes: (bytes: number) => void;
+  readonly #onProgress: (bytes: number) => void;
   #prefetchedChunk: Promise<IteratorResult<Uint8Array>>;
-  #unread: Uint8Array = new Uint8Array(0);
+  #unreadBytes: Uint8Array = new Uint8Array(0);
   #receivedBytes = 0;
 
   constructor(chunks: AsyncIterable<Uint8Array>, onBytes: (bytes: number) => void) {
     this.#chunks = chunks[Symbol.asyncIterator]();
-    this.#onBytes = onBytes;
+    this.#onProgress = onBytes;
     this.#prefetchedChunk = this.#chunks.next();
   }
 
   /** Resolves to a prefix of the buffered bytes, whose length `wanted` chooses. Empty at the end of the stream. */
-  async next(wanted: (bytes: Uint8Array) => number): Promise<Uint8Array> {
-    while (this.#unread.length === 0) {
+  async readChunk(wanted: (bytes: Uint8Array) => number): Promise<Uint8Array> {
+    while (this.#unreadBytes.length === 0) {
       const step = await this.#prefetchedChunk;
-      if (step.done === true) return this.#unread;
-      this.#unread = step.value;
+      if (step.done === true) return this.#unreadBytes;
+      this.#unreadBytes = step.value;
       this.#prefetchedChunk = this.#chunks.next();
       // Yield so that the prefetch can start on another thread. A prefetch error is thrown when its chunk is needed.
       await Promise.race([this.#prefetchedChunk.catch(() => {}), setImmediate()]);
-      this.#onBytes((this.#receivedBytes += step.value.length));
+      this.#onProgress((this.#receivedBytes += step.value.length));
     }
-    const chunk = this.#unread.subarray(0, wanted(this.#unread));
-    this.#unread = this.#unread.subarray(chunk.length);
+    const chunk = this.#unreadBytes.subarray(0, wanted(this.#unreadBytes));
+    this.#unreadBytes = this.#unreadBytes.subarray(chunk.length);
     return chunk;
   }
 

@@ -4,13 +4,13 @@
  * Example: bases (full snapshots) exist at entries 100 and 500, and log objects for 101-200, 301-400 and 501-600. The
  * restorable spans are 100-200 and 500-600. The gap between them lacks 201-300, so the object 301-400 is stranded.
  */
-import { nextLogTimeMs } from "../../engine/kv/history/time-search.ts";
+import { skewAdjustedTimestampMs } from "../../engine/kv/history/time-search.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   parseObjectName,
-  type BaseName,
-  type HashName,
-  type LogName,
+  type BaseObjectName,
+  type HashObjectName,
+  type LogObjectName,
   type ArchivePosition,
   historyFolder,
   type MarkerName,
@@ -24,9 +24,9 @@ export interface ListedObject {
   readonly modifiedMs?: number;
 }
 
-export type BaseObject = BaseName & ListedObject;
-export type LogObject = LogName & ListedObject;
-export type HashObject = HashName & ListedObject;
+export type BaseObject = BaseObjectName & ListedObject;
+export type LogObject = LogObjectName & ListedObject;
+export type HashObject = HashObjectName & ListedObject;
 export type ArchiveObject = BaseObject | LogObject | HashObject;
 
 /** A part of the log in which the state after every entry can be restored. */
@@ -56,7 +56,7 @@ export interface Gap {
  * log. If the log diverges from the archive, as after a disk rollback, a new history begins with the next `branch`
  * number.
  */
-export interface HistoryCatalogue {
+export interface ArchivedHistory {
   readonly clusterId: string;
   readonly branch: number;
   readonly notes: readonly (MarkerName & ListedObject)[];
@@ -69,29 +69,29 @@ export interface HistoryCatalogue {
 }
 
 /** Groups an archive's objects into one catalogue per cluster and branch, sorted by end time. Throws NewerFormatError. */
-export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonly HistoryCatalogue[] {
+export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonly ArchivedHistory[] {
   const named = listing.flatMap((listed): (ObjectName & ListedObject)[] => {
     const parsed = parseObjectName(listed.name);
     return parsed === null ? [] : [{ ...parsed, ...listed }];
   });
-  const endOf = ({ spans }: HistoryCatalogue): number => spans.at(-1)?.last.timeMs ?? 0;
+  const endOf = ({ spans }: ArchivedHistory): number => spans.at(-1)?.last.timeMs ?? 0;
   const histories = Map.groupBy(named, historyFolder)
     .values()
     .flatMap((own) => {
       const notes = own.filter((each) => each.kind === "origin" || each.kind === "quiet");
       const objects = own.filter((each) => each.kind !== "origin" && each.kind !== "quiet");
       const { clusterId = "", branch = 1 } = own[0] ?? {};
-      return [buildHistoryCatalogue(clusterId, objects, { branch, notes })];
+      return [buildArchivedHistory(clusterId, objects, { branch, notes })];
     });
   return [...histories].toSorted((a, b) => endOf(a) - endOf(b));
 }
 
 /** Returns what these objects of one cluster can restore. */
-export function buildHistoryCatalogue(
+export function buildArchivedHistory(
   clusterId: string,
   unsorted: readonly ArchiveObject[],
-  { branch, notes }: Pick<HistoryCatalogue, "branch" | "notes"> = { branch: 1, notes: [] },
-): HistoryCatalogue {
+  { branch, notes }: Pick<ArchivedHistory, "branch" | "notes"> = { branch: 1, notes: [] },
+): ArchivedHistory {
   const objects = unsorted.toSorted(
     (a, b) => a.index - b.index || (a.modifiedMs ?? 0) - (b.modifiedMs ?? 0) || (a.name < b.name ? -1 : 1),
   );
@@ -115,7 +115,7 @@ export function buildHistoryCatalogue(
 }
 
 /** Returns the highest log index that an idle marker names; 0 if there is no marker. */
-export function lastIdleMarkerIndex(notes: HistoryCatalogue["notes"]): LogIndex {
+export function lastIdleMarkerIndex(notes: ArchivedHistory["notes"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
 
@@ -138,7 +138,7 @@ function restorableSpanFromBase(
   const last = {
     index: reached,
     revision: marks.reduce((most, mark) => Math.max(most, mark.revision), 0),
-    timeMs: marks.reduce((beforeMs, mark) => nextLogTimeMs(beforeMs, mark.timeMs || beforeMs), 0),
+    timeMs: marks.reduce((beforeMs, mark) => skewAdjustedTimestampMs(beforeMs, mark.timeMs || beforeMs), 0),
     ...(!marks.some((mark) => mark.index === reached && mark.revision > 0) && { mayBeLater: true }),
   };
   return { first: { index, revision, timeMs }, last, bases, logs };
@@ -169,7 +169,7 @@ function findGaps(
  * Returns the stored sizes of the newest base snapshot and of the log after it. A new snapshot is due when the log is
  * as large.
  */
-export function sizesSinceBase({ bases, logs }: RestorableSpan): {
+export function newestBaseAndLogBytes({ bases, logs }: RestorableSpan): {
   readonly baseBytes: number;
   readonly logBytes: number;
 } {

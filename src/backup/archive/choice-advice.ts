@@ -1,11 +1,11 @@
 /** Tells the user what to pass to --from-cluster when an archive holds several cluster histories (K7 in RULES.md). */
 import { quotedCommand } from "../../health/command-text.ts";
-import type { HistoryCatalogue } from "./catalogue.ts";
+import type { ArchivedHistory } from "./catalogue.ts";
 import { candidateHistories } from "./choice.ts";
 import { historyFolder } from "./layout.ts";
 
 /** Returns the id "CLUSTER.BRANCH", which stays unambiguous if the cluster gets more histories. */
-export function fullHistoryId({ clusterId, branch }: HistoryCatalogue): string {
+export function fullHistoryId({ clusterId, branch }: ArchivedHistory): string {
   return `${clusterId}.${branch}`;
 }
 
@@ -13,23 +13,26 @@ export function fullHistoryId({ clusterId, branch }: HistoryCatalogue): string {
  * Returns the command line that saves a history's latest state. `archiveArguments` are the archive's location and
  * access flags.
  */
-export function saveLatestCommand(history: HistoryCatalogue, archiveArguments: readonly string[]): string {
+export function commandToSaveLatestState(
+  history: ArchivedHistory,
+  archiveArguments: readonly string[],
+): string {
   const from = ["--from", ...archiveArguments, "--from-cluster", fullHistoryId(history)];
   return quotedCommand("raftkv", "snapshot", "save", "latest.db", ...from);
 }
 
 /** Returns advice that completes "The archive …"; null if a restore would choose the `running` history by default. */
 export function historyChoiceAdvice(
-  running: HistoryCatalogue,
-  all: readonly HistoryCatalogue[],
+  running: ArchivedHistory,
+  all: readonly ArchivedHistory[],
   archiveArguments: readonly string[],
 ): string | null {
-  const isOther = (each: HistoryCatalogue): boolean => fullHistoryId(each) !== fullHistoryId(running);
+  const isOther = (each: ArchivedHistory): boolean => fullHistoryId(each) !== fullHistoryId(running);
   if (!candidateHistories(all, null, 0).some(isOther)) return null;
   const status = quotedCommand("raftkv", "backup", "status", ...archiveArguments);
   return (
     `has several histories, so a restore of the running cluster needs --from-cluster ${fullHistoryId(running)}, as in ` +
-    `${saveLatestCommand(running, archiveArguments)}. That leaves out the writes that only the other histories have: see ${status}. ` +
+    `${commandToSaveLatestState(running, archiveArguments)}. That leaves out the writes that only the other histories have: see ${status}. ` +
     "To restore without the flag, stop any agents of those, and move their folders to another archive: " +
     all.filter(isOther).map(historyFolder).join(", ")
   );

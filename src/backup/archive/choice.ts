@@ -4,14 +4,14 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   type BaseObject,
-  type HistoryCatalogue,
+  type ArchivedHistory,
   type RestorableSpan,
   lastIdleMarkerIndex,
   type ListedObject,
 } from "./catalogue.ts";
 import { coverageText, isoTimeText, lastKeyCount } from "./coverage-text.ts";
 import { historyFolder, type OriginMarkerName } from "./layout.ts";
-import { hasClockJumps, mayIncludeTime, objectTimestamps } from "./times.ts";
+import { hasClockJumps, mayHaveBeenRunningAt, objectTimestamps } from "./times.ts";
 import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
@@ -30,7 +30,7 @@ export function restorePointText(point: ArchivePoint): string {
 }
 
 /** Returns the highest committed index in the name of any object or idle marker. */
-export function lastKnownCommittedIndex({ objects, notes }: HistoryCatalogue): LogIndex {
+export function lastKnownCommittedIndex({ objects, notes }: ArchivedHistory): LogIndex {
   return Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes));
 }
 
@@ -40,14 +40,14 @@ export function lastKnownCommittedIndex({ objects, notes }: HistoryCatalogue): L
  *
  * Throws RaftKvError "failedPrecondition" unless exactly one of `clusters` fits. `known` lists the whole archive.
  */
-export function chooseCluster(
+export function chooseHistoryToRestore(
   location: string,
-  clusters: readonly HistoryCatalogue[],
+  clusters: readonly ArchivedHistory[],
   clusterId: string | null,
   point: ArchivePoint | null,
   nowMs: number = Date.now(),
-  known: readonly HistoryCatalogue[] = clusters,
-): HistoryCatalogue {
+  known: readonly ArchivedHistory[] = clusters,
+): ArchivedHistory {
   if (clusters.length === 0) {
     const above = /^(.+)\/[\da-f]{8}-[\da-f-]{27}\/?$/.exec(location)?.[1];
     const advice = above === undefined ? "" : `. If it is the folder of one cluster, give ${above}`;
@@ -70,7 +70,7 @@ export function chooseCluster(
       : named.length > 0
         ? `does not cover ${what}`
         : `has no cluster ${clusterId}`;
-  const hasBranches = (one: HistoryCatalogue): boolean =>
+  const hasBranches = (one: ArchivedHistory): boolean =>
     one.branch === 1 && historiesMatchingId(clusters, one.clusterId).length > 1;
   const list = (found.length > 0 ? found : clusters)
     .map((each) => coverageText(hasBranches(each) ? { ...each, clusterId: `${each.clusterId}.1` } : each))
@@ -83,9 +83,9 @@ export function chooseCluster(
  * matches everything.
  */
 export function historiesMatchingId(
-  all: readonly HistoryCatalogue[],
+  all: readonly ArchivedHistory[],
   id: string | null,
-): readonly HistoryCatalogue[] {
+): readonly ArchivedHistory[] {
   return all.filter(
     ({ clusterId, branch }) => id === null || id === clusterId || id === `${clusterId}.${branch}`,
   );
@@ -93,8 +93,8 @@ export function historiesMatchingId(
 
 /** Returns the marker that records where `child` diverged from `parent`. If there are several, the lowest index wins. */
 export function findOriginMarker(
-  child: HistoryCatalogue,
-  parent: HistoryCatalogue,
+  child: ArchivedHistory,
+  parent: ArchivedHistory,
 ): (OriginMarkerName & ListedObject) | undefined {
   const origins = child.notes
     .filter((each) => each.kind === "origin")
@@ -111,23 +111,23 @@ export function findOriginMarker(
  * None of the cases applies if `other` is known to have kept running after `child` began.
  */
 function supersedesHistory(
-  child: HistoryCatalogue,
-  other: HistoryCatalogue,
-  all: readonly HistoryCatalogue[],
+  child: ArchivedHistory,
+  other: ArchivedHistory,
+  all: readonly ArchivedHistory[],
 ): boolean {
   const origin = findOriginMarker(child, other);
   if (origin === undefined || findOriginMarker(other, child)?.parentIndex === 0) return false;
   const parents = all.filter(
     (each) => each.clusterId !== child.clusterId && (findOriginMarker(child, each)?.index ?? 0) > 0,
   );
-  const isEmpty = lastKeyCount(other) === 0 && !hasRevision(other, (each) => each > 1);
+  const isEmpty = lastKeyCount(other) === 0 && !hasRevisionMatching(other, (each) => each > 1);
   const isSuccessor = parents.length > 0 || child.clusterId === other.clusterId;
   const isGivenUp = parents.includes(other) || (isSuccessor && isEmpty);
   return lastKnownCommittedIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
 }
 
 /** Returns whether the cluster archived in `history` is known to have kept running after `later` began. */
-function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue): boolean {
+function hasRunConcurrently(history: ArchivedHistory, later: ArchivedHistory): boolean {
   const endIndex = findOriginMarker(later, history)?.parentIndex || Infinity;
   return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownCommittedIndex(history) > endIndex;
 }
@@ -136,14 +136,14 @@ function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue):
  * Returns whether `child` may have created `revision` after it diverged from `parent`. A log entry adds at most one
  * revision, so any larger increase was skipped by a revision bump.
  */
-function mayHaveMadeRevision(child: HistoryCatalogue, parent: HistoryCatalogue, revision: Revision): boolean {
+function mayHaveMadeRevision(child: ArchivedHistory, parent: ArchivedHistory, revision: Revision): boolean {
   const [shared, first] = [findOriginMarker(child, parent)?.index ?? 0, child.spans[0]?.first];
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
 /** Returns whether the restore point is at or before log index `index`, as far as the object names show. */
-export function reachesPointByIndex(
-  { objects }: HistoryCatalogue,
+export function isPointAtOrBeforeIndex(
+  { objects }: ArchivedHistory,
   point: ArchivePoint,
   index: LogIndex,
 ): boolean {
@@ -158,10 +158,10 @@ export function reachesPointByIndex(
 
 /** Returns the histories that may contain the requested restore point. A null point means the latest state. */
 export function candidateHistories(
-  clusters: readonly HistoryCatalogue[],
+  clusters: readonly ArchivedHistory[],
   point: ArchivePoint | null,
   nowMs: number,
-): readonly HistoryCatalogue[] {
+): readonly ArchivedHistory[] {
   if (clusters.length === 1 || point?.kind === "entry") return clusters;
   if (point === null) {
     const latest = clusters.filter(
@@ -170,10 +170,14 @@ export function candidateHistories(
     return latest.length === 1 ? latest : clusters;
   }
   if (point.kind === "revision") {
-    const reaching = clusters.filter((history) => hasRevision(history, (each) => each >= point.revision));
+    const reaching = clusters.filter((history) =>
+      hasRevisionMatching(history, (each) => each >= point.revision),
+    );
     // Keep a history as a candidate even if it cannot restore the revision. Otherwise the restore would silently use
     // another history, in which the same revision has different data.
-    const covering = reaching.filter((history) => hasRevision(history, (each) => each <= point.revision));
+    const covering = reaching.filter((history) =>
+      hasRevisionMatching(history, (each) => each <= point.revision),
+    );
     return reaching
       .filter((history) =>
         covering.some(
@@ -184,33 +188,35 @@ export function candidateHistories(
       .filter(
         (child) =>
           !covering.some((parent) =>
-            reachesPointByIndex(parent, point, findOriginMarker(child, parent)?.index ?? 0),
+            isPointAtOrBeforeIndex(parent, point, findOriginMarker(child, parent)?.index ?? 0),
           ),
       );
   }
   const writing = historiesActiveAt(clusters, point.timeMs, nowMs);
   // Also include every cluster that ran alongside an active one. Such a cluster may lack objects for the requested time
   // only because it was idle, or because they have expired.
-  const isBeside = (each: HistoryCatalogue, other: HistoryCatalogue): boolean =>
+  const isBeside = (each: ArchivedHistory, other: ArchivedHistory): boolean =>
     hasRunConcurrently(each, other) ||
     (hasRunConcurrently(other, each) &&
-      !reachesPointByIndex(other, point, findOriginMarker(each, other)?.index ?? 0));
+      !isPointAtOrBeforeIndex(other, point, findOriginMarker(each, other)?.index ?? 0));
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
 
 /** Throws RaftKvError "failedPrecondition" if the requested time may belong to another history than the chosen one. */
 function checkTimeIsUnambiguous(
-  history: HistoryCatalogue,
-  all: readonly HistoryCatalogue[],
+  history: ArchivedHistory,
+  all: readonly ArchivedHistory[],
   point: ArchivePoint | null,
   nowMs: number,
 ): void {
   if (point?.kind !== "time") return;
   const { timeMs } = point;
-  const isShared = (other: HistoryCatalogue): boolean =>
-    reachesPointByIndex(other, point, findOriginMarker(history, other)?.index ?? 0);
+  const isShared = (other: ArchivedHistory): boolean =>
+    isPointAtOrBeforeIndex(other, point, findOriginMarker(history, other)?.index ?? 0);
   const running = candidateHistories(all, point, nowMs).filter((each) => each !== history && !isShared(each));
-  const earlier = (activityAt(history, timeMs).hasEarlierEntries || all.some(isShared) ? [] : history.notes)
+  const earlier = (
+    activityAt(history, timeMs).hasEntriesByQueryTime || all.some(isShared) ? [] : history.notes
+  )
     .filter((each) => each.kind === "origin")
     .filter((origin) => origin.parentIndex > 0 && historyStartTimeMs(origin) > timeMs);
   const successors = all.filter((each) => {
@@ -238,12 +244,12 @@ function historyStartTimeMs({ timeMs, modifiedMs }: OriginMarkerName & ListedObj
 }
 
 function historiesActiveAt(
-  clusters: readonly HistoryCatalogue[],
+  clusters: readonly ArchivedHistory[],
   timeMs: number,
   nowMs: number,
-): readonly HistoryCatalogue[] {
+): readonly ArchivedHistory[] {
   if (clusters.some((each) => hasClockJumps(each, nowMs))) {
-    const including = clusters.filter((each) => mayIncludeTime(each, timeMs, nowMs));
+    const including = clusters.filter((each) => mayHaveBeenRunningAt(each, timeMs, nowMs));
     return including.length > 0 ? including : clusters;
   }
   const [latest, ...others] = clusters
@@ -251,33 +257,35 @@ function historiesActiveAt(
     .filter(({ lastActiveAtMs }) => lastActiveAtMs > 0)
     .toSorted(
       (a, b) =>
-        b.lastActiveAtMs - a.lastActiveAtMs || Number(b.hasEarlierEntries) - Number(a.hasEarlierEntries),
+        b.lastActiveAtMs - a.lastActiveAtMs ||
+        Number(b.hasEntriesByQueryTime) - Number(a.hasEntriesByQueryTime),
     );
   if (latest === undefined) return [];
   const hasBegun = latest.history.notes.every(
     (note) => note.kind !== "origin" || historyStartTimeMs(note) <= timeMs,
   );
-  if (!latest.hasEarlierEntries && !hasBegun) return clusters;
+  if (!latest.hasEntriesByQueryTime && !hasBegun) return clusters;
   const rivals = others.filter(
-    ({ isActiveLater, hasEarlierEntries }) => !latest.isActiveLater || (isActiveLater && hasEarlierEntries),
+    ({ isActiveSinceQueryTime, hasEntriesByQueryTime }) =>
+      !latest.isActiveSinceQueryTime || (isActiveSinceQueryTime && hasEntriesByQueryTime),
   );
   return [latest, ...rivals].map(({ history }) => history);
 }
 
 /** A history's activity relative to a queried time, judging by object names. */
 interface HistoryActivity {
-  readonly history: HistoryCatalogue;
+  readonly history: ArchivedHistory;
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly lastActiveAtMs: number;
   /**
    * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because a restored
    * cluster's snapshot has the timestamp of the original.
    */
-  readonly hasEarlierEntries: boolean;
-  readonly isActiveLater: boolean;
+  readonly hasEntriesByQueryTime: boolean;
+  readonly isActiveSinceQueryTime: boolean;
 }
 
-function activityAt(history: HistoryCatalogue, timeMs: number): HistoryActivity {
+function activityAt(history: ArchivedHistory, timeMs: number): HistoryActivity {
   const { objects, notes } = history;
   const times = [
     ...objectTimestamps(objects),
@@ -286,10 +294,10 @@ function activityAt(history: HistoryCatalogue, timeMs: number): HistoryActivity 
   return {
     history,
     lastActiveAtMs: times.reduce((most, each) => (each <= timeMs ? Math.max(most, each) : most), 0),
-    hasEarlierEntries: objects.some(
+    hasEntriesByQueryTime: objects.some(
       (each) => each.kind === "log" && each.firstTimeMs > 0 && each.firstTimeMs <= timeMs,
     ),
-    isActiveLater: times.some((each) => each >= timeMs),
+    isActiveSinceQueryTime: times.some((each) => each >= timeMs),
   };
 }
 
@@ -302,7 +310,7 @@ export function earliestRestorableTimeMs({ first, bases, logs }: RestorableSpan)
 
 /** Returns the last restorable range of the log that begins at or before the restore point, or null. */
 export function lastSpanStartingBefore(
-  { spans }: HistoryCatalogue,
+  { spans }: ArchivedHistory,
   point: ArchivePoint,
 ): RestorableSpan | null {
   const found = spans.findLast((span) => {
@@ -319,7 +327,7 @@ export function lastSpanStartingBefore(
 export function spanCoversRestorePoint(
   { last, logs }: RestorableSpan,
   point: ArchivePoint,
-  all: HistoryCatalogue,
+  all: ArchivedHistory,
 ): boolean {
   if (point.kind === "entry") return point.index <= last.index;
   if (point.kind === "revision")
@@ -345,6 +353,6 @@ export function chooseBaseSnapshot({ bases }: RestorableSpan, point: ArchivePoin
   return (bases.findLast(isBefore) ?? bases[0]) as BaseObject;
 }
 
-function hasRevision({ objects }: HistoryCatalogue, test: (revision: Revision) => boolean): boolean {
+function hasRevisionMatching({ objects }: ArchivedHistory, test: (revision: Revision) => boolean): boolean {
   return objects.some((each) => each.kind !== "hash" && each.revision > 0 && test(each.revision));
 }

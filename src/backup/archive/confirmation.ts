@@ -4,7 +4,7 @@
  */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import { readHash } from "./archive-objects.ts";
-import type { HistoryCatalogue, HashObject, RestorableSpan } from "./catalogue.ts";
+import type { ArchivedHistory, HashObject, RestorableSpan } from "./catalogue.ts";
 import type { ArchivePoint } from "./choice.ts";
 import { archivePositionText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -14,7 +14,7 @@ import { mixedHistoriesText } from "./forks.ts";
 
 export interface HashCheckContext {
   readonly readContext: ArchiveReadContext;
-  readonly history: HistoryCatalogue;
+  readonly history: ArchivedHistory;
   readonly span: RestorableSpan;
   readonly damaged: DamagedObjects;
 }
@@ -104,8 +104,8 @@ async function compareFirstIntactHash(
       return null;
     });
     if (hash === null) continue;
-    if (!(await replay.advance(span.logs, { kind: "entry", index: stored.index }, damaged))) return;
-    if (replay.hash() !== hash) {
+    if (!(await replay.replayUpTo(span.logs, { kind: "entry", index: stored.index }, damaged))) return;
+    if (replay.computeStateHash() !== hash) {
       throw new RaftKvError(
         "corruption",
         `the state that ${store.location} gives for ${archivePositionText(replay.appliedPosition)} is not the cluster's: its hash differs from ${stored.name}. ` +

@@ -1,5 +1,5 @@
 /** Formats the restorable ranges of an archive for messages. Times are in UTC, in a form that --at accepts. */
-import type { HistoryCatalogue, Gap, RestorableSpan } from "./catalogue.ts";
+import type { ArchivedHistory, Gap, RestorableSpan } from "./catalogue.ts";
 import { paddedIndex, type ArchivePosition, historyFolder, type HistoryName } from "./layout.ts";
 
 export function isoTimeText(timeMs: number): string {
@@ -14,7 +14,7 @@ export function archivePositionText({ index, revision, timeMs, mayBeLater }: Arc
 }
 
 /** Returns the argument of --at that restores the state. */
-export function atFlagValue({ revision, timeMs, mayBeLater }: ArchivePosition): string {
+export function restorePointArgument({ revision, timeMs, mayBeLater }: ArchivePosition): string {
   return mayBeLater === true && timeMs > 0 ? isoTimeText(timeMs) : `${revision}`;
 }
 
@@ -28,14 +28,14 @@ export function historyId({ clusterId, branch = 1 }: HistoryName): string {
 }
 
 /** Returns the latest key count recorded in an object name; null in an archive of release 0.3. */
-export function lastKeyCount({ objects }: HistoryCatalogue): number | null {
+export function lastKeyCount({ objects }: ArchivedHistory): number | null {
   return (
     objects.filter((each) => each.kind !== "hash").findLast(({ revision }) => revision > 0)?.trace?.keys ??
     null
   );
 }
 
-export function coverageText(history: HistoryCatalogue): string {
+export function coverageText(history: ArchivedHistory): string {
   const end = history.spans.at(-1)?.last.index ?? Infinity;
   const keys = lastKeyCount({ ...history, objects: history.objects.filter(({ index }) => index <= end) });
   const rest = history.gaps.at(-1)?.before === null ? ", and a gap after that" : "";

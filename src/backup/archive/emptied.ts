@@ -1,5 +1,5 @@
 /** Detects that a cluster with keys was replaced by an empty one, for example after all volumes were lost (K7 in RULES.md). */
-import type { HistoryCatalogue } from "./catalogue.ts";
+import type { ArchivedHistory } from "./catalogue.ts";
 import { findOriginMarker } from "./choice.ts";
 import { lastKeyCount } from "./coverage-text.ts";
 
@@ -8,9 +8,9 @@ import { lastKeyCount } from "./coverage-text.ts";
  * catalogue of the last such cluster. Returns null if there is none, or if `own` has no base snapshot yet.
  */
 export function findHistoryLostToEmptyStart(
-  all: readonly HistoryCatalogue[],
-  own: HistoryCatalogue,
-): HistoryCatalogue | null {
+  all: readonly ArchivedHistory[],
+  own: ArchivedHistory,
+): ArchivedHistory | null {
   const base = own.spans[0]?.bases[0];
   // More revisions than entries mean that the cluster started from a snapshot, such as one that etcdutl restored.
   if (base === undefined || base.revision > base.index + 1) return null;
@@ -26,7 +26,7 @@ export function findHistoryLostToEmptyStart(
 }
 
 /** Returns whether `later` began after `earlier`, and no backup agent has seen `earlier` running since then. */
-function isSuccessorHistory(later: HistoryCatalogue, earlier: HistoryCatalogue): boolean {
+function isSuccessorHistory(later: ArchivedHistory, earlier: ArchivedHistory): boolean {
   return (
     (findOriginMarker(later, earlier)?.parentIndex ?? 0) > 0 &&
     findOriginMarker(earlier, later)?.parentIndex !== 0

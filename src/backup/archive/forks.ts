@@ -2,10 +2,10 @@
  * Detects an archive folder that mixes two diverged logs, for example after one archive was copied over another (K5 in
  * RULES.md).
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { readLogObject, type ReadableStore } from "./archive-objects.ts";
-import type { HistoryCatalogue, ListedObject } from "./catalogue.ts";
-import { logContinuesState, type DamagedObjects } from "./log-reading.ts";
+import type { ArchivedHistory, ListedObject } from "./catalogue.ts";
+import { logMayContinueLineage, type DamagedObjects } from "./log-reading.ts";
 
 export function mixedHistoriesText(one: ListedObject, other: ListedObject): string {
   return `${one.name} and ${other.name} belong to different histories: move the objects of one to another archive`;
@@ -20,7 +20,7 @@ export function mixedHistoriesText(one: ListedObject, other: ListedObject): stri
  */
 export async function markForksDamaged(
   store: ReadableStore,
-  { objects }: HistoryCatalogue,
+  { objects }: ArchivedHistory,
   damaged: DamagedObjects,
 ): Promise<boolean> {
   const traced = objects.filter((each) => each.kind !== "hash").filter(({ trace }) => trace !== undefined);
@@ -33,12 +33,12 @@ export async function markForksDamaged(
     const within = new Map(traced.slice(first, at).map((each) => [each.trace?.waypoint, each]));
     within.delete(log.trace?.waypoint);
     if (within.size === 0) continue;
-    const entries = await readLogObject(store, log).catch(nullIfExpected);
+    const entries = await readLogObject(store, log).catch(nullIfRaftKvError);
     hasReadAll &&= entries !== null;
     if (entries === null) continue;
     const other = within
       .values()
-      .find(({ index, trace }) => !logContinuesState(log, entries, index, trace?.checksum));
+      .find(({ index, trace }) => !logMayContinueLineage(log, entries, index, trace?.checksum));
     if (other === undefined) continue;
     forkIndex = log.firstIndex;
     const why = mixedHistoriesText(log, other);

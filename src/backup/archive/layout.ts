@@ -56,7 +56,7 @@ export interface ArchivePosition {
   readonly mayBeLater?: boolean;
 }
 
-export interface BaseName extends ArchivePosition, HistoryName {
+export interface BaseObjectName extends ArchivePosition, HistoryName {
   readonly kind: "base";
   /** The checksums that identify the object's history; absent if the cluster records no lineage. */
   readonly trace?: ObjectLineage;
@@ -65,7 +65,7 @@ export interface BaseName extends ArchivePosition, HistoryName {
 }
 
 /** The name of a log object. `index`, `revision` and `timeMs` describe its last entry. */
-export interface LogName extends ArchivePosition, HistoryName {
+export interface LogObjectName extends ArchivePosition, HistoryName {
   readonly kind: "log";
   /** The checksums that identify the object's history; absent if the cluster records no lineage. */
   readonly trace?: ObjectLineage;
@@ -73,7 +73,7 @@ export interface LogName extends ArchivePosition, HistoryName {
   readonly firstTimeMs: number;
 }
 
-export interface HashName extends HistoryName {
+export interface HashObjectName extends HistoryName {
   readonly kind: "hash";
   readonly index: LogIndex;
 }
@@ -116,7 +116,7 @@ export interface IdleMarkerName extends HistoryName, MarkerFormat {
 }
 
 export type MarkerName = OriginMarkerName | IdleMarkerName;
-export type ObjectName = BaseName | LogName | HashName | MarkerName;
+export type ObjectName = BaseObjectName | LogObjectName | HashObjectName | MarkerName;
 
 const OBJECT_NAME_PATTERN = /^([\w-]+)(?:\.([2-9]|[1-9]\d+))?\/([a-z]+)\/(\d{16}[^/]*)\.v(\d+)$/;
 const NAME_FIELD_PATTERNS: Readonly<Record<string, RegExp>> = {

@@ -44,7 +44,7 @@ export async function* archivedEntriesAfter(
     let entries: readonly Entry[];
     try {
       entries = await next.entries;
-      if (!logContinuesState(next.log, entries, reached, checksum))
+      if (!logMayContinueLineage(next.log, entries, reached, checksum))
         throw new RaftKvError("corruption", `${store.location}/${next.log.name} continues another history`);
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
@@ -58,7 +58,7 @@ export async function* archivedEntriesAfter(
 }
 
 /** Returns false if the running checksums show that the entries of `log` do not follow the state at `index`. A `checksum` of 0 means unknown. */
-export function logContinuesState(
+export function logMayContinueLineage(
   log: LogObject,
   entries: readonly Entry[],
   index: LogIndex,

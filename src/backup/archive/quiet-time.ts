@@ -1,6 +1,6 @@
 /** Computes how far an archive covers the idle time after its last write, from the agents' idle markers (rule K3). */
-import { readCatalogue, type ReadableStore } from "./archive-objects.ts";
-import type { HistoryCatalogue } from "./catalogue.ts";
+import { listArchivedHistories, type ReadableStore } from "./archive-objects.ts";
+import type { ArchivedHistory } from "./catalogue.ts";
 import { lastKnownCommittedIndex } from "./choice.ts";
 
 /** Buckets are listed less often than directories, because a listing is billed like an upload. */
@@ -8,7 +8,7 @@ const BUCKET_LIST_INTERVAL_MS = 30_000;
 const DIRECTORY_LIST_INTERVAL_MS = 3000;
 /** The time allowed for an agent to list the archive, query a member, and upload a marker that says the cluster is idle. */
 const MARKER_UPLOAD_GRACE_MS = 5000;
-const POLL_MS = 1000;
+const COVERAGE_POLL_INTERVAL_MS = 1000;
 
 /** Returns how often an agent lists an archive. While the cluster is idle, the agent stores an idle marker after each listing. */
 export function listingIntervalMs(location: string): number {
@@ -16,7 +16,7 @@ export function listingIntervalMs(location: string): number {
 }
 
 /** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */
-export function knownIdleUntilMs(history: HistoryCatalogue, nowMs: number): number {
+export function knownIdleUntilMs(history: ArchivedHistory, nowMs: number): number {
   const lastIndex = lastKnownCommittedIndex(history);
   // An agent with a fast clock must not extend the result. So ignore markers from the future, and cap each marker's
   // time at the modification time that the storage reports.
@@ -29,28 +29,28 @@ export interface CoverageWaitOptions {
   readonly wallMs: () => number;
   readonly pause: (ms: number) => Promise<void>;
   /** Called once, before the first pause. */
-  readonly onWait: (maxMs: number) => Promise<void>;
+  readonly onWaitStarted: (maxMs: number) => Promise<void>;
 }
 
 /** Waits for a running agent to archive up to a recent `timeMs`. The wait can time out, so the caller must check the coverage. */
 export async function waitUntilArchiveCoversTime(
   store: ReadableStore,
   timeMs: number,
-  { wallMs, pause, onWait }: CoverageWaitOptions,
+  { wallMs, pause, onWaitStarted }: CoverageWaitOptions,
 ): Promise<void> {
   const silenceMs = listingIntervalMs(store.location) + MARKER_UPLOAD_GRACE_MS;
   // Wait two listing intervals, because an agent skips its idle marker if a write arrives during a listing.
   const maxWaitMs = 2 * silenceMs;
-  const isAwaited = (history: HistoryCatalogue): boolean => {
+  const isAwaited = (history: ArchivedHistory): boolean => {
     const nowMs = wallMs();
     const endMs = Math.max(history.spans.at(-1)?.last.timeMs ?? 0, knownIdleUntilMs(history, nowMs));
     const uploads = [...history.objects, ...history.notes];
     return endMs < timeMs && uploads.some(({ modifiedMs = 0 }) => Math.abs(nowMs - modifiedMs) < silenceMs);
   };
   const firstAgeMs = wallMs() - timeMs;
-  for (let ageMs = firstAgeMs; ageMs >= 0 && ageMs < maxWaitMs; ageMs += POLL_MS) {
-    if (!(await readCatalogue(store)).some(isAwaited)) return;
-    if (ageMs === firstAgeMs) await onWait(maxWaitMs - ageMs);
-    await pause(POLL_MS);
+  for (let ageMs = firstAgeMs; ageMs >= 0 && ageMs < maxWaitMs; ageMs += COVERAGE_POLL_INTERVAL_MS) {
+    if (!(await listArchivedHistories(store)).some(isAwaited)) return;
+    if (ageMs === firstAgeMs) await onWaitStarted(maxWaitMs - ageMs);
+    await pause(COVERAGE_POLL_INTERVAL_MS);
   }
 }

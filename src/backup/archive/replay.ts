@@ -1,6 +1,6 @@
 /** Runs the state machine of a member over a base and the entries after it. */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
-import { reportLongWork } from "../../base/long-work.ts";
+import { reportLongWorkProgress } from "../../base/long-work.ts";
 import { programTooOldError } from "../../engine/kv/cluster-version.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
@@ -25,10 +25,10 @@ import { truncateCommandAfterRevision } from "./step-cutting.ts";
 export interface ArchiveReadContext {
   readonly store: ReadableStore;
   /** The directory for the restored values. It needs free space for a base and the log after it. */
-  readonly directory: string;
+  readonly scratchDirectory: string;
   /**
    * Whether to write the base snapshot's values to named files, which a new member can move into place instead of
-   * copying. If the process is killed, these files remain in `directory`.
+   * copying. If the process is killed, these files remain in `scratchDirectory`.
    */
   readonly movesSegments?: boolean;
   /** Creates the temporary files for restored values. Defaults to ScratchFile.create. */
@@ -57,14 +57,14 @@ export class ArchiveReplay implements AsyncDisposable {
   #term: Term;
   #configuration: Configuration;
   /**
-   * The compacted revision according to the replayed log. `history()` temporarily lowers the store's compacted
-   * revision, and `advance` restores it from this field.
+   * The compacted revision according to the replayed log. `uncompactedStore()` temporarily lowers the store's compacted
+   * revision, and `replayUpTo` restores it from this field.
    */
   #compactedRevision: Revision;
   /** The revision before the last entry. */
   #revisionBeforeLastEntry: Revision = Infinity;
   /** The revisions before and after the takeover of a standby. */
-  #takeoverRevisions: readonly [Revision, Revision] = [0, 0];
+  #revisionsAroundTakeover: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
     readContext: ArchiveReadContext,
@@ -97,7 +97,7 @@ export class ArchiveReplay implements AsyncDisposable {
     await using files = new AsyncDisposableStack();
     const create = async (keepsName: boolean): Promise<ScratchFile> =>
       files.adopt(
-        await (readContext.createScratch ?? ScratchFile.create)(readContext.directory, keepsName),
+        await (readContext.createScratch ?? ScratchFile.create)(readContext.scratchDirectory, keepsName),
         (file) => file.close(),
       );
     const shared = await create(false);
@@ -124,7 +124,11 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   get appliedPosition(): ArchivePosition {
-    return { index: this.machine.appliedIndex, revision: this.machine.revision, timeMs: this.machine.timeMs };
+    return {
+      index: this.machine.appliedIndex,
+      revision: this.machine.revision,
+      timeMs: this.machine.clusterTimeMs,
+    };
   }
 
   get header(): SnapshotHeader {
@@ -137,7 +141,11 @@ export class ArchiveReplay implements AsyncDisposable {
    * Applies log entries up to the restore point. Resolves to whether the point was certainly reached before the
    * undamaged log ended.
    */
-  async advance(logs: readonly LogObject[], point: ArchivePoint, damaged: DamagedObjects): Promise<boolean> {
+  async replayUpTo(
+    logs: readonly LogObject[],
+    point: ArchivePoint,
+    damaged: DamagedObjects,
+  ): Promise<boolean> {
     if (this.#hasReachedRestorePoint(point)) return true;
     const { machine } = this;
     machine.store.compact(this.#compactedRevision);
@@ -163,7 +171,7 @@ export class ArchiveReplay implements AsyncDisposable {
         );
         if (this.#hasReachedRestorePoint(point)) return true;
       }
-      this.#sharedScratchFile.spill(machine.store.segments);
+      this.#sharedScratchFile.spillFullChunks(machine.store.segments);
       reportProgress(this.#readContext, `applying the log: revision ${machine.revision}`);
     }
     return false;
@@ -180,7 +188,7 @@ export class ArchiveReplay implements AsyncDisposable {
    * have written that revision without the standby receiving it, so its data is unknown.
    */
   throwIfRevisionSkipped(revision: Revision): void {
-    const [before, after] = this.#takeoverRevisions;
+    const [before, after] = this.#revisionsAroundTakeover;
     if (revision <= before || revision >= after) return;
     const why = `a takeover has skipped the revisions between ${before} and ${after}`;
     throw new RaftKvError(
@@ -190,17 +198,17 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   /**
-   * Returns a view of the store that ignores the replayed compactions. Until the next `advance`, use the state only to
+   * Returns a view of the store that ignores the replayed compactions. Until the next `replayUpTo`, use the state only to
    * read keys and their history.
    */
-  history(): StoreReader {
+  uncompactedStore(): StoreReader {
     this.machine.store.compact(this.baseCompactedRevision);
     return this.machine.store;
   }
 
   /** Returns what a member's Hash call returns for this state. */
-  hash(): string {
-    const hashing = this.machine.hash();
+  computeStateHash(): string {
+    const hashing = this.machine.startHashing();
     let hash: string | null = null;
     while (hash === null) hash = hashing.step();
     hashing.release();
@@ -223,15 +231,15 @@ export class ArchiveReplay implements AsyncDisposable {
   #applyStandbyStep(index: number, command: Command): void {
     const { machine } = this;
     const { isStandby } = machine.clusterInfo;
-    for (let result = machine.begin(index, command); result === null; result = machine.resume())
-      this.#sharedScratchFile.spill((machine.nextStore ?? machine.store).segments);
+    for (let result = machine.beginApply(index, command); result === null; result = machine.resumeApply())
+      this.#sharedScratchFile.spillFullChunks((machine.storeBeingLoaded ?? machine.store).segments);
     if (isStandby && !machine.clusterInfo.isStandby)
-      this.#takeoverRevisions = [this.#revisionBeforeLastEntry, machine.revision];
+      this.#revisionsAroundTakeover = [this.#revisionBeforeLastEntry, machine.revision];
   }
 
   #apply({ index, term, payload }: Entry, command: Command | null): void {
     this.#revisionBeforeLastEntry = this.machine.revision;
-    if (command === null) this.machine.skip(index);
+    if (command === null) this.machine.skipNonCommandEntry(index);
     else if (command.kind === "standby") this.#applyStandbyStep(index, command);
     else this.machine.apply(index, command);
     this.#term = term;
@@ -245,6 +253,6 @@ export class ArchiveReplay implements AsyncDisposable {
 }
 
 function reportProgress({ onProgress }: ArchiveReadContext, text: string): void {
-  reportLongWork();
+  reportLongWorkProgress();
   onProgress?.(text);
 }

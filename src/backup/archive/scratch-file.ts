@@ -29,7 +29,7 @@ export class ScratchFile implements ReadFile {
   size = 0;
   readonly #directory: string;
   readonly #file: ScratchHandle;
-  readonly #extents = new Map<Spool, Extent[]>();
+  readonly #extentsBySpool = new Map<Spool, Extent[]>();
 
   constructor(directory: string, file: ScratchHandle) {
     this.#directory = directory;
@@ -69,7 +69,7 @@ export class ScratchFile implements ReadFile {
    * Starts to sync a finished file that was created with `keepsName`. Returns a function that awaits the sync and
    * renames the file.
    */
-  finish(): (path: string) => Promise<boolean> {
+  startSyncForRename(): (path: string) => Promise<boolean> {
     const synced = this.#file.sync().then(
       () => null,
       (error: unknown) => scratchFileError(this.#directory, error),
@@ -86,12 +86,12 @@ export class ScratchFile implements ReadFile {
   }
 
   /** Moves the full chunks of the segments out of memory. */
-  spill(segments: SegmentSet): void {
+  spillFullChunks(segments: SegmentSet): void {
     for (const spool of segments
       .takeUnwritten()
       .flatMap((segment) => SEGMENT_PARTS.map((part) => segment[part]))) {
-      const extents = this.#extents.get(spool) ?? [];
-      this.#extents.set(spool, extents);
+      const extents = this.#extentsBySpool.get(spool) ?? [];
+      this.#extentsBySpool.set(spool, extents);
       spool.file ??= this.#createExtentReader(extents);
       for (const bytes of spool.unwrittenBuffers(0)) {
         extents.push({ segmentOffset: spool.writtenBytes, fileOffset: this.size });
@@ -126,7 +126,7 @@ export class ScratchFile implements ReadFile {
       throwCorruption: damaged,
       readInto: (target, at, length, offset) => {
         let end = offset + length;
-        for (let number = lastExtentBefore(extents, end); end > offset; number--) {
+        for (let number = lastExtentIndexBefore(extents, end); end > offset; number--) {
           const extent = extents[number] ?? damaged();
           const start = Math.max(offset, extent.segmentOffset);
           const position = extent.fileOffset + start - extent.segmentOffset;
@@ -139,7 +139,7 @@ export class ScratchFile implements ReadFile {
 }
 
 /** Returns the array index of the last extent that begins before the segment offset `end`. */
-function lastExtentBefore(extents: readonly Extent[], end: number): number {
+function lastExtentIndexBefore(extents: readonly Extent[], end: number): number {
   let [low, high] = [0, extents.length];
   while (low < high) {
     const middle = (low + high) >>> 1;

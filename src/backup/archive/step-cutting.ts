@@ -7,7 +7,7 @@ import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { decodeStepItems } from "../../engine/kv/standby/items.ts";
-import { stepMatchesStore, visitStepItems } from "../../engine/kv/standby/apply-step.ts";
+import { stepContinuesHistory, visitStepItems } from "../../engine/kv/standby/apply-step.ts";
 import { runAllSteps } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
@@ -24,7 +24,7 @@ export function truncateCommandAfterRevision(
   // Leave a command whole if the cluster has refused it. A truncated version might be valid, and the replay would then
   // apply it.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
-  if (!hasParts || !runAllSteps(stepMatchesStore(store, step))) return null;
+  if (!hasParts || !runAllSteps(stepContinuesHistory(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));
   const items = changesUpToRevision(revision, Buffer.concat([...parts, step.items]));
   return { ...command, step: { ...step, items, parts: 0, users: "" } };
@@ -35,7 +35,7 @@ function changesUpToRevision(revision: Revision, items: Buffer): Buffer {
   for (const item of decodeStepItems(items)) {
     if ("key" in item && item.modRevision > revision) break;
     cursor.nextTag();
-    cursor.message();
+    cursor.readMessage();
   }
-  return items.subarray(0, cursor.at);
+  return items.subarray(0, cursor.offset);
 }

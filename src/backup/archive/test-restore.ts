@@ -1,6 +1,6 @@
 /** The agent's test restore: restores one base and the log after it, and compares the state with a member's hash (rule K6). */
 import { RaftKvError } from "../../base/errors.ts";
-import { readHistoryCatalogue, type ReadableStore } from "./archive-objects.ts";
+import { readArchivedHistory, type ReadableStore } from "./archive-objects.ts";
 import { replayTo } from "./archived-state.ts";
 import { parseObjectName } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -25,7 +25,7 @@ export async function testRestoreArchive(
         ({ name }) => name === baseName || !name.includes("/base/"),
       ),
   };
-  const history = await readHistoryCatalogue(store, base.clusterId, base.branch);
+  const history = await readArchivedHistory(store, base.clusterId, base.branch);
   const index = history.spans[0]?.last.index;
   if (index === undefined) return `${baseName} is missing`;
   const damaged: DamagedObjects = new Map();

@@ -3,11 +3,11 @@
  * entries are searched with the algorithm that members use for revision times (rule H7). An entry always has the
  * leader's real time, even if release 0.3 gave its revision a timestamp in the future.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
 import {
   isImpossibleTime,
-  nextLogTimeMs,
+  skewAdjustedTimestampMs,
   TimeSearch,
   type CandidatePositions,
 } from "../../engine/kv/history/time-search.ts";
@@ -16,7 +16,7 @@ import type { ReadableStore } from "./archive-objects.ts";
 import {
   lastIdleMarkerIndex,
   type ArchiveObject,
-  type HistoryCatalogue,
+  type ArchivedHistory,
   type RestorableSpan,
 } from "./catalogue.ts";
 import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
@@ -28,12 +28,12 @@ const CLOCK_SET_BACK_SENTINEL = 1;
  * Computes the first and last timestamp for a log object's name from the `times` of its content. `knownMs`, unless 0,
  * is used as the last timestamp.
  */
-export function timesForLogName(
+export function timesForLogObjectName(
   times: readonly number[],
   knownMs: number = 0,
 ): { readonly firstTimeMs: number; readonly timeMs: number } {
   const known = times.filter((each) => each > 0);
-  const timeMs = knownMs || known.reduce((a, b) => nextLogTimeMs(a, b), 0);
+  const timeMs = knownMs || known.reduce((a, b) => skewAdjustedTimestampMs(a, b), 0);
   return {
     firstTimeMs: hasBackwardJump(known) ? CLOCK_SET_BACK_SENTINEL : Math.min(known[0] ?? 0, timeMs),
     timeMs,
@@ -58,11 +58,13 @@ export function objectTimestamps(objects: readonly ArchiveObject[]): readonly nu
 
 function hasBackwardJump(times: readonly number[]): boolean {
   let reachedMs = 0;
-  return times.some((timeMs) => timeMs > 0 && reachedMs > (reachedMs = nextLogTimeMs(reachedMs, timeMs)));
+  return times.some(
+    (timeMs) => timeMs > 0 && reachedMs > (reachedMs = skewAdjustedTimestampMs(reachedMs, timeMs)),
+  );
 }
 
 /** Returns whether the timestamps in a history's object names jump back, or are impossible. */
-export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, nowMs: number): boolean {
+export function hasClockJumps({ objects }: Pick<ArchivedHistory, "objects">, nowMs: number): boolean {
   const times = objectTimestamps(objects);
   return (
     hasBackwardJump(times) ||
@@ -74,7 +76,7 @@ export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, no
  * Returns the time that the log after the newest base snapshot spans. That part of the log cannot expire until a newer
  * snapshot is stored. The result is an absolute value, because clocks can jump back.
  */
-export function timeSinceBase({ bases, logs }: RestorableSpan): number {
+export function logDurationSinceBaseMs({ bases, logs }: RestorableSpan): number {
   const { index = 0 } = bases.at(-1) ?? {};
   const later = logs.filter((log) => log.index > index);
   const times = later
@@ -84,7 +86,7 @@ export function timeSinceBase({ bases, logs }: RestorableSpan): number {
 }
 
 /** Returns whether the archived cluster may have been running at `timeMs`, judging by the timestamps in object names. */
-export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, nowMs: number): boolean {
+export function mayHaveBeenRunningAt({ objects }: ArchivedHistory, timeMs: number, nowMs: number): boolean {
   const [search, times] = [new TimeSearch(timeMs), objectTimestamps(objects)];
   for (const [at, each] of times.entries()) search.add(at + 1, each);
   const { first, isCertain } = search.result(nowMs);
@@ -99,7 +101,7 @@ export function mayIncludeTime({ objects }: HistoryCatalogue, timeMs: number, no
  */
 export async function findIndexRangeAtTime(
   store: ReadableStore,
-  cluster: HistoryCatalogue,
+  cluster: ArchivedHistory,
   timeMs: number,
   nowMs: number,
   damaged: DamagedObjects,
@@ -120,7 +122,10 @@ export async function findIndexRangeAtTime(
       for await (const entries of archivedEntriesAfter(store, logs, reached, damaged)) {
         for (const entry of entries) {
           const entryMs = timeOfEntry(entry);
-          search.add((reached = entry.index), entryMs && (reachedMs = nextLogTimeMs(reachedMs, entryMs)));
+          search.add(
+            (reached = entry.index),
+            entryMs && (reachedMs = skewAdjustedTimestampMs(reachedMs, entryMs)),
+          );
         }
       }
     }
@@ -145,7 +150,7 @@ export async function findIndexRangeAtTime(
  */
 async function hasClockJumpWithinObject(
   store: ReadableStore,
-  { spans }: HistoryCatalogue,
+  { spans }: ArchivedHistory,
   timeMs: number,
 ): Promise<boolean> {
   const log = spans
@@ -154,6 +159,6 @@ async function hasClockJumpWithinObject(
   if (log === undefined) return false;
   const entries = await Array.fromAsync(
     archivedEntriesAfter(store, [log], log.firstIndex - 1, new Map()),
-  ).catch(nullIfExpected);
+  ).catch(nullIfRaftKvError);
   return entries !== null && hasBackwardJump(entries.flat().map(timeOfEntry));
 }

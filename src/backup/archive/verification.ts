@@ -4,9 +4,9 @@
  */
 import { isCorruptionError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { readHistoryCatalogue, readHash, readLogObject } from "./archive-objects.ts";
+import { readArchivedHistory, readHash, readLogObject } from "./archive-objects.ts";
 import { withoutDamagedObjects } from "./archived-state.ts";
-import type { HistoryCatalogue, HashObject, LogObject } from "./catalogue.ts";
+import type { ArchivedHistory, HashObject, LogObject } from "./catalogue.ts";
 import { archivePositionText } from "./coverage-text.ts";
 import type { ArchivePosition } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -15,50 +15,50 @@ import { markForksDamaged } from "./forks.ts";
 
 export interface Verification {
   /** What can be restored, without the damaged objects. */
-  readonly undamagedCatalogue: HistoryCatalogue;
+  readonly undamagedHistory: ArchivedHistory;
   /** One line for each object that is damaged, and for each state that differs from the cluster's. */
   readonly problems: readonly string[];
   /** The number of restored states whose hash matched the hash that the cluster had computed. */
-  readonly matches: number;
-  readonly lastMatch: ArchivePosition | null;
+  readonly hashMatchCount: number;
+  readonly lastHashMatch: ArchivePosition | null;
   /** The last restorable state, or null if nothing can be restored. */
-  readonly last: (ArchivePosition & { readonly keys: number; readonly hash: string }) | null;
+  readonly lastRestoredState: (ArchivePosition & { readonly keys: number; readonly hash: string }) | null;
 }
 
 /**
  * Verifies the objects in `listed`, keeping one restored state at a time. Damage is reported in the result. Other
  * errors reject.
  */
-export async function verifyCluster(
+export async function verifyArchivedHistory(
   reading: ArchiveReadContext,
-  listed: HistoryCatalogue,
+  listed: ArchivedHistory,
 ): Promise<Verification> {
   // An object can look damaged merely because a backup agent has merged it into a larger one and deleted it. In that
   // case, verify again with a new listing.
   for (let cluster = listed, attempt = 1; ; attempt++) {
     const verifier = new Verifier(reading, cluster);
     const verification = await verifier.run();
-    if (verifier.damaged.size === 0 || attempt === MAX_ATTEMPTS) return verification;
-    cluster = await readHistoryCatalogue(reading.store, cluster.clusterId, cluster.branch);
+    if (verifier.damaged.size === 0 || attempt === MAX_VERIFICATION_ATTEMPTS) return verification;
+    cluster = await readArchivedHistory(reading.store, cluster.clusterId, cluster.branch);
     const names = new Set(cluster.objects.map(({ name }) => name));
     if (verifier.damaged.keys().every((name) => names.has(name))) return verification;
   }
 }
 
-const MAX_ATTEMPTS = 3;
+const MAX_VERIFICATION_ATTEMPTS = 3;
 
 class Verifier {
   readonly damaged: DamagedObjects = new Map();
   readonly #readContext: ArchiveReadContext;
-  readonly #catalogue: HistoryCatalogue;
-  readonly #logs: readonly LogObject[];
+  readonly #history: ArchivedHistory;
+  readonly #logObjects: readonly LogObject[];
   /** The objects that were read to their end. */
   readonly #fullyReadObjects = new Set<string>();
   readonly #hashMismatches: string[] = [];
   readonly #hashMatches: ArchivePosition[] = [];
-  #lastRestoredState: Verification["last"] = null;
+  #lastRestoredState: Verification["lastRestoredState"] = null;
 
-  constructor(reading: ArchiveReadContext, cluster: HistoryCatalogue) {
+  constructor(reading: ArchiveReadContext, cluster: ArchivedHistory) {
     const { store } = reading;
     const checked = this.#fullyReadObjects;
     async function* get(name: string): AsyncGenerator<Uint8Array> {
@@ -69,64 +69,73 @@ class Verifier {
       ...reading,
       store: { location: store.location, get, list: (prefix) => store.list(prefix) },
     };
-    this.#catalogue = cluster;
-    this.#logs = cluster.objects
+    this.#history = cluster;
+    this.#logObjects = cluster.objects
       .filter((each) => each.kind === "log")
       .toSorted((a, b) => a.firstIndex - b.firstIndex);
   }
 
   async run(): Promise<Verification> {
-    await markForksDamaged(this.#readContext.store, this.#catalogue, this.damaged);
-    const bases = withoutDamagedObjects(this.#catalogue, this.damaged).objects.filter(
+    await markForksDamaged(this.#readContext.store, this.#history, this.damaged);
+    const bases = withoutDamagedObjects(this.#history, this.damaged).objects.filter(
       (each) => each.kind === "base",
     );
     let replay: ArchiveReplay | null = null;
     try {
       for (const base of bases) {
-        if (replay !== null) await this.#advance(replay, base.index);
+        if (replay !== null) await this.#replayUpTo(replay, base.index);
         const next = await ArchiveReplay.open(this.#readContext, base, this.damaged);
         if (next === null) continue;
         const former: ArchiveReplay | null = replay;
         replay = next;
         await former?.[Symbol.asyncDispose]();
         if (this.#lastRestoredState?.index === base.index)
-          this.#compare(this.#lastRestoredState, next.hash(), base.name);
+          this.#compareStateHash(this.#lastRestoredState, next.computeStateHash(), base.name);
       }
-      if (replay !== null) await this.#advance(replay, Infinity);
+      if (replay !== null) await this.#replayUpTo(replay, Infinity);
     } finally {
       await replay?.[Symbol.asyncDispose]();
     }
     await this.#verifyUnreadObjects();
     return {
-      undamagedCatalogue: withoutDamagedObjects(this.#catalogue, this.damaged),
+      undamagedHistory: withoutDamagedObjects(this.#history, this.damaged),
       problems: [...new Set(this.damaged.values()), ...this.#hashMismatches],
-      matches: this.#hashMatches.length,
-      lastMatch: this.#hashMatches.at(-1) ?? null,
-      last: this.#lastRestoredState,
+      hashMatchCount: this.#hashMatches.length,
+      lastHashMatch: this.#hashMatches.at(-1) ?? null,
+      lastRestoredState: this.#lastRestoredState,
     };
   }
 
   /** Replays up to `index`. Compares only the last stored hash on the way, because hashing is slow and a divergence persists. */
-  async #advance(replay: ArchiveReplay, index: LogIndex): Promise<void> {
+  async #replayUpTo(replay: ArchiveReplay, index: LogIndex): Promise<void> {
     const from = replay.appliedPosition.index;
-    const span = withoutDamagedObjects(this.#catalogue, this.damaged).spans.findLast(
+    const span = withoutDamagedObjects(this.#history, this.damaged).spans.findLast(
       ({ first }) => first.index <= from,
     );
     const end = Math.min(index, span?.last.index ?? from);
-    const stored = this.#catalogue.objects.findLast(
+    const stored = this.#history.objects.findLast(
       (each): each is HashObject => each.kind === "hash" && each.index >= from && each.index <= end,
     );
     const reach = (to: LogIndex): Promise<boolean> =>
-      replay.advance(this.#logs, { kind: "entry", index: to }, this.damaged);
+      replay.replayUpTo(this.#logObjects, { kind: "entry", index: to }, this.damaged);
     if (stored !== undefined && !this.#fullyReadObjects.has(stored.name) && (await reach(stored.index))) {
       const hash = await this.#readOrRecordDamage(stored.name, readHash(this.#readContext.store, stored));
-      if (hash !== null) this.#compare({ ...replay.appliedPosition, hash: replay.hash() }, hash, stored.name);
+      if (hash !== null)
+        this.#compareStateHash(
+          { ...replay.appliedPosition, hash: replay.computeStateHash() },
+          hash,
+          stored.name,
+        );
     }
     await reach(end);
-    this.#lastRestoredState = { ...replay.appliedPosition, keys: replay.machine.size, hash: replay.hash() };
+    this.#lastRestoredState = {
+      ...replay.appliedPosition,
+      keys: replay.machine.keyCount,
+      hash: replay.computeStateHash(),
+    };
   }
 
-  #compare(
+  #compareStateHash(
     { index, revision, timeMs, hash }: ArchivePosition & { readonly hash: string },
     expected: string,
     name: string,
@@ -142,7 +151,7 @@ class Verifier {
   /** Checks the objects that the replay did not read, because they are redundant or lie in a gap. */
   async #verifyUnreadObjects(): Promise<void> {
     const { store, onProgress } = this.#readContext;
-    for (const object of this.#catalogue.objects) {
+    for (const object of this.#history.objects) {
       if (object.kind === "base" || this.#fullyReadObjects.has(object.name) || this.damaged.has(object.name))
         continue;
       onProgress?.(`reading ${object.name}`);

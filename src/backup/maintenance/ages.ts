@@ -5,14 +5,14 @@
  * On a single machine all three can jump together, so ages are also checked against the monotonic clock. For example,
  * with --keep 7d, an object that is one day old stays even if the wall clock jumps 30 days ahead.
  */
-import { STAMP_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
-import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
+import { CLOCK_SKEW_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
+import type { ArchiveObject, ArchivedHistory } from "../archive/catalogue.ts";
 
 /**
  * An interval between two consecutive objects that exceeds the retention period is suspected to be a clock jump. With
  * this many such intervals, the cluster is assumed to write rarely instead.
  */
-const MIN_INTERVALS_PROVING_RARE_WRITES = 4;
+const MIN_LONG_GAPS_TO_TRUST_CLOCK = 4;
 
 /** The wall clock, which may be wrong, and a monotonic clock. */
 export interface AgentClocks {
@@ -30,7 +30,7 @@ export interface AgePredicates {
 
 export class ObjectAges {
   readonly #clocks: AgentClocks;
-  readonly #keepMs: number;
+  readonly #retentionMs: number;
   /**
    * Maps each fact that the last maintenance run observed, such as an object's existence, to the monotonic time when it
    * was first seen.
@@ -41,16 +41,20 @@ export class ObjectAges {
 
   constructor(clocks: AgentClocks, keepMs: number) {
     this.#clocks = clocks;
-    this.#keepMs = keepMs;
+    this.#retentionMs = keepMs;
   }
 
   /** Returns the age predicates for one maintenance round. */
   beginRound(
-    own: HistoryCatalogue,
-    clusters: readonly HistoryCatalogue[],
+    own: ArchivedHistory,
+    clusters: readonly ArchivedHistory[],
     writtenMs: TimestampGetter,
   ): AgePredicates {
-    const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.monotonicMs(), this.#firstObservedAtMs];
+    const [keepMs, steadyMs, earlier] = [
+      this.#retentionMs,
+      this.#clocks.monotonicMs(),
+      this.#firstObservedAtMs,
+    ];
     this.#firstObservedAtMs = new Map();
     const heldMs = (fact: string): number => {
       const sinceMs = earlier.get(fact) ?? steadyMs;
@@ -59,7 +63,7 @@ export class ObjectAges {
     };
     const offsetMs = this.#clocks.wallMs() - steadyMs;
     if (
-      offsetMs <= this.#wallClockOffsetMs + STAMP_TOLERANCE_MS ||
+      offsetMs <= this.#wallClockOffsetMs + CLOCK_SKEW_TOLERANCE_MS ||
       heldMs(`ahead of ${this.#wallClockOffsetMs}`) >= keepMs
     )
       this.#wallClockOffsetMs = offsetMs;
@@ -77,7 +81,7 @@ export class ObjectAges {
       // For an object with a timestamp in the future, count the age from when this process first saw it.
       const future = new Map(
         all
-          .filter((each) => timeOf(each) > wallMs + STAMP_TOLERANCE_MS)
+          .filter((each) => timeOf(each) > wallMs + CLOCK_SKEW_TOLERANCE_MS)
           .map((each) => [each, heldMs(`${each.name} ${timeOf(each)}`)]),
       );
       const latestMs = witnesses.reduce(
@@ -121,7 +125,7 @@ function objectsPastRetention(
     if (Math.abs(stepMs) >= keepMs) longSteps += Math.sign(stepMs);
     else [ageMs, longestMs] = [ageMs + stepMs, Math.max(longestMs, stepMs)];
     laterMs = timeMs;
-    return ageMs - longestMs >= keepMs || longSteps >= MIN_INTERVALS_PROVING_RARE_WRITES;
+    return ageMs - longestMs >= keepMs || longSteps >= MIN_LONG_GAPS_TO_TRUST_CLOCK;
   });
 }
 

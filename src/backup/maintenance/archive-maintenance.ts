@@ -9,19 +9,19 @@ import {
   buildArchiveCatalogue,
   type ArchiveObject,
   type ListedObject,
-  buildHistoryCatalogue,
-  type HistoryCatalogue,
+  buildArchivedHistory,
+  type ArchivedHistory,
 } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { ObjectAges, type AgentClocks } from "./ages.ts";
 import { expiredObjects, supersededIdleMarkers } from "./expiry.ts";
 import { redundantLogObjects, mergeLogs, type MergeContext } from "./merging.ts";
-import { ObjectChecks } from "./object-checks.ts";
+import { ObjectIntegrityChecker } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { markForksDamaged } from "../archive/forks.ts";
 
 /** How long small log objects are kept after they were merged, for readers that listed the archive before the merge. */
-const DELETE_AFTER_MERGE_MS = 10 * 60_000;
+const MERGE_SOURCE_RETENTION_MS = 10 * 60_000;
 const MAX_CONCURRENT_DELETES = 8;
 /** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
 const MAX_CONSECUTIVE_DELETE_FAILURES = 64;
@@ -30,7 +30,7 @@ export interface ArchiveMaintenanceOptions {
   /** The archive's store. It must add the envelope (../objects/envelope.ts) to the objects that it writes. */
   readonly store: ObjectStore;
   /** The period that stays restorable. */
-  readonly keepMs: number;
+  readonly retentionMs: number;
   readonly log: Logger;
   /**
    * Returns whether an object in the agent's folder may come from a log that has diverged from the cluster's.
@@ -53,42 +53,46 @@ export class ArchiveMaintenance {
       isForeign: () => false,
       ...options,
     };
-    const { store, log, clock, keepMs } = this.#options;
-    this.#ages = new ObjectAges(clock, keepMs);
-    this.#mergeContext = { store, checks: new ObjectChecks(store, log), fullObjectNames: new Set() };
+    const { store, log, clock, retentionMs } = this.#options;
+    this.#ages = new ObjectAges(clock, retentionMs);
+    this.#mergeContext = {
+      store,
+      integrityChecker: new ObjectIntegrityChecker(store, log),
+      fullLogObjectNames: new Set(),
+    };
   }
 
   /** The number of damaged or unreadable objects found so far. */
   get faultyObjectCount(): number {
-    return this.#mergeContext.checks.faultyObjectNames.size;
+    return this.#mergeContext.integrityChecker.faultyObjectNames.size;
   }
 
   /**
    * Runs one maintenance round, and resolves to the cluster's last restorable log index, or 0. If `merges` is false,
    * the round only deletes. After a store error, it finishes the unaffected work and then rejects.
    */
-  async run(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
-    const { store, keepMs, log } = this.#options;
+  async runRound(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
+    const { store, retentionMs, log } = this.#options;
     const listing = await store.list("");
     const clusters = buildArchiveCatalogue(listing);
     const folder = clusters.find((each) => each.clusterId === clusterId && each.branch === branch);
     const objects = folder?.objects.filter((each) => !this.#options.isForeign(each)) ?? [];
-    const own = buildHistoryCatalogue(clusterId, objects, folder);
+    const own = buildArchivedHistory(clusterId, objects, folder);
     const others = clusters.filter((each) => each !== folder);
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
     const { isPastRetention, hasBeenStoredFor } = this.#ages.beginRound(own, [own, ...others], writtenMs);
 
-    const { checks } = this.#mergeContext;
-    [checks.failure, this.#consecutiveDeleteFailures] = [null, 0];
+    const { integrityChecker } = this.#mergeContext;
+    [integrityChecker.firstStoreError, this.#consecutiveDeleteFailures] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isPastRetention));
     // Delete nothing from a folder that mixes two diverged logs: the base snapshot that would remain holds the data of
     // only one. Also skip folders with a gap, because a gap can hide a divergence.
-    const unforked: HistoryCatalogue[] = [];
+    const unforked: ArchivedHistory[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);
-    const expired = new Set(await expiredObjects(own, unforked, isPastRetention, checks));
+    const expired = new Set(await expiredObjects(own, unforked, isPastRetention, integrityChecker));
     const isRemoved = await this.#deleteExpired(expired);
     if (expired.size > 0 && isRemoved) {
       const ids = new Set(Array.from(expired, (each) => each.clusterId));
@@ -97,13 +101,13 @@ export class ArchiveMaintenance {
 
     const rest = { ...own, objects: own.objects.filter((each) => !expired.has(each)) };
     const isSettled = (each: ArchiveObject): boolean =>
-      hasBeenStoredFor(each, Math.min(DELETE_AFTER_MERGE_MS, keepMs));
-    for await (const group of redundantLogObjects(checks, rest, isSettled))
+      hasBeenStoredFor(each, Math.min(MERGE_SOURCE_RETENTION_MS, retentionMs));
+    for await (const group of redundantLogObjects(integrityChecker, rest, isSettled))
       if (!(await this.#delete(group)) && this.#consecutiveDeleteFailures >= MAX_CONSECUTIVE_DELETE_FAILURES)
         break;
     await this.#delete(supersededIdleMarkers(own, this.#options.clock.wallMs()));
     if (merges) await mergeLogs(this.#mergeContext, rest);
-    if (checks.failure !== null) throw checks.failure;
+    if (integrityChecker.firstStoreError !== null) throw integrityChecker.firstStoreError;
     return own.spans.at(-1)?.last.index ?? 0;
   }
 
@@ -125,11 +129,11 @@ export class ArchiveMaintenance {
     const remove = async ({ name }: ListedObject): Promise<void> => {
       try {
         await this.#options.store.delete(name);
-        this.#mergeContext.fullObjectNames.delete(name);
+        this.#mergeContext.fullLogObjectNames.delete(name);
         [deleted, this.#consecutiveDeleteFailures] = [deleted + 1, 0];
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        this.#mergeContext.checks.failure ??= error;
+        this.#mergeContext.integrityChecker.firstStoreError ??= error;
         this.#consecutiveDeleteFailures += 1;
       }
     };

@@ -6,8 +6,8 @@
  * Example: with --keep 7d and bases that are 12, 8 and 4 days old, the 8-day base is the anchor. The 12-day base and
  * the log up to the anchor expire.
  */
-import type { ArchiveObject, BaseObject, HistoryCatalogue, ListedObject } from "../archive/catalogue.ts";
-import type { ObjectChecks } from "./object-checks.ts";
+import type { ArchiveObject, BaseObject, ArchivedHistory, ListedObject } from "../archive/catalogue.ts";
+import type { ObjectIntegrityChecker } from "./object-checks.ts";
 
 /** Returns whether an object is older than the retention period by the clocks of the agent, the storage and the cluster. */
 type RetentionPredicate = (object: ArchiveObject) => boolean;
@@ -17,10 +17,10 @@ type RetentionPredicate = (object: ArchiveObject) => boolean;
  * cluster without recent writes may merely be idle.
  */
 export async function expiredObjects(
-  own: HistoryCatalogue,
-  others: readonly HistoryCatalogue[],
+  own: ArchivedHistory,
+  others: readonly ArchivedHistory[],
   isOld: RetentionPredicate,
-  checks: ObjectChecks,
+  checks: ObjectIntegrityChecker,
 ): Promise<readonly ArchiveObject[]> {
   const expired = [await expiredObjectsInHistory(own, isOld, checks)];
   // Another cluster may use a different encryption key. Its base snapshots then cannot be verified, so its objects are
@@ -30,7 +30,7 @@ export async function expiredObjects(
 }
 
 /** Returns the idle markers that a later marker supersedes. The newest marker that is not dated in the future is always kept. */
-export function supersededIdleMarkers({ notes }: HistoryCatalogue, nowMs: number): readonly ListedObject[] {
+export function supersededIdleMarkers({ notes }: ArchivedHistory, nowMs: number): readonly ListedObject[] {
   const quiet = notes
     .filter(({ kind }) => kind === "quiet")
     .toSorted((a, b) => a.index - b.index || a.timeMs - b.timeMs);
@@ -39,9 +39,9 @@ export function supersededIdleMarkers({ notes }: HistoryCatalogue, nowMs: number
 }
 
 async function expiredObjectsInHistory(
-  cluster: HistoryCatalogue,
+  cluster: ArchivedHistory,
   isOld: RetentionPredicate,
-  checks: ObjectChecks,
+  checks: ObjectIntegrityChecker,
 ): Promise<readonly ArchiveObject[]> {
   const bases = cluster.spans.flatMap((span) => span.bases);
   for (const anchor of bases.filter(isOld).toReversed()) {
@@ -55,9 +55,6 @@ async function expiredObjectsInHistory(
  * Returns the objects that the base snapshot `anchor` makes redundant. Other snapshots at the same index stay, because
  * two agents could otherwise each delete the one that the other keeps.
  */
-function objectsSupersededByBase(
-  anchor: BaseObject,
-  { objects }: HistoryCatalogue,
-): readonly ArchiveObject[] {
+function objectsSupersededByBase(anchor: BaseObject, { objects }: ArchivedHistory): readonly ArchiveObject[] {
   return objects.filter(({ kind, index }) => (kind === "log" ? index <= anchor.index : index < anchor.index));
 }

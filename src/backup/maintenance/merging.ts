@@ -9,38 +9,38 @@
 import { defined } from "../../base/assert.ts";
 import { binarySearchFirst } from "../../base/bisect.ts";
 import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
-import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
-import type { HistoryCatalogue, LogObject } from "../archive/catalogue.ts";
+import { MAX_LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
+import type { ArchivedHistory, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
-import { timesForLogName, objectTimestamps } from "../archive/times.ts";
+import { timesForLogObjectName, objectTimestamps } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
-import type { ObjectChecks } from "./object-checks.ts";
-import { logContinuesState } from "../archive/log-reading.ts";
+import type { ObjectIntegrityChecker } from "./object-checks.ts";
+import { logMayContinueLineage } from "../archive/log-reading.ts";
 
 /** Only objects below this stored size are merged. */
-const MERGE_BELOW_BYTES = 2 * 1024 * 1024;
+const MAX_MERGE_SOURCE_BYTES = 2 * 1024 * 1024;
 /** The size limit of a merged object's entries. It is low because encoding them blocks the agent. */
-const MAX_MERGED_BYTES = LOG_OBJECT_BYTES / 2;
+const MAX_MERGED_BYTES = MAX_LOG_OBJECT_BYTES / 2;
 const MIN_OBJECTS_PER_MERGE = 8;
 const MAX_CONCURRENT_READS = 4;
 
 export interface MergeContext {
   readonly store: ObjectStore;
-  readonly checks: ObjectChecks;
+  readonly integrityChecker: ObjectIntegrityChecker;
   /**
    * The names of log objects that have reached the uncompressed size limit. They are not merged again, however small
    * they are after compression.
    */
-  readonly fullObjectNames: Set<string>;
+  readonly fullLogObjectNames: Set<string>;
 }
 
 /** Writes the merged objects that are due. Store errors propagate. */
-export async function mergeLogs(merging: MergeContext, cluster: HistoryCatalogue): Promise<void> {
+export async function mergeLogs(merging: MergeContext, cluster: ArchivedHistory): Promise<void> {
   for (const run of sequencesToMerge(merging, cluster)) {
     let merged = new MergedLog();
     for (let at = 0; at < run.length; at += MAX_CONCURRENT_READS) {
       const logs = run.slice(at, at + MAX_CONCURRENT_READS);
-      const contents = await Promise.all(logs.map((log) => merging.checks.tryReadEntries(log)));
+      const contents = await Promise.all(logs.map((log) => merging.integrityChecker.tryReadEntries(log)));
       for (const [n, log] of logs.entries()) {
         const entries = contents[n] ?? null;
         const isFull = entries !== null && !merged.canFit(entries);
@@ -58,10 +58,12 @@ export async function mergeLogs(merging: MergeContext, cluster: HistoryCatalogue
 class MergedLog {
   readonly #sources: LogObject[] = [];
   readonly #entries: Entry[] = [];
-  #bytes = 0;
+  #totalEntryBytes = 0;
 
   canFit(entries: readonly Entry[]): boolean {
-    return entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#bytes) <= MAX_MERGED_BYTES;
+    return (
+      entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#totalEntryBytes) <= MAX_MERGED_BYTES
+    );
   }
 
   /**
@@ -73,7 +75,7 @@ class MergedLog {
     if (last === undefined) return true;
     return (
       (last.trace === undefined) === (log.trace === undefined) &&
-      logContinuesState(log, entries, last.index, last.trace?.checksum)
+      logMayContinueLineage(log, entries, last.index, last.trace?.checksum)
     );
   }
 
@@ -82,35 +84,37 @@ class MergedLog {
     this.#sources.push(source);
     for (const entry of entries.filter(({ index }) => index > reached)) {
       this.#entries.push(entry);
-      this.#bytes += entryByteLength(entry);
+      this.#totalEntryBytes += entryByteLength(entry);
     }
   }
 
-  async write({ store, checks, fullObjectNames }: MergeContext, isFull: boolean): Promise<void> {
+  async write({ store, integrityChecker, fullLogObjectNames }: MergeContext, isFull: boolean): Promise<void> {
     const last = this.#sources.at(-1);
     if (last === undefined) return;
     let { name } = last;
     if (this.#sources.length > 1) {
-      const { firstTimeMs, timeMs } = timesForLogName(objectTimestamps(this.#sources));
+      const { firstTimeMs, timeMs } = timesForLogObjectName(objectTimestamps(this.#sources));
       name = formatObjectName(
         await writeLog(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
       );
-      checks.clearDamage(name);
+      integrityChecker.clearDamage(name);
     }
-    if (isFull) fullObjectNames.add(name);
+    if (isFull) fullLogObjectNames.add(name);
   }
 }
 
 /** Returns sequences of small objects without a gap. A sequence ends at a base, so that the log before that base can expire. */
 function sequencesToMerge(
-  { checks, fullObjectNames }: MergeContext,
-  cluster: HistoryCatalogue,
+  { integrityChecker, fullLogObjectNames }: MergeContext,
+  cluster: ArchivedHistory,
 ): readonly (readonly LogObject[])[] {
   const bases = cluster.objects.filter(({ kind }) => kind === "base");
   const runs: LogObject[][] = [];
   let open: LogObject[] = [];
-  for (const log of minimalCover(sortedLogObjects(cluster).filter((each) => !checks.isDamaged(each)))) {
-    const isSmall = log.size < MERGE_BELOW_BYTES && !fullObjectNames.has(log.name);
+  for (const log of fewestCoveringLogs(
+    sortedLogObjects(cluster).filter((each) => !integrityChecker.isDamaged(each)),
+  )) {
+    const isSmall = log.size < MAX_MERGE_SOURCE_BYTES && !fullLogObjectNames.has(log.name);
     const previous = open.at(-1);
     const follows =
       previous !== undefined &&
@@ -137,21 +141,21 @@ function dropLargeLeadingObjects(run: readonly LogObject[]): readonly LogObject[
  * only if it is intact and `isSettled` accepts it.
  */
 export async function* redundantLogObjects(
-  checks: ObjectChecks,
-  cluster: HistoryCatalogue,
+  checks: ObjectIntegrityChecker,
+  cluster: ArchivedHistory,
   isSettled: (log: LogObject) => boolean,
 ): AsyncGenerator<readonly LogObject[]> {
   const logs = sortedLogObjects(cluster);
-  const kept = minimalCover(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
+  const kept = fewestCoveringLogs(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
   const covered = logs.flatMap((log) => {
-    const covers = findReplacementObjects(log, kept);
+    const covers = findCoveringLogObjects(log, kept);
     return covers === null ? [] : [{ log, covers }];
   });
   for (const group of Map.groupBy(covered, ({ covers }) => covers.map(({ name }) => name).join()).values()) {
     let replaced = group.map(({ log }) => log);
     for (const cover of defined(group[0], "a group has a member").covers) {
       const entries = await checks.tryReadEntries(cover);
-      replaced = entries === null ? [] : filterSameHistory(replaced, cover, entries);
+      replaced = entries === null ? [] : logsWithMatchingLineage(replaced, cover, entries);
     }
     if (replaced.length > 0) yield replaced;
   }
@@ -161,7 +165,7 @@ export async function* redundantLogObjects(
  * Returns the `logs` whose running checksums agree with `cover`, the object that replaces them. Each entry is
  * checksummed about once.
  */
-function filterSameHistory(
+function logsWithMatchingLineage(
   logs: readonly LogObject[],
   cover: LogObject,
   entries: readonly Entry[],
@@ -172,7 +176,7 @@ function filterSameHistory(
     .filter((log) => {
       if (log.index > cover.index || log.trace === undefined) return true;
       const between = entries.slice(log.index + 1 - cover.firstIndex, later.index + 1 - cover.firstIndex);
-      const isSame = logContinuesState(
+      const isSame = logMayContinueLineage(
         { ...later, firstIndex: log.index + 1 },
         between,
         log.index,
@@ -187,32 +191,32 @@ function filterSameHistory(
  * Returns the objects of `kept` that together contain all entries of `log`, or null. Each must have more entries than
  * `log`, or as many and a higher name.
  */
-function findReplacementObjects(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
+function findCoveringLogObjects(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
   const covers: LogObject[] = [];
   let at = binarySearchFirst(0, kept.length, (n) => (kept[n]?.index ?? 0) >= log.firstIndex);
   for (let reached = log.firstIndex - 1; reached < log.index; at += 1) {
     const cover = kept[at];
     if (cover === undefined || cover.firstIndex > reached + 1 || cover.index <= reached) return null;
-    if (!isPreferredOver(cover, log)) return null;
+    if (!isBetterCoverThan(cover, log)) return null;
     covers.push(cover);
     reached = cover.index;
   }
   return covers;
 }
 
-function isPreferredOver(a: LogObject, b: LogObject): boolean {
+function isBetterCoverThan(a: LogObject, b: LogObject): boolean {
   const moreEntries = a.index - a.firstIndex - (b.index - b.firstIndex);
   return moreEntries === 0 ? a.name > b.name : moreEntries > 0;
 }
 
 /** Returns the log objects sorted by first index. Among equal first indexes, the object with more entries comes first. */
-function sortedLogObjects({ objects }: HistoryCatalogue): readonly LogObject[] {
+function sortedLogObjects({ objects }: ArchivedHistory): readonly LogObject[] {
   const logs = objects.filter((each) => each.kind === "log");
-  return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (isPreferredOver(a, b) ? -1 : 1));
+  return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (isBetterCoverThan(a, b) ? -1 : 1));
 }
 
 /** Returns the fewest objects that have all entries of `logs`, in order. */
-function minimalCover(logs: readonly LogObject[]): readonly LogObject[] {
+function fewestCoveringLogs(logs: readonly LogObject[]): readonly LogObject[] {
   const chosen: LogObject[] = [];
   for (const log of logs) {
     if (log.index <= (chosen.at(-1)?.index ?? 0)) continue;

@@ -3,18 +3,18 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import { readLogObject } from "../archive/archive-objects.ts";
 import type { BaseObject, ListedObject, LogObject } from "../archive/catalogue.ts";
-import { MissingObject, type ObjectStore } from "../objects/object-store.ts";
-import { MissingKey } from "../objects/encryption.ts";
+import { MissingObjectError, type ObjectStore } from "../objects/object-store.ts";
+import { MissingArchiveKeyError } from "../objects/encryption.ts";
 
 /** Verifies objects before the objects that they replace are deleted, and remembers the damaged ones. */
-export class ObjectChecks {
+export class ObjectIntegrityChecker {
   /** The names of the objects that were damaged or unreadable. */
   readonly faultyObjectNames = new Set<string>();
   /** The first store error of this maintenance round, or null. The failed operation is retried in the next round. */
-  failure: RaftKvError | null = null;
+  firstStoreError: RaftKvError | null = null;
   readonly #store: ObjectStore;
   readonly #log: Logger;
-  readonly #damaged = new Set<string>();
+  readonly #damagedObjectNames = new Set<string>();
 
   constructor(store: ObjectStore, log: Logger) {
     this.#store = store;
@@ -22,12 +22,12 @@ export class ObjectChecks {
   }
 
   isDamaged({ name }: ListedObject): boolean {
-    return this.#damaged.has(name);
+    return this.#damagedObjectNames.has(name);
   }
 
   /** Clears the damage mark of an object that was rewritten. */
   clearDamage(name: string): void {
-    this.#damaged.delete(name);
+    this.#damagedObjectNames.delete(name);
   }
 
   /** Resolves to null if the object is damaged, unreadable or gone. */
@@ -50,14 +50,14 @@ export class ObjectChecks {
       return await read();
     } catch (error) {
       // A missing object is not damage: another agent removed it after the listing.
-      if (error instanceof MissingObject) return null;
+      if (error instanceof MissingObjectError) return null;
       if (!(error instanceof RaftKvError)) throw error;
       this.faultyObjectNames.add(object.name);
       if (error.code !== "corruption") {
-        if (!(error instanceof MissingKey)) this.failure ??= error;
+        if (!(error instanceof MissingArchiveKeyError)) this.firstStoreError ??= error;
         return null;
       }
-      this.#damaged.add(object.name);
+      this.#damagedObjectNames.add(object.name);
       this.#log.warn('the archive has a damaged object: run "raftkv backup verify"', {
         error: error.message,
       });

@@ -6,22 +6,28 @@ import { randomBytes } from "node:crypto";
 import { chmod, mkdir, open, readdir, readlink, rename, rm, rmdir, stat } from "node:fs/promises";
 import { hostname } from "node:os";
 import { dirname, join, resolve } from "node:path";
-import { describeError, errnoOf, isUnsupported, RaftKvError, type ErrorCode } from "../../base/errors.ts";
+import {
+  describeError,
+  errnoOf,
+  isUnsupportedSyscallError,
+  RaftKvError,
+  type ErrorCode,
+} from "../../base/errors.ts";
 import { DraftFile } from "../../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { MountGuard, type MountTable } from "./mount-guard.ts";
+import { MountGuard, type MountTableReader } from "./mount-guard.ts";
 import {
   assertObjectName,
   isObjectName,
-  MissingObject,
+  MissingObjectError,
   sortedByName,
   type ObjectContent,
   type ObjectStore,
   type ObjectInfo,
-  ReplacedArchive,
+  ArchiveVolumeChangedError,
 } from "./object-store.ts";
 
-const READ_BYTES = 1024 * 1024;
+const READ_CHUNK_BYTES = 1024 * 1024;
 
 /**
  * A temporary upload file that has not grown for this long is removed, whichever machine wrote it. If its writer is
@@ -53,12 +59,12 @@ export class DirectoryStore implements ObjectStore {
   readonly #draftsDirectory: string;
   #mountGuard: MountGuard;
   #acceptedVolumeGeneration = 0;
-  #nextDraftCleanupMs = 0;
+  #nextDraftCleanupAtMs = 0;
   /** The last directory that was written to. Its parents are synced. */
   #lastSyncedDirectory = "";
 
   /** `fs` writes and syncs the files. The first `put` creates the directory. */
-  constructor(fs: FileSystem, directory: string, mountTable?: MountTable) {
+  constructor(fs: FileSystem, directory: string, mountTable?: MountTableReader) {
     this.location = directory;
     this.#fs = fs;
     this.#root = resolve(directory);
@@ -71,7 +77,7 @@ export class DirectoryStore implements ObjectStore {
    * record the volume too.
    */
   recordMountedVolume(): Promise<void> {
-    return this.#withStoreErrors("open", "", () => this.#mountGuard.check());
+    return this.#withStoreErrors("open", "", () => this.#mountGuard.requireStillMounted());
   }
 
   acceptVolume(): void {
@@ -90,17 +96,17 @@ export class DirectoryStore implements ObjectStore {
     openDrafts.add(draftName);
     let draft: DraftFile | null = null;
     try {
-      await this.#withMountCheck("write", name, () => this.#prepareDrafts());
+      await this.#withMountCheck("write", name, () => this.#prepareDraftsDirectory());
       draft = await DraftFile.create(this.#fs, join(this.#draftsDirectory, draftName));
       const { path: draftPath } = draft;
       await this.#withStoreErrors("write", name, () => makePrivate(draftPath));
       for await (const chunk of content instanceof Uint8Array ? [content] : content)
         await draft.append(chunk);
       await draft.finish();
-      await this.#withMountCheck("write", name, () => this.#publish(draftPath, path));
+      await this.#withMountCheck("write", name, () => this.#renameDraftIntoPlace(draftPath, path));
     } catch (error) {
       await draft?.abandon().catch(() => {});
-      await this.#withStoreErrors("write", name, () => this.#mountGuard.check());
+      await this.#withStoreErrors("write", name, () => this.#mountGuard.requireStillMounted());
       throw error;
     } finally {
       openDrafts.delete(draftName);
@@ -113,10 +119,10 @@ export class DirectoryStore implements ObjectStore {
     const file = await this.#withMountCheck("read", name, async () =>
       cleanup.use(await open(path, "r").catch(nullIfAbsent)),
     );
-    if (file === null) throw new MissingObject(this, name);
+    if (file === null) throw new MissingObjectError(this, name);
     const { size } = await this.#withStoreErrors("read", name, () => file.stat());
     for (let position = 0; position < size;) {
-      const chunk = Buffer.allocUnsafe(Math.min(READ_BYTES, size - position));
+      const chunk = Buffer.allocUnsafe(Math.min(READ_CHUNK_BYTES, size - position));
       const { bytesRead } = await this.#withStoreErrors("read", name, () =>
         file.read(chunk, 0, chunk.length, position),
       );
@@ -166,11 +172,11 @@ export class DirectoryStore implements ObjectStore {
     return (await Promise.all(found)).flat();
   }
 
-  async #prepareDrafts(): Promise<void> {
+  async #prepareDraftsDirectory(): Promise<void> {
     const created = await mkdir(this.#draftsDirectory, { recursive: true, mode: 0o700 });
     if (created !== undefined) await this.#syncParents(this.#draftsDirectory, dirname(created));
-    if (performance.now() < this.#nextDraftCleanupMs) return;
-    this.#nextDraftCleanupMs = performance.now() + DRAFT_CLEANUP_INTERVAL_MS;
+    if (performance.now() < this.#nextDraftCleanupAtMs) return;
+    this.#nextDraftCleanupAtMs = performance.now() + DRAFT_CLEANUP_INTERVAL_MS;
     for (const name of await readdir(this.#draftsDirectory)) {
       const path = join(this.#draftsDirectory, name);
       const file = await stat(path).catch(nullIfAbsent);
@@ -180,7 +186,7 @@ export class DirectoryStore implements ObjectStore {
     }
   }
 
-  async #publish(draft: string, path: string): Promise<void> {
+  async #renameDraftIntoPlace(draft: string, path: string): Promise<void> {
     const directory = dirname(path);
     for (let attempt = 1; ; attempt += 1) {
       try {
@@ -208,11 +214,11 @@ export class DirectoryStore implements ObjectStore {
   /** Runs `action` between two mount checks. After an unmount, the empty mount point would look like missing objects. */
   #withMountCheck<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#withStoreErrors(verb, name, async () => {
-      await this.#mountGuard.check();
+      await this.#mountGuard.requireStillMounted();
       if (this.#mountGuard.volumeGeneration !== this.#acceptedVolumeGeneration && name !== "")
-        throw new ReplacedArchive(this);
+        throw new ArchiveVolumeChangedError(this);
       const result = await action();
-      await this.#mountGuard.check();
+      await this.#mountGuard.requireStillMounted();
       return result;
     });
   }
@@ -248,6 +254,6 @@ function nullIfAbsent(error: unknown): null {
 /** Restricts the file to its owner, unless the volume does not support file modes. */
 async function makePrivate(path: string): Promise<void> {
   await chmod(path, 0o600).catch((error: unknown) => {
-    if (!isUnsupported(error)) throw error;
+    if (!isUnsupportedSyscallError(error)) throw error;
   });
 }

@@ -17,15 +17,15 @@ const AGE_SIGNATURE = "age-encryption.org/v1\n";
 const FINGERPRINTS_STANZA = "raftkv-keys";
 const MAX_HEADER_BYTES = 64 * 1024;
 const MAX_KEY_FILE_BYTES = 64 * 1024;
-const MAX_KEYS = 20;
+const MAX_KEYS_PER_KEY_FILE = 20;
 const NONCE_BYTES = 16;
 const CHUNK_BYTES = 64 * 1024;
-const TAG_BYTES = 16;
+const AUTH_TAG_BYTES = 16;
 const MAX_CONCURRENT_CHUNKS = 16;
 const CIPHER = "ChaCha20-Poly1305";
 
 /** An object is encrypted, and its key was not given. */
-export class MissingKey extends RaftKvError {
+export class MissingArchiveKeyError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
   }
@@ -81,12 +81,12 @@ export class ArchiveKey {
       }
     }
     if (identities.size === 0) throw refusal("has no secret key, which begins with AGE-SECRET-KEY-");
-    if (recipients.size > MAX_KEYS) throw refusal(`has more than ${MAX_KEYS} keys`);
+    if (recipients.size > MAX_KEYS_PER_KEY_FILE) throw refusal(`has more than ${MAX_KEYS_PER_KEY_FILE} keys`);
     return new ArchiveKey(file, identities, [...recipients]);
   }
 
   /** Rereads the key file, unless it is a pipe or is gone. Resolves to the keys in key file format. Rejects like `read`. */
-  async reload(): Promise<string> {
+  async reloadAndSerialize(): Promise<string> {
     if ((await stat(this.file).catch(() => null))?.isFile() === true) {
       const present = await ArchiveKey.read(this.file);
       [this.#identities, this.#recipients] = [present.#identities, present.#recipients];
@@ -108,7 +108,7 @@ export class ArchiveKey {
       },
     });
     const emptyFile = await encrypter.encrypt(new Uint8Array());
-    return { start: emptyFile.subarray(0, -TAG_BYTES), fileKey };
+    return { start: emptyFile.subarray(0, -AUTH_TAG_BYTES), fileKey };
   }
 
   /** Returns whether the fingerprints in an age header are exactly those of this key file. */
@@ -158,7 +158,7 @@ export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
 }
 
 /**
- * Resolves to whether the object's encryption differs from `key`. Rejects with MissingKey if it is encrypted and `key`
+ * Resolves to whether the object's encryption differs from `key`. Rejects with MissingArchiveKeyError if it is encrypted and `key`
  * is null.
  */
 export async function hasDifferentEncryptionKeys(
@@ -171,8 +171,8 @@ export async function hasDifferentEncryptionKeys(
   return !key.matchesHeaderKeys((await reader.peek(MAX_HEADER_BYTES)).toString("latin1"));
 }
 
-function missingKeyError(path: string): MissingKey {
-  return new MissingKey(`${path} is encrypted: give its key with --archive-key FILE`);
+function missingKeyError(path: string): MissingArchiveKeyError {
+  return new MissingArchiveKeyError(`${path} is encrypted: give its key with --archive-key FILE`);
 }
 
 export async function* encryptStream(
@@ -182,7 +182,7 @@ export async function* encryptStream(
   await using reader = new ChunkReader(content);
   const { start, fileKey } = await key.newHeader();
   yield start;
-  yield* cipherPayload("encrypt", fileKey, start.subarray(-NONCE_BYTES), reader, (cause) => {
+  yield* encryptOrDecryptPayload("encrypt", fileKey, start.subarray(-NONCE_BYTES), reader, (cause) => {
     throw cause;
   });
 }
@@ -202,13 +202,13 @@ export async function* decryptStream(
   if (fileKey === "altered") return refuse();
   if (fileKey === "otherKey") {
     const message = `the key in ${key.file} does not open ${path}: it was encrypted with another key`;
-    throw new MissingKey(message);
+    throw new MissingArchiveKeyError(message);
   }
-  yield* cipherPayload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);
+  yield* encryptOrDecryptPayload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);
 }
 
 /** Encrypts or decrypts the rest of `reader`. The nonce of a chunk is its number, and a byte that marks the last chunk. */
-async function* cipherPayload(
+async function* encryptOrDecryptPayload(
   operation: "encrypt" | "decrypt",
   fileKey: Uint8Array,
   nonce: Uint8Array,
@@ -218,7 +218,7 @@ async function* cipherPayload(
   const secret = hkdfSync("sha256", fileKey, nonce, "payload", 32);
   // The types of WebCrypto lack this format.
   const key = await crypto.subtle.importKey("raw-secret" as "raw", secret, CIPHER, false, [operation]);
-  const chunkBytes = operation === "encrypt" ? CHUNK_BYTES : CHUNK_BYTES + TAG_BYTES;
+  const chunkBytes = operation === "encrypt" ? CHUNK_BYTES : CHUNK_BYTES + AUTH_TAG_BYTES;
   for (let count = 0, isLast = false; !isLast;) {
     const inputs: { readonly iv: Buffer<ArrayBuffer>; readonly chunk: Buffer }[] = [];
     for (; !isLast && inputs.length < MAX_CONCURRENT_CHUNKS; count += 1) {

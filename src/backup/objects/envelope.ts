@@ -18,21 +18,21 @@ import {
   isEncrypted,
   type ArchiveKey,
   hasDifferentEncryptionKeys,
-  MissingKey,
+  MissingArchiveKeyError,
 } from "./encryption.ts";
 import type { ObjectContent, ObjectStore, ObjectInfo } from "./object-store.ts";
 
 const SKIPPABLE_MAGIC = 0x184d2a5b;
-const FRAME_HEAD_BYTES = 8;
+const FRAME_HEADER_BYTES = 8;
 const SIGNATURE = "RKVO";
 const VERSION = 1;
-const MAX_HEAD_BYTES = 2048;
+const MAX_ENVELOPE_HEADER_BYTES = 2048;
 const LENGTH_FIELDS_BYTES = 8;
-const BLOCK_HEAD_BYTES = FRAME_HEAD_BYTES + LENGTH_FIELDS_BYTES + 32;
+const BLOCK_HEADER_BYTES = FRAME_HEADER_BYTES + LENGTH_FIELDS_BYTES + 32;
 const BLOCK_BYTES = 1024 * 1024;
 const ZSTD_OPTIONS = { level: 1 };
 /** Blocks up to this size are compressed synchronously, because a handoff to another thread would cost more. */
-const SMALL_BLOCK_BYTES = 64 * 1024;
+const MAX_SYNC_COMPRESSION_BYTES = 64 * 1024;
 /** How many upload sizes are remembered: far more than an agent uploads between two listings. */
 const MAX_REMEMBERED_UPLOAD_SIZES = 10_000;
 
@@ -45,29 +45,37 @@ const MAX_REMEMBERED_UPLOAD_SIZES = 10_000;
  */
 export class EnvelopeStore implements ObjectStore {
   readonly location: string;
-  readonly isEncrypting: boolean;
+  readonly hasEncryptionKey: boolean;
   readonly #store: ObjectStore;
   readonly #key: ArchiveKey | null;
-  readonly #maxSyncBlockBytes: number;
+  readonly #maxSyncCompressionBytes: number;
   readonly #uploadedSizes = new Map<string, number>();
 
   /** Blocks above `smallBytes` are compressed on other threads. The limit is a parameter because the simulator has no threads. */
-  constructor(store: ObjectStore, key: ArchiveKey | null = null, smallBytes: number = SMALL_BLOCK_BYTES) {
-    this.#maxSyncBlockBytes = smallBytes;
+  constructor(
+    store: ObjectStore,
+    key: ArchiveKey | null = null,
+    smallBytes: number = MAX_SYNC_COMPRESSION_BYTES,
+  ) {
+    this.#maxSyncCompressionBytes = smallBytes;
     this.location = store.location;
-    this.isEncrypting = key !== null;
+    this.hasEncryptionKey = key !== null;
     this.#store = store;
     this.#key = key;
   }
 
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void> {
-    const frames = packEnvelope(name, content, this.#maxSyncBlockBytes);
+    const frames = packEnvelope(name, content, this.#maxSyncCompressionBytes);
     const chunks = this.#key === null ? frames : encryptStream(this.#key, frames);
-    return this.#store.put(name, this.#recordSize(name, chunks), expectedBytes);
+    return this.#store.put(name, this.#trackUploadedSize(name, chunks), expectedBytes);
   }
 
   newHandle(): EnvelopeStore {
-    return new EnvelopeStore(this.#store.newHandle?.() ?? this.#store, this.#key, this.#maxSyncBlockBytes);
+    return new EnvelopeStore(
+      this.#store.newHandle?.() ?? this.#store,
+      this.#key,
+      this.#maxSyncCompressionBytes,
+    );
   }
 
   acceptVolume(): void {
@@ -84,7 +92,7 @@ export class EnvelopeStore implements ObjectStore {
     await using frames = (await isEncrypted(stored))
       ? new ChunkReader(decryptStream(this.#key, stored, path))
       : null;
-    yield* unpackEnvelope(frames ?? stored, name, path, this.#maxSyncBlockBytes);
+    yield* unpackEnvelope(frames ?? stored, name, path, this.#maxSyncCompressionBytes);
   }
 
   async hasOtherKeys(name: string): Promise<boolean> {
@@ -92,7 +100,7 @@ export class EnvelopeStore implements ObjectStore {
       await using stored = new ChunkReader(this.#store.get(name));
       return await hasDifferentEncryptionKeys(this.#key, stored, `${this.location}/${name}`);
     } catch (error) {
-      if (error instanceof MissingKey || !(error instanceof RaftKvError)) throw error;
+      if (error instanceof MissingArchiveKeyError || !(error instanceof RaftKvError)) throw error;
       return false;
     }
   }
@@ -105,7 +113,7 @@ export class EnvelopeStore implements ObjectStore {
     return this.#store.delete(name);
   }
 
-  async *#recordSize(name: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  async *#trackUploadedSize(name: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
     let size = 0;
     for await (const chunk of chunks) {
       size += chunk.length;
@@ -154,16 +162,17 @@ async function* unpackEnvelope(
     if (bytes.length < length) throw damage("is truncated");
     return bytes;
   };
-  const start = await take(FRAME_HEAD_BYTES);
-  const isEnvelope = start.readUInt32LE(0) === SKIPPABLE_MAGIC && start.readUInt32LE(4) <= MAX_HEAD_BYTES;
+  const start = await take(FRAME_HEADER_BYTES);
+  const isEnvelope =
+    start.readUInt32LE(0) === SKIPPABLE_MAGIC && start.readUInt32LE(4) <= MAX_ENVELOPE_HEADER_BYTES;
   const head = await take(isEnvelope ? start.readUInt32LE(4) : 0);
   if (head.toString("latin1", 0, SIGNATURE.length) !== SIGNATURE) {
     throw damage("is altered, or is not an object of an archive");
   }
   let checksum = checksumOf(start, head);
   for (let isFirst = true; ; isFirst = false) {
-    const blockHead = await take(BLOCK_HEAD_BYTES);
-    const lengths = blockHead.subarray(FRAME_HEAD_BYTES, FRAME_HEAD_BYTES + LENGTH_FIELDS_BYTES);
+    const blockHead = await take(BLOCK_HEADER_BYTES);
+    const lengths = blockHead.subarray(FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + LENGTH_FIELDS_BYTES);
     if (lengths.readUInt32LE(0) > 2 * BLOCK_BYTES)
       throw damage("is altered: a block has an impossible length");
     const frame = await take(lengths.readUInt32LE(0));
@@ -171,7 +180,7 @@ async function* unpackEnvelope(
     if (!blockHead.equals(skippableFrame(lengths, checksum))) throw damage("is altered: a checksum differs");
     // Check the version only now that the first checksum has proved the header intact. Future formats must therefore
     // keep the layout of that checksum.
-    if (isFirst) checkHead(head, name, path);
+    if (isFirst) checkEnvelopeHeader(head, name, path);
     if (frame.length === 0) break;
     const block = await decompressBlock(frame, lengths.readUInt32LE(4), smallBytes).catch(() => null);
     if (block?.length !== lengths.readUInt32LE(4)) throw damage("is altered: a block cannot be decompressed");
@@ -188,7 +197,7 @@ async function decompressBlock(frame: Buffer, length: number, smallBytes: number
   return (length <= smallBytes ? Bun.zstdDecompressSync : Bun.zstdDecompress)(frame);
 }
 
-function checkHead(head: Buffer, name: string, path: string): void {
+function checkEnvelopeHeader(head: Buffer, name: string, path: string): void {
   const version = head[SIGNATURE.length];
   if (version !== VERSION) {
     throw new RaftKvError(

@@ -5,7 +5,7 @@ import { dirname } from "node:path";
  * Lists mount points, including at least those that contain `path`, which must exist. A mount point is listed once for
  * each volume that is mounted on it.
  */
-export type MountTable = (path: string) => Promise<readonly string[]>;
+export type MountTableReader = (path: string) => Promise<readonly string[]>;
 
 /**
  * Detects that a directory's volume was unmounted. Without this check, the path would lead to the underlying disk, and
@@ -15,38 +15,38 @@ export class MountGuard {
   /** A generation counter, incremented whenever the path may have come to refer to another directory. */
   volumeGeneration = 0;
   readonly #directory: string;
-  readonly #readMountTable: MountTable;
-  #mountPoints: readonly string[] = [];
+  readonly #readMountTable: MountTableReader;
+  #expectedMountPoints: readonly string[] = [];
   /** The device and inode of the directory. While they stay the same, the mount table is not read again. */
   #deviceAndInode = "";
   #existedAtLastCheck = false;
 
-  constructor(directory: string, table: MountTable = systemMounts) {
+  constructor(directory: string, table: MountTableReader = readSystemMountPoints) {
     this.#directory = directory;
     this.#readMountTable = table;
   }
 
   /** Rejects if a volume that contained the directory at an earlier check is no longer mounted. */
-  async check(): Promise<void> {
+  async requireStillMounted(): Promise<void> {
     // The dot makes an automounter mount an idle volume again.
     const found = await stat(`${this.#directory}/.`).catch(() => null);
     const identity = `${found?.dev} ${found?.ino}`;
     if (found !== null && identity === this.#deviceAndInode) return;
     const path = await nearestExistingAncestor(this.#directory);
     const mounted = await this.#readMountTable(path);
-    const lost = this.#mountPoints.find(
-      (point) => countMountsAt(mounted, point) < countMountsAt(this.#mountPoints, point),
+    const lost = this.#expectedMountPoints.find(
+      (point) => countMountsAt(mounted, point) < countMountsAt(this.#expectedMountPoints, point),
     );
     if (lost !== undefined) this.volumeGeneration += 1;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
     const isOtherDirectory = found !== null && this.#existedAtLastCheck;
     const hasChanged =
-      isOtherDirectory || (this.#deviceAndInode !== "" && points.length > this.#mountPoints.length);
+      isOtherDirectory || (this.#deviceAndInode !== "" && points.length > this.#expectedMountPoints.length);
     // Do not count the change twice if a concurrent call has already recorded the new directory.
     if (hasChanged && (found === null || identity !== this.#deviceAndInode)) this.volumeGeneration += 1;
     this.#existedAtLastCheck = found !== null;
-    if (points.length >= this.#mountPoints.length) this.#mountPoints = points;
+    if (points.length >= this.#expectedMountPoints.length) this.#expectedMountPoints = points;
     this.#deviceAndInode = identity;
   }
 }
@@ -60,7 +60,7 @@ function nearestExistingAncestor(path: string): Promise<string> {
 }
 
 /** Resolves to the system's mount points. Without /proc it compares device ids, which misses bind mounts within one device. */
-async function systemMounts(path: string): Promise<readonly string[]> {
+async function readSystemMountPoints(path: string): Promise<readonly string[]> {
   const table = await readFile("/proc/self/mounts", "utf8").catch(() => null);
   if (table !== null) {
     return Array.from(table.matchAll(/^\S* (\S+)/gm), ([, point = ""]) =>

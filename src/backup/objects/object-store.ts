@@ -27,7 +27,7 @@ export interface ObjectStore {
    * GiB.
    */
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void>;
-  /** Yields the content. The iteration throws MissingObject if there is no such object. */
+  /** Yields the content. The iteration throws MissingObjectError if there is no such object. */
   get(name: string): AsyncIterable<Uint8Array>;
   /**
    * Returns the objects whose names begin with `prefix`, at any depth, sorted by name. Objects that change during the
@@ -38,10 +38,10 @@ export interface ObjectStore {
   delete(name: string): Promise<void>;
   /**
    * Resolves to whether an object was written with other encryption keys than this store has, or to false if the
-   * object cannot be read. Rejects with MissingKey if the object is encrypted and the store has no key.
+   * object cannot be read. Rejects with MissingArchiveKeyError if the object is encrypted and the store has no key.
    */
   hasOtherKeys?(name: string): Promise<boolean>;
-  /** Accepts the currently mounted volume, so that calls stop failing with ReplacedArchive. */
+  /** Accepts the currently mounted volume, so that calls stop failing with ArchiveVolumeChangedError. */
   acceptVolume?(): void;
   /** Returns another handle to the same archive. Calling `acceptVolume` on one handle does not affect the others. */
   newHandle?(): ObjectStore;
@@ -53,7 +53,7 @@ export interface ObjectStore {
  * An object was not found. Backup agents merge and delete objects, so this means damage only if a fresh listing still
  * shows the object.
  */
-export class MissingObject extends RaftKvError {
+export class MissingObjectError extends RaftKvError {
   constructor(store: ObjectStore, name: string) {
     super("corruption", `${store.location}/${name} is missing`);
   }
@@ -63,7 +63,7 @@ export class MissingObject extends RaftKvError {
  * Another volume was mounted over the archive, so earlier listings are out of date. Until `acceptVolume` is called,
  * every call except `list("")` fails with this error.
  */
-export class ReplacedArchive extends RaftKvError {
+export class ArchiveVolumeChangedError extends RaftKvError {
   constructor(store: ObjectStore) {
     super("unavailable", `a volume was mounted at ${store.location}`);
   }
@@ -83,6 +83,6 @@ export function sortedByName(objects: readonly ObjectInfo[]): readonly ObjectInf
 }
 
 /** Returns the whole content in memory. */
-export async function objectBytes(content: ObjectContent): Promise<Buffer> {
+export async function contentToBuffer(content: ObjectContent): Promise<Buffer> {
   return Buffer.concat(content instanceof Uint8Array ? [content] : await Array.fromAsync(content));
 }

@@ -6,7 +6,7 @@ import type { HistoryCalls } from "../../cli-client/history.ts";
 import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
-import { countGarbage } from "../garbage.ts";
+import { collectGarbageIfDue } from "../garbage.ts";
 import {
   USE_ARCHIVE_HINT,
   type ChangeBatch,
@@ -38,18 +38,18 @@ export class ClusterHistorySource implements HistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
   readonly #historyClient: HistoryCalls;
-  readonly #sizeLimitedClient: Pick<EtcdClient, "call">;
+  readonly #responseSizeCappedClient: Pick<EtcdClient, "call">;
 
   /** `pager` is the client for Range calls of more than one key. It must refuse responses above MAX_PAGE_BYTES. */
   constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls, pager: Pick<EtcdClient, "call"> = etcd) {
-    this.#sizeLimitedClient = pager;
+    this.#responseSizeCappedClient = pager;
     this.#etcd = etcd;
     this.#historyClient = history;
   }
 
   async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
     try {
-      return await this.#historyClient.moment(query);
+      return await this.#historyClient.lookUpRevisionTime(query);
     } catch (error) {
       if (!isUnimplemented(error) || !("revision" in query)) throw error;
       // Older servers lack the Moment RPC, which maps between revisions and times. Only check that the revision is not
@@ -84,9 +84,9 @@ export class ClusterHistorySource implements HistorySource {
       };
       let response;
       try {
-        response = await (limit === 1 ? this.#etcd : this.#sizeLimitedClient).call("KV/Range", page);
+        response = await (limit === 1 ? this.#etcd : this.#responseSizeCappedClient).call("KV/Range", page);
       } catch (error) {
-        if (!mayBeTooLarge(error) || limit === 1) throw withCompactionAdvice(error);
+        if (!mayBeSizeLimitError(error) || limit === 1) throw withCompactionAdvice(error);
         pageKeys = Math.ceil(limit / PAGE_GROWTH_FACTOR);
         continue;
       }
@@ -103,7 +103,7 @@ export class ClusterHistorySource implements HistorySource {
       const bytes = keys.reduce((sum, key) => sum + estimateKeyValueBytes(key), 0);
       const fitting = Math.floor((keys.length * TARGET_PAGE_BYTES) / bytes);
       pageKeys = Math.max(1, Math.min(fitting, pageKeys * PAGE_GROWTH_FACTOR));
-      countGarbage(bytes);
+      collectGarbageIfDue(bytes);
     }
   }
 
@@ -115,7 +115,7 @@ export class ClusterHistorySource implements HistorySource {
       });
       yield page;
       ({ cursor } = page);
-      countGarbage(
+      collectGarbageIfDue(
         page.changes.reduce(
           (sum, change) => sum + estimateKeyValueBytes(change) + (change.previous?.value.length ?? 0),
           0,
@@ -125,7 +125,7 @@ export class ClusterHistorySource implements HistorySource {
   }
 
   /** Resolves to the lease's granted TTL, or null if it has ended: a cluster keeps no history of leases. */
-  async leaseTtl(lease: LeaseId): Promise<number | null> {
+  async grantedTtlSeconds(lease: LeaseId): Promise<number | null> {
     const { TTL, grantedTTL } = await this.#etcd.call("Lease/LeaseTimeToLive", { ID: String(lease) });
     return Number(TTL) < 0 ? null : Number(grantedTTL);
   }
@@ -149,7 +149,7 @@ export function toStoredKey({ key, value, lease, mod_revision }: EtcdKeyValue): 
 }
 
 /** Returns whether a smaller request, or one with a smaller answer, may succeed. */
-export function mayBeTooLarge(error: unknown): error is RaftKvError {
+export function mayBeSizeLimitError(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && classifyError(error)?.code === "invalidArgument";
 }
 

@@ -1,8 +1,8 @@
 /** The RPCs that `raftkv undo` uses to read current keys and to write them conditionally. All reject with RaftKvError. */
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
-import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
+import { DEFAULT_MAX_TXN_OPS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { keyBytes, mayBeTooLarge, toStoredKey } from "./cluster-history-source.ts";
+import { keyBytes, mayBeSizeLimitError, toStoredKey } from "./cluster-history-source.ts";
 import type { StoredKey } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
@@ -16,7 +16,7 @@ export function splitIntoTransactions(steps: readonly UndoStep[]): readonly (rea
   for (const step of steps) {
     const size = 2 * step.key.length + (step.value?.length ?? 0);
     const last = groups.at(-1);
-    if (last !== undefined && last.length < MAX_OPERATIONS && bytes + size <= MAX_TRANSACTION_BYTES) {
+    if (last !== undefined && last.length < DEFAULT_MAX_TXN_OPS && bytes + size <= MAX_TRANSACTION_BYTES) {
       last.push(step);
       bytes += size;
     } else {
@@ -58,7 +58,7 @@ export async function writeIfUnmodified(
  * Reads the current state of each key in `steps`, and maps it through `judge`. Only the results are kept, because the
  * values may be very large.
  */
-export async function mapCurrentKeys<T>(
+export async function readAndMapCurrentKeys<T>(
   etcd: Pick<EtcdClient, "call">,
   steps: readonly UndoStep[],
   judge: (step: UndoStep, present: StoredKey | null) => T,
@@ -71,8 +71,11 @@ export async function mapCurrentKeys<T>(
       return judge(step, found === undefined ? null : toStoredKey(found));
     });
   } catch (error) {
-    if (!mayBeTooLarge(error) || steps.length === 1) throw error;
+    if (!mayBeSizeLimitError(error) || steps.length === 1) throw error;
     const [first, second] = splitInHalf(steps);
-    return [...(await mapCurrentKeys(etcd, first, judge)), ...(await mapCurrentKeys(etcd, second, judge))];
+    return [
+      ...(await readAndMapCurrentKeys(etcd, first, judge)),
+      ...(await readAndMapCurrentKeys(etcd, second, judge)),
+    ];
   }
 }

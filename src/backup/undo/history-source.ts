@@ -8,7 +8,7 @@ import type {
   RevisionTime,
   RevisionTimeQuery,
 } from "../../engine/kv/history/history-types.ts";
-import { STAMP_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
+import { CLOCK_SKEW_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { formatZonedTime, localZone, type RevisionOrTime } from "./past-point.ts";
@@ -45,7 +45,7 @@ export interface HistorySource {
   /** Yields changes, the oldest first. */
   changes(query: Omit<ChangesQuery, "cursor" | "newestFirst" | "limit">): AsyncIterable<ChangeBatch>;
   /** Resolves to the seconds that a lease was granted for; null if it has ended. */
-  leaseTtl(lease: LeaseId, revision: Revision): Promise<number | null>;
+  grantedTtlSeconds(lease: LeaseId, revision: Revision): Promise<number | null>;
 }
 
 /** The revision that corresponds to a time or revision given by the user. */
@@ -69,7 +69,7 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
  * itself; for a time, the last revision before it; and for null, the oldest revision. The outcome is "compacted" if
  * some of the changes may no longer exist.
  */
-export async function revisionBeforePoint(
+export async function startRevisionForChanges(
   past: HistorySource,
   since: RevisionOrTime | null,
 ): Promise<RevisionTime> {
@@ -93,7 +93,7 @@ async function unambiguousRevisionAtTime(
   const nowMs = callerMs ?? Date.now();
   const { outcome, revision, lastCandidate = revision, clockMs } = moment;
   const text = (ms: number): string => formatZonedTime(ms, asked.zone);
-  if (clockMs !== undefined && Math.abs(clockMs - nowMs) > STAMP_TOLERANCE_MS) {
+  if (clockMs !== undefined && Math.abs(clockMs - nowMs) > CLOCK_SKEW_TOLERANCE_MS) {
     const why = `the cluster has the time ${text(clockMs)}, but this machine has ${text(nowMs)}`;
     const oldest = await past.lookUpRevisionTime({ revision: 1 });
     throw ambiguousTimeError(text(asked.timeMs), oldest.revision, await newestRevision(past), why);
@@ -102,7 +102,7 @@ async function unambiguousRevisionAtTime(
   if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
     // Members of release 0.3 do not detect timestamps in the future, so check the next revision here.
     const next = await past.lookUpRevisionTime({ revision: revision + 1 });
-    if (next.timeMs > nowMs + STAMP_TOLERANCE_MS)
+    if (next.timeMs > nowMs + CLOCK_SKEW_TOLERANCE_MS)
       throw ambiguousTimeError(text(asked.timeMs), revision, await newestRevision(past));
   }
   return moment;

@@ -10,20 +10,20 @@ import type { UndoStep } from "./undo-step.ts";
  * a key that was put and deleted again looks the same as a key that stayed absent. So the deletions are read from the
  * change history.
  */
-export class LaterDeletions {
+export class LaterDeletionTracker {
   readonly #deletedKeys = new Set<ByteString>();
   /** The revisions that the undo itself wrote. Their deletions are skipped to save memory. */
-  readonly #undoRevisions: ReadonlySet<Revision>;
+  readonly #revisionsWrittenByUndo: ReadonlySet<Revision>;
   /**
    * A range that covers all keys that the undo will recreate. null if there are none, or if the cluster is too old to
    * list past changes.
    */
-  #range: KeyRange | null = null;
+  #recreatedKeysRange: KeyRange | null = null;
   #lastReadRevision: Revision;
 
   constructor(since: Revision, own: ReadonlySet<Revision>) {
     this.#lastReadRevision = since;
-    this.#undoRevisions = own;
+    this.#revisionsWrittenByUndo = own;
   }
 
   /**
@@ -33,30 +33,33 @@ export class LaterDeletions {
   trackKeyOf({ key, expectedModRevision }: UndoStep): void {
     if (expectedModRevision !== 0) return;
     const after = `${key}\0`;
-    const { start, end } = this.#range ?? { start: key, end: after };
-    this.#range = { start: key < start ? key : start, end: end !== null && end < after ? after : end };
+    const { start, end } = this.#recreatedKeysRange ?? { start: key, end: after };
+    this.#recreatedKeysRange = {
+      start: key < start ? key : start,
+      end: end !== null && end < after ? after : end,
+    };
   }
 
-  has(key: ByteString): boolean {
+  wasDeleted(key: ByteString): boolean {
     return this.#deletedKeys.has(key);
   }
 
   /** Reads the deletions up to the newest revision of `past`, skipping revisions that are compacted. */
   async catchUp(past: HistorySource): Promise<void> {
-    if (this.#range === null) return;
-    const range = this.#range;
+    if (this.#recreatedKeysRange === null) return;
+    const range = this.#recreatedKeysRange;
     const lastRevision = await newestRevision(past);
     let firstRevision = this.#lastReadRevision + 1;
     while (firstRevision <= lastRevision) {
       try {
         for await (const { changes } of past.changes({ range, firstRevision, lastRevision })) {
           for (const { key, revision, isDeletion } of changes)
-            if (isDeletion && revision >= firstRevision && !this.#undoRevisions.has(revision))
+            if (isDeletion && revision >= firstRevision && !this.#revisionsWrittenByUndo.has(revision))
               this.#deletedKeys.add(key);
         }
         break;
       } catch (error) {
-        if (isUnimplemented(error)) return void (this.#range = null);
+        if (isUnimplemented(error)) return void (this.#recreatedKeysRange = null);
         if (!isCompacted(error)) throw error;
         firstRevision = Math.max(
           firstRevision + 1,

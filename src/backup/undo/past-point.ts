@@ -1,7 +1,7 @@
 /** A point in the past as people type it: a revision, or a time in one of many forms. */
 import { existsSync, realpathSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
-import { MAX_TIME_MS } from "../../base/time.ts";
+import { MAX_DATE_MS } from "../../base/time.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 
 export type RevisionOrTime =
@@ -12,7 +12,7 @@ export type RevisionOrTime =
 export const REVISION_OR_TIME_SYNTAX =
   'a revision, or a time such as 14:05, "yesterday 14:05", "10m ago" or 2026-03-01T14:05:00Z';
 
-const UNITS: readonly (readonly [names: RegExp, milliseconds: number])[] = [
+const DURATION_UNITS: readonly (readonly [names: RegExp, milliseconds: number])[] = [
   [/^(ms|millis(econds?)?)$/, 1],
   [/^(s|secs?|seconds?)$/, 1000],
   [/^(m|mins?|minutes?)$/, 60_000],
@@ -80,7 +80,7 @@ export function parseRevisionOrTime(
     ? Math.round(Number(text.slice(1)) * 1000)
     : nowMs - parseAgeMs(text.toLowerCase());
   if (Number.isNaN(timeMs)) return parseCalendarTime(text, nowMs, zone);
-  return Math.abs(timeMs) <= MAX_TIME_MS ? { kind: "time", timeMs, zone: zone ?? "UTC" } : null;
+  return Math.abs(timeMs) <= MAX_DATE_MS ? { kind: "time", timeMs, zone: zone ?? "UTC" } : null;
 }
 
 /** Returns RFC 3339 with milliseconds and the offset of the zone. parseRevisionOrTime reads it as the same time. */
@@ -95,7 +95,7 @@ function parseAgeMs(text: string): number {
   const duration = text.replace(/^(now ?)?- ?| ago$/, "");
   if (duration === "" || duration.replaceAll(DURATION_PART, "") !== "") return NaN;
   const parts = Array.from(duration.matchAll(DURATION_PART), ([, count = "", unit = ""]) => {
-    const unitMs = UNITS.find(([names]) => names.test(unit))?.[1] ?? NaN;
+    const unitMs = DURATION_UNITS.find(([names]) => names.test(unit))?.[1] ?? NaN;
     return (count.startsWith("a") ? 1 : Number(count)) * unitMs;
   });
   return Math.round(parts.reduce((sum, part) => sum + part, 0));
@@ -121,7 +121,7 @@ function parseCalendarTime(text: string, nowMs: number, defaultZone: string | nu
     const timeMs =
       hour === undefined
         ? date.toZonedDateTime(zone).epochMilliseconds
-        : unambiguousTimeMs(date.toPlainDateTime(clockTime(fields)), zone);
+        : unambiguousTimeMs(date.toPlainDateTime(timeOfDayFromFields(fields)), zone);
     return { kind: "time", timeMs, zone };
   } catch (error) {
     // There is no such day, time of day or zone.
@@ -130,7 +130,7 @@ function parseCalendarTime(text: string, nowMs: number, defaultZone: string | nu
   }
 }
 
-function clockTime(fields: Readonly<Record<string, string | undefined>>): Temporal.PlainTime {
+function timeOfDayFromFields(fields: Readonly<Record<string, string | undefined>>): Temporal.PlainTime {
   const { hour, minute = "0", second = "0", fraction = "", half } = fields;
   return new Temporal.PlainTime(
     half === undefined ? Number(hour) : (Number(hour) % 12) + (/^p/i.test(half) ? 12 : 0),

@@ -16,7 +16,7 @@ export interface UndoStep {
 }
 
 const MAX_BATCH_KEYS = 4096;
-const BATCH_BYTES = 4 * 1024 * 1024;
+const MAX_BATCH_BYTES = 4 * 1024 * 1024;
 
 /** Returns whether a key already has the value and lease that the undo would write. `present` is null for a missing key. */
 export function isStepAlreadyApplied({ value, lease }: UndoStep, present: StoredKey | null): boolean {
@@ -27,7 +27,7 @@ export function isStepAlreadyApplied({ value, lease }: UndoStep, present: Stored
  * Yields the puts and deletes that revert a revision. Calls `onPartial` if the user lacks read permission for part of
  * the range.
  */
-export async function* stepsToRevert(
+export async function* stepsToRevertRevision(
   past: HistorySource,
   range: KeyRange,
   revision: Revision,
@@ -72,8 +72,8 @@ export async function* diffKeysIntoUndoSteps(
   await using wanted = new KeyCursor(wantedKeys);
   let [steps, bytes, compared]: [UndoStep[], number, number] = [[], 0, 0];
   for (;;) {
-    if (present.needsPage) await present.load();
-    if (wanted.needsPage) await wanted.load();
+    if (present.needsPage) await present.loadPageIfNeeded();
+    if (wanted.needsPage) await wanted.loadPageIfNeeded();
     const key = peekLowerKey(present, wanted)?.key;
     if (key === undefined) break;
     const [now, then] = [present.takeIfKey(key), wanted.takeIfKey(key)];
@@ -88,7 +88,7 @@ export async function* diffKeysIntoUndoSteps(
       bytes += key.length + (step.value?.length ?? 0);
     }
     // Yield regularly even if no key differs, so that the caller can notice an interruption.
-    if ((compared += 1) < MAX_BATCH_KEYS && bytes < BATCH_BYTES) continue;
+    if ((compared += 1) < MAX_BATCH_KEYS && bytes < MAX_BATCH_BYTES) continue;
     yield steps;
     [steps, bytes, compared] = [[], 0, 0];
   }

@@ -18,8 +18,8 @@ export const SKIP_REASONS = [
 ] as const satisfies readonly KeyOutcome[];
 
 /** The maximum number of keys listed per outcome. Further keys are only counted. */
-const MAX_LISTED_KEYS = 10_000;
-const MAX_SAMPLES = 20;
+const MAX_LISTED_KEYS_PER_REASON = 10_000;
+const MAX_SAMPLE_WRITES = 20;
 
 /** Counts the keys of a planned or applied undo by outcome, and keeps the first keys for the report. */
 export class UndoTally {
@@ -36,8 +36,8 @@ export class UndoTally {
     tooLarge: [],
     leaseEnded: [],
   };
-  /** The first MAX_SAMPLES writes, for display. */
-  readonly samples: UndoStep[] = [];
+  /** The first MAX_SAMPLE_WRITES writes, for display. */
+  readonly sampleWrites: UndoStep[] = [];
   /** The longest common prefix of the written keys; null if no key is written. */
   commonPrefix: ByteString | null = null;
 
@@ -45,7 +45,7 @@ export class UndoTally {
     return this.counts.put + this.counts.delete;
   }
 
-  get total(): number {
+  get totalKeyCount(): number {
     return Object.values(this.counts).reduce((sum, count) => sum + count);
   }
 
@@ -53,10 +53,10 @@ export class UndoTally {
     this.counts[outcome] += 1;
     if (outcome === "unchanged") return;
     if (outcome !== "put" && outcome !== "delete") {
-      if (this.counts[outcome] <= MAX_LISTED_KEYS) this.skippedKeys[outcome].push(step.key);
+      if (this.counts[outcome] <= MAX_LISTED_KEYS_PER_REASON) this.skippedKeys[outcome].push(step.key);
       return;
     }
-    if (this.samples.length < MAX_SAMPLES) this.samples.push(step);
+    if (this.sampleWrites.length < MAX_SAMPLE_WRITES) this.sampleWrites.push(step);
     let prefix = (this.commonPrefix ?? step.key).slice(0, step.key.length);
     while (!step.key.startsWith(prefix)) prefix = prefix.slice(0, -1);
     this.commonPrefix = prefix;

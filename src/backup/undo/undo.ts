@@ -15,11 +15,21 @@ import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
 import type { BatchFile } from "../batch-file.ts";
-import { mayBeTooLarge } from "./cluster-history-source.ts";
-import { splitInHalf, mapCurrentKeys, splitIntoTransactions, writeIfUnmodified } from "./guarded-writes.ts";
-import { LaterDeletions } from "./later-deletions.ts";
+import { mayBeSizeLimitError } from "./cluster-history-source.ts";
+import {
+  splitInHalf,
+  readAndMapCurrentKeys,
+  splitIntoTransactions,
+  writeIfUnmodified,
+} from "./guarded-writes.ts";
+import { LaterDeletionTracker } from "./later-deletions.ts";
 import { newestRevision, type HistorySource, type StoredKey } from "./history-source.ts";
-import { isStepAlreadyApplied, stepsToRevert, diffKeysIntoUndoSteps, type UndoStep } from "./undo-step.ts";
+import {
+  isStepAlreadyApplied,
+  stepsToRevertRevision,
+  diffKeysIntoUndoSteps,
+  type UndoStep,
+} from "./undo-step.ts";
 import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
 
 export interface UndoGoal {
@@ -31,82 +41,86 @@ export interface UndoGoal {
 
 export interface UndoContext {
   readonly etcd: Pick<EtcdClient, "call">;
-  readonly cluster: HistorySource;
+  readonly clusterHistory: HistorySource;
   /** The source of the old values: the cluster, or its archive. */
-  readonly source: HistorySource;
+  readonly oldValueSource: HistorySource;
   /**
    * The temporary file for the planned writes. Storing the plan ensures that the undo writes only what the user
    * confirmed, and that a compaction cannot remove the old values midway. A file also keeps memory use low.
    */
-  readonly file: BatchFile<UndoStep>;
+  readonly planFile: BatchFile<UndoStep>;
   readonly signal: AbortSignal;
   /**
    * Decides whether to retry a call that has failed `failures` times in a row. Waits for the backoff before it resolves
    * to true.
    */
-  readonly mayRetry: (failures: number) => Promise<boolean>;
+  readonly backOffIfRetriesLeft: (failures: number) => Promise<boolean>;
   /** Called with the number of keys that a phase has handled. */
   readonly onProgress: (phase: "reading" | "checking" | "writing", keys: number) => void;
 }
 
-const MAX_IN_FLIGHT = 8;
+const MAX_TRANSACTIONS_IN_FLIGHT = 8;
 const MAX_CACHED_LEASES = 10_000;
 const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["unavailable", "unknownOutcome", "overloaded"]);
 
 export class UndoOperation {
-  readonly planned = new UndoTally();
+  readonly plannedTally = new UndoTally();
   /** The outcomes of the keys that `apply` has handled so far. They stay valid if `apply` rejects. */
-  readonly applied = new UndoTally();
+  readonly appliedTally = new UndoTally();
   /** The revisions that `apply` has written. */
-  readonly revisions = new Set<Revision>();
-  /** Whether a transaction's response was lost. `revisions` may then be incomplete. */
+  readonly writtenRevisions = new Set<Revision>();
+  /** Whether a transaction's response was lost. `writtenRevisions` may then be incomplete. */
   hasUnknownOutcome = false;
   /** Whether the user lacks read permission for part of the key range. */
-  hasUnreadableKeys = false;
+  hasReadDeniedKeys = false;
   /** The cluster's revision before the first write. */
-  revisionBefore: Revision = 0;
+  revisionBeforeUndo: Revision = 0;
   readonly #context: UndoContext;
-  readonly #deletions: LaterDeletions;
+  readonly #laterDeletionTracker: LaterDeletionTracker;
   readonly #leaseLivenessCache = new Map<LeaseId, Promise<boolean>>();
 
   private constructor(context: UndoContext, since: Revision) {
     this.#context = context;
-    this.#deletions = new LaterDeletions(since, this.revisions);
+    this.#laterDeletionTracker = new LaterDeletionTracker(since, this.writtenRevisions);
   }
 
   /** Computes the plan for a goal without changing any key. Rejects with RaftKvError. */
   static async plan(context: UndoContext, { kind, revision, range }: UndoGoal): Promise<UndoOperation> {
-    const { cluster, source } = context;
-    const since = kind === "to" ? await newestRevision(cluster) : revision;
+    const { clusterHistory, oldValueSource } = context;
+    const since = kind === "to" ? await newestRevision(clusterHistory) : revision;
     const undo = new UndoOperation(context, since);
     await undo.#storePlan(
       kind === "to"
-        ? diffKeysIntoUndoSteps(cluster.keys({ range, revision: since }), source.keys({ range, revision }))
-        : stepsToRevert(source, range, revision, () => (undo.hasUnreadableKeys = true)),
+        ? diffKeysIntoUndoSteps(
+            clusterHistory.keys({ range, revision: since }),
+            oldValueSource.keys({ range, revision }),
+          )
+        : stepsToRevertRevision(oldValueSource, range, revision, () => (undo.hasReadDeniedKeys = true)),
     );
-    if (source !== cluster && kind === "revision") await undo.#deletions.catchUp(source);
-    await undo.#deletions.catchUp(cluster);
+    if (oldValueSource !== clusterHistory && kind === "revision")
+      await undo.#laterDeletionTracker.catchUp(oldValueSource);
+    await undo.#laterDeletionTracker.catchUp(clusterHistory);
     await undo.#forEachTransactionGroup(async (round) => {
       // With --to, the plan was just computed from the current keys, so the keys need not be read again.
       const outcomes = await Promise.all(
         round.map((steps) => undo.#decideKeyOutcomes(steps, kind === "revision")),
       );
-      for (const [step, outcome] of outcomes.flat()) undo.planned.add(step, outcome);
-      context.onProgress("checking", undo.planned.total);
+      for (const [step, outcome] of outcomes.flat()) undo.plannedTally.add(step, outcome);
+      context.onProgress("checking", undo.plannedTally.totalKeyCount);
     });
     return undo;
   }
 
   /** Applies the planned writes to the cluster. On failure, waits for in-flight calls and then rejects with RaftKvError. */
   async apply(): Promise<void> {
-    const { cluster, onProgress } = this.#context;
-    this.revisionBefore = await this.#withRetries(() => newestRevision(cluster));
+    const { clusterHistory, onProgress } = this.#context;
+    this.revisionBeforeUndo = await this.#withRetries(() => newestRevision(clusterHistory));
     await this.#forEachTransactionGroup(async (round) => {
-      await this.#withRetries(() => this.#deletions.catchUp(cluster));
-      const results = await Promise.allSettled(round.map((steps) => this.#write(steps)));
+      await this.#withRetries(() => this.#laterDeletionTracker.catchUp(clusterHistory));
+      const results = await Promise.allSettled(round.map((steps) => this.#writeStepsWithRetries(steps)));
       const failure = results.find((result) => result.status === "rejected");
       if (failure !== undefined) throw failure.reason;
-      onProgress("writing", this.applied.total);
+      onProgress("writing", this.appliedTally.totalKeyCount);
     });
   }
 
@@ -114,8 +128,8 @@ export class UndoOperation {
     let count = 0;
     for await (const steps of batches) {
       this.#throwIfInterrupted();
-      for (const step of steps) this.#deletions.trackKeyOf(step);
-      await this.#context.file.append(steps);
+      for (const step of steps) this.#laterDeletionTracker.trackKeyOf(step);
+      await this.#context.planFile.append(steps);
       this.#context.onProgress("reading", (count += steps.length));
     }
   }
@@ -127,13 +141,13 @@ export class UndoOperation {
     let waiting: readonly (readonly UndoStep[])[] = [];
     const next = async (): Promise<void> => {
       this.#throwIfInterrupted();
-      await handle(waiting.slice(0, MAX_IN_FLIGHT));
-      waiting = waiting.slice(MAX_IN_FLIGHT);
+      await handle(waiting.slice(0, MAX_TRANSACTIONS_IN_FLIGHT));
+      waiting = waiting.slice(MAX_TRANSACTIONS_IN_FLIGHT);
     };
-    for await (const steps of this.#context.file.batches()) {
+    for await (const steps of this.#context.planFile.batches()) {
       // The last pending transaction may not be full, so fill it up with the new writes.
       waiting = [...waiting.slice(0, -1), ...splitIntoTransactions([...(waiting.at(-1) ?? []), ...steps])];
-      while (waiting.length > MAX_IN_FLIGHT) await next();
+      while (waiting.length > MAX_TRANSACTIONS_IN_FLIGHT) await next();
     }
     if (waiting.length > 0) await next();
   }
@@ -142,14 +156,14 @@ export class UndoOperation {
    * Writes the keys, retrying until each is written or skipped. `isStale` means that some keys may have changed, so
    * they are read first.
    */
-  async #write(all: readonly UndoStep[], isStale = false): Promise<void> {
-    const { etcd, cluster } = this.#context;
+  async #writeStepsWithRetries(all: readonly UndoStep[], isStale = false): Promise<void> {
+    const { etcd, clusterHistory } = this.#context;
     let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
     for (let mustRead = isStale; ; mustRead = true) {
       const outcomes = await this.#withRetries(() => this.#decideKeyOutcomes(steps, mustRead));
       for (const [step, outcome] of outcomes) {
         if (outcome === writeKindOf(step)) continue;
-        this.applied.add(step, outcome === "unchanged" && isDoubtful ? writeKindOf(step) : outcome);
+        this.appliedTally.add(step, outcome === "unchanged" && isDoubtful ? writeKindOf(step) : outcome);
       }
       steps = outcomes.filter(([step, outcome]) => outcome === writeKindOf(step)).map(([step]) => step);
       const [first, second] = steps;
@@ -157,18 +171,18 @@ export class UndoOperation {
       try {
         const revision = await writeIfUnmodified(etcd, steps);
         if (revision === null) continue;
-        this.revisions.add(revision);
-        for (const step of steps) this.applied.add(step, writeKindOf(step));
+        this.writtenRevisions.add(revision);
+        for (const step of steps) this.appliedTally.add(step, writeKindOf(step));
         return;
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        if (mayBeTooLarge(error) && second !== undefined) {
+        if (mayBeSizeLimitError(error) && second !== undefined) {
           // Split the transaction, because the cluster has lower limits than the defaults.
-          for (const half of splitInHalf(steps)) await this.#write(half, mustRead);
+          for (const half of splitInHalf(steps)) await this.#writeStepsWithRetries(half, mustRead);
           return;
         }
         if (hasErrorName(error, "resultTooLarge", "messageTooLarge"))
-          return this.applied.add(first, "tooLarge");
+          return this.appliedTally.add(first, "tooLarge");
         if (hasErrorName(error, "leaseNotFound")) {
           for (const { lease } of steps) this.#leaseLivenessCache.delete(lease);
           // Each "lease not found" error rules out at least one key, so there are at most as many retries as keys.
@@ -178,7 +192,7 @@ export class UndoOperation {
         await this.#backOffOrRethrow(error, (failures += 1));
         // The failed Txn may have been applied, and another client may have deleted its keys since. Read the new
         // deletions, so that the retry does not recreate those keys.
-        await this.#withRetries(() => this.#deletions.catchUp(cluster));
+        await this.#withRetries(() => this.#laterDeletionTracker.catchUp(clusterHistory));
       }
     }
   }
@@ -192,7 +206,7 @@ export class UndoOperation {
     mustRead: boolean,
   ): Promise<readonly (readonly [UndoStep, KeyOutcome])[]> {
     const isDeleted = ({ key, expectedModRevision }: UndoStep): boolean =>
-      expectedModRevision === 0 && this.#deletions.has(key);
+      expectedModRevision === 0 && this.#laterDeletionTracker.wasDeleted(key);
     const judge = (step: UndoStep, present: StoredKey | null): KeyOutcome => {
       if (isStepAlreadyApplied(step, present)) return "unchanged";
       return (present?.modRevision ?? 0) !== step.expectedModRevision || isDeleted(step)
@@ -201,7 +215,7 @@ export class UndoOperation {
     };
     const outcomes =
       mustRead || steps.some(isDeleted)
-        ? await mapCurrentKeys(this.#context.etcd, steps, judge)
+        ? await readAndMapCurrentKeys(this.#context.etcd, steps, judge)
         : steps.map(writeKindOf);
     const leases = new Set(steps.filter((_, at) => outcomes[at] === "put").map(({ lease }) => lease));
     leases.delete(NO_LEASE);
@@ -219,7 +233,7 @@ export class UndoOperation {
     const known = this.#leaseLivenessCache.get(lease);
     if (known !== undefined) return known;
     if (this.#leaseLivenessCache.size >= MAX_CACHED_LEASES) this.#leaseLivenessCache.clear();
-    const asked = this.#context.cluster.leaseTtl(lease, 0).then((ttl) => ttl !== null);
+    const asked = this.#context.clusterHistory.grantedTtlSeconds(lease, 0).then((ttl) => ttl !== null);
     asked.catch(() => this.#leaseLivenessCache.delete(lease));
     this.#leaseLivenessCache.set(lease, asked);
     return asked;
@@ -237,9 +251,9 @@ export class UndoOperation {
 
   /** Waits before a retry. Rethrows `error` if it is permanent, the undo was interrupted, or no retries remain. */
   async #backOffOrRethrow(error: unknown, failures: number): Promise<void> {
-    const { signal, mayRetry } = this.#context;
+    const { signal, backOffIfRetriesLeft } = this.#context;
     const isTransient = error instanceof RaftKvError && TRANSIENT_ERRORS.has(error.code);
-    if (!isTransient || signal.aborted || !(await mayRetry(failures))) throw error;
+    if (!isTransient || signal.aborted || !(await backOffIfRetriesLeft(failures))) throw error;
   }
 
   #throwIfInterrupted(): void {

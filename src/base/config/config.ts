@@ -4,7 +4,7 @@ import { isIPv6 } from "node:net";
 import { describeError, errnoOf, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
-import { badSetting, findSetting, parseIniText, type IniSetting } from "./ini-file.ts";
+import { invalidIniSettingError, findSetting, parseIniText, type IniSetting } from "./ini-file.ts";
 import { legacyTimingFallbacks } from "./legacy/old-times.ts";
 import { retentionOf, type AutoCompactionRetention } from "./retention.ts";
 import { parseIniSettings, SETTINGS, type SettingValues } from "./settings.ts";
@@ -18,11 +18,11 @@ export interface Config {
   /** The directory for persistent state, either absolute or relative to the working directory. */
   readonly stateDirectory: string;
   /** The ids of the servers that a frontend looks for if it finds no record of a cluster on disk. */
-  readonly active: readonly number[];
+  readonly seedServerIds: readonly number[];
   readonly raft: RaftTimes;
   readonly limits: Limits;
   readonly snapshot: SnapshotSettings;
-  readonly history: HistorySettings;
+  readonly history: MvccHistoryLimits;
   /** Auto-compaction as in etcd. If set, it overrides `history`. */
   readonly retention: AutoCompactionRetention | null;
   readonly space: {
@@ -42,9 +42,9 @@ export interface Config {
   readonly tokenLifetimeMs: number;
   readonly logLevel: LogLevel;
   /** Whether a member keeps usage statistics for each client and each key prefix. */
-  readonly hasAccounting: boolean;
+  readonly tracksUsageStatistics: boolean;
   /** Thresholds above which a whole call, or its work in the store, is logged as slow. */
-  readonly slow: { readonly callMs: number; readonly applyMs: number };
+  readonly slowLogThresholds: { readonly callMs: number; readonly applyMs: number };
 }
 
 /** heartbeat + tick < electionTimeoutMin < electionTimeoutMax, and all are multiples of the tick. */
@@ -64,12 +64,12 @@ export interface Limits {
 }
 
 /** Limits on the MVCC history. Above them, the leader compacts the oldest revisions. */
-export interface HistorySettings {
+export interface MvccHistoryLimits {
   readonly revisions: number;
   readonly bytes: number;
 }
 
-export const DEFAULT_HISTORY: HistorySettings = {
+export const DEFAULT_HISTORY_LIMITS: MvccHistoryLimits = {
   revisions: Number(SETTINGS.History.revisions.default),
   bytes: Number(SETTINGS.History.bytes.default),
 };
@@ -187,7 +187,7 @@ function configFromSettings(values: SettingValues, path: string): Config {
     baseAddress: Global.base_address,
     basePort: Servers.base_port,
     stateDirectory: Servers.persistent_state_path,
-    active: Servers.active,
+    seedServerIds: Servers.active,
     raft: {
       tickMs: Raft.tick_ms,
       heartbeatMs: Raft.heartbeat_ms,
@@ -215,8 +215,8 @@ function configFromSettings(values: SettingValues, path: string): Config {
     corruptCheckMs: Raft.corrupt_check_ms,
     tokenLifetimeMs: Auth.token_lifetime_ms,
     logLevel: Log.level,
-    hasAccounting: Log.accounting,
-    slow: { callMs: Log.slow_call_ms, applyMs: Log.slow_apply_ms },
+    tracksUsageStatistics: Log.accounting,
+    slowLogThresholds: { callMs: Log.slow_call_ms, applyMs: Log.slow_apply_ms },
   };
 }
 
@@ -228,7 +228,7 @@ function checkPorts(
 ): void {
   const { base_port: basePort, base_source_port: sourcePort, active } = Servers;
   const refuse = (key: string, value: number, expected: string): never => {
-    throw badSetting(path, { section: "Servers", key, value: String(value) }, expected);
+    throw invalidIniSettingError(path, { section: "Servers", key, value: String(value) }, expected);
   };
   const highest = 65_535 - Math.max(...active);
   if (basePort > highest) {
@@ -255,7 +255,8 @@ function checkPorts(
 
 function checkRaftTimeouts({ Raft }: SettingValues, path: string): void {
   const check = (fits: boolean, key: keyof typeof Raft, expected: string): void => {
-    if (!fits) throw badSetting(path, { section: "Raft", key, value: String(Raft[key]) }, expected);
+    if (!fits)
+      throw invalidIniSettingError(path, { section: "Raft", key, value: String(Raft[key]) }, expected);
   };
   for (const key of ["heartbeat_ms", "election_timeout_min_ms", "election_timeout_max_ms"] as const) {
     check(Raft[key] % Raft.tick_ms === 0, key, `a multiple of tick_ms, ${Raft.tick_ms}`);
@@ -272,7 +273,7 @@ function checkLimits({ Limits }: SettingValues, path: string): void {
   const least = Limits.max_key_bytes + Limits.max_value_bytes + PENDING_WRITE_OVERHEAD_BYTES;
   if (Limits.max_pending_bytes >= least) return;
   const setting = { section: "Limits", key: "max_pending_bytes", value: String(Limits.max_pending_bytes) };
-  throw badSetting(
+  throw invalidIniSettingError(
     path,
     setting,
     `at least ${least}: max_key_bytes + max_value_bytes + ${PENDING_WRITE_OVERHEAD_BYTES}`,

@@ -19,8 +19,8 @@ export interface IniSetting {
 }
 
 const BLANK_OR_COMMENT_LINE = /^\s*(?:[;#]|$)/;
-const SECTION = /^\s*\[([^[\]]*)\](.*)$/s;
-const SETTING = /^\s*([^=:]*[^=:\s])\s*[=:]\s*(.*?)\s*$/;
+const SECTION_HEADER_PATTERN = /^\s*\[([^[\]]*)\](.*)$/s;
+const SETTING_LINE_PATTERN = /^\s*([^=:]*[^=:\s])\s*[=:]\s*(.*?)\s*$/;
 const QUOTED_VALUE_PATTERN = /^(["'])(.*?)\1\s*(?:[;#].*)?$/;
 const COMMENT_AFTER_VALUE = /(?:^|\s+)[;#].*$/;
 const MAX_ERROR_QUOTE_LENGTH = 100;
@@ -34,10 +34,10 @@ export function parseIniText(text: string, path: string): readonly IniSetting[] 
   const settings: IniSetting[] = [];
   let section = "";
   for (const line of text.replace(/^\uFEFF/, "").split(/\r\n|\n|\r/)) {
-    const [, header = section, rest = line] = SECTION.exec(line) ?? [];
+    const [, header = section, rest = line] = SECTION_HEADER_PATTERN.exec(line) ?? [];
     section = header.trim();
     if (BLANK_OR_COMMENT_LINE.test(rest)) continue;
-    const [, key, value] = SETTING.exec(rest) ?? [];
+    const [, key, value] = SETTING_LINE_PATTERN.exec(rest) ?? [];
     if (key === undefined || value === undefined) {
       throw invalidLineError(
         path,
@@ -50,7 +50,8 @@ export function parseIniText(text: string, path: string): readonly IniSetting[] 
       key,
       value: QUOTED_VALUE_PATTERN.exec(value)?.[2] ?? value.replace(COMMENT_AFTER_VALUE, ""),
     };
-    if (findSetting(settings, section, key) !== null) throw badSetting(path, setting, "every key once");
+    if (findSetting(settings, section, key) !== null)
+      throw invalidIniSettingError(path, setting, "every key once");
     settings.push(setting);
   }
   return settings;
@@ -62,16 +63,22 @@ export function findSetting(
   key: string,
 ): IniSetting | null {
   return (
-    settings.find((setting) => isSameName(setting.section, section) && isSameName(setting.key, key)) ?? null
+    settings.find(
+      (setting) => equalsIgnoringCase(setting.section, section) && equalsIgnoringCase(setting.key, key),
+    ) ?? null
   );
 }
 
-export function isSameName(a: string, b: string): boolean {
+export function equalsIgnoringCase(a: string, b: string): boolean {
   return a.toLowerCase() === b.toLowerCase();
 }
 
 /** Returns the error for a bad value: one line with the file, section, key, value and what was expected. */
-export function badSetting(path: string, { section, key, value }: IniSetting, expected: string): RaftKvError {
+export function invalidIniSettingError(
+  path: string,
+  { section, key, value }: IniSetting,
+  expected: string,
+): RaftKvError {
   return invalidLineError(path, `${qualifiedKey(section, key)} = ${quoteForError(value)}`, expected);
 }
 

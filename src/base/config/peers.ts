@@ -4,7 +4,7 @@
  */
 import { isIPv4, isIPv6 } from "node:net";
 import { isLoopback } from "../loopback.ts";
-import { port, serverId, serverIdsReader } from "./value-reader.ts";
+import { portReader, serverIdReader, serverIdsReader } from "./value-reader.ts";
 
 export interface PeerAddress {
   readonly id: number;
@@ -49,7 +49,7 @@ export function parsePeers(text: string): readonly PeerAddress[] | null {
  * Parses like `parsePeers`, but also accepts ids alone, such as "0,1,2". Each address is then "", which selects the
  * address from config.ini.
  */
-export function parseMembers(text: string): readonly PeerAddress[] | null {
+export function parsePeersOrBareIds(text: string): readonly PeerAddress[] | null {
   if (text.includes("=")) return parsePeers(text);
   const ids = serverIdsReader.read(text)?.toSorted((a, b) => a - b);
   return ids?.map((id) => ({ id, address: "" })) ?? null;
@@ -76,7 +76,7 @@ export function parseAddress(text: string): string | null {
 /** Parses an address to connect to or to listen on; null when the text is not "host:port". */
 export function parseHostAndPort(text: string): HostAndPort | null {
   const [, bracketed, plain = "", digits = ""] = HOST_AND_PORT.exec(text.trim()) ?? [];
-  const number = port.read(digits);
+  const number = portReader.read(digits);
   if (number === null) return null;
   if (bracketed !== undefined) {
     return isIPv6(bracketed) ? { host: bracketed.toLowerCase(), port: number } : null;
@@ -158,7 +158,7 @@ export function listenHosts(baseAddress: string): readonly string[] {
 
 function parsePeer(text: string): PeerAddress | null {
   const equals = text.indexOf("=");
-  const id = serverId.read(text.slice(0, Math.max(equals, 0)).trim());
+  const id = serverIdReader.read(text.slice(0, Math.max(equals, 0)).trim());
   const address = parseAddress(text.slice(equals + 1));
   return id === null || address === null ? null : { id, address };
 }

@@ -1,5 +1,5 @@
 /** Parses etcd's flags --auto-compaction-mode and --auto-compaction-retention, which set how long old revisions are kept. */
-import { goDurationMs, type ValueReader } from "./value-reader.ts";
+import { goDurationMsReader, type ValueReader } from "./value-reader.ts";
 
 export const COMPACTION_MODES = ["periodic", "revision"] as const;
 
@@ -13,11 +13,11 @@ export type AutoCompactionRetention =
  */
 type RetentionValue = { readonly count: number } | { readonly ms: number };
 
-export const retentionValue: ValueReader<RetentionValue> = {
+export const retentionValueReader: ValueReader<RetentionValue> = {
   expected: "a number of hours or revisions, or a duration such as 5m or 1h30m",
   read(text) {
     if (/^\+?\d+$/.test(text)) return { count: Number(text) };
-    const ms = goDurationMs.read(text);
+    const ms = goDurationMsReader.read(text);
     return ms === null ? null : { ms };
   },
 };

@@ -3,19 +3,19 @@
  * take precedence.
  */
 
-export type RuntimeSettings = Readonly<Record<string, string>>;
+export type BunTuningVariables = Readonly<Record<string, string>>;
 
 /**
  * Shrinks the address space that the runtime reserves: by default 4 GiB for object layouts and 1 GiB for JIT code. A
  * host with `vm.overcommit_memory=2` counts both as used memory. Neither needs to grow with the data.
  */
-export const SMALL_ADDRESS_SPACE_SETTINGS: RuntimeSettings = {
+export const SMALL_ADDRESS_SPACE_TUNING: BunTuningVariables = {
   BUN_JSC_structureHeapSizeInKB: "131072",
   BUN_JSC_jitMemoryReservationSize: "67108864",
 };
 
-export const MEMBER_RUNTIME_SETTINGS: RuntimeSettings = {
-  ...SMALL_ADDRESS_SPACE_SETTINGS,
+export const MEMBER_BUN_TUNING: BunTuningVariables = {
+  ...SMALL_ADDRESS_SPACE_TUNING,
   // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
   // index.
   BUN_JSC_gcMaxHeapSize: "6291456",

@@ -3,15 +3,15 @@
  * checks that both files have the same defaults.
  */
 import { LOG_LEVELS } from "../observability/log-line.ts";
-import { badSetting, findSetting, isSameName, type IniSetting } from "./ini-file.ts";
+import { invalidIniSettingError, findSetting, equalsIgnoringCase, type IniSetting } from "./ini-file.ts";
 import { optionalPathReader, stateDirectoryReader } from "./paths.ts";
-import { COMPACTION_MODES, retentionValue } from "./retention.ts";
+import { COMPACTION_MODES, retentionValueReader } from "./retention.ts";
 import {
   listenHostReader,
   caseInsensitive,
-  integer,
+  integerReader,
   oneOf,
-  port,
+  portReader,
   serverIdsReader,
   booleanReader,
   type ValueReader,
@@ -28,42 +28,42 @@ export const SETTINGS = {
     base_address: setting("127.0.0.1", caseInsensitive(listenHostReader)),
   },
   Servers: {
-    base_port: setting("9001", port),
-    base_source_port: setting("7001", port),
-    max_workers: setting("10", integer(1, 1_000_000)),
+    base_port: setting("9001", portReader),
+    base_source_port: setting("7001", portReader),
+    max_workers: setting("10", integerReader(1, 1_000_000)),
     persistent_state_path: setting("raft_state", stateDirectoryReader),
     active: setting("0,1,2,3,4", serverIdsReader),
   },
   FrontEnd: {
-    port: setting("8001", port),
-    request_timeout_ms: setting("5000", integer(1, 600_000)),
+    port: setting("8001", portReader),
+    request_timeout_ms: setting("5000", integerReader(1, 600_000)),
   },
   Raft: {
-    tick_ms: setting("50", integer(1, 100)),
-    heartbeat_ms: setting("100", integer(1, 100)),
-    election_timeout_min_ms: setting("200", integer(1, 60_000)),
-    election_timeout_max_ms: setting("300", integer(1, 60_000)),
-    corrupt_check_ms: setting("300000", integer(0, 31_536_000_000)),
+    tick_ms: setting("50", integerReader(1, 100)),
+    heartbeat_ms: setting("100", integerReader(1, 100)),
+    election_timeout_min_ms: setting("200", integerReader(1, 60_000)),
+    election_timeout_max_ms: setting("300", integerReader(1, 60_000)),
+    corrupt_check_ms: setting("300000", integerReader(0, 31_536_000_000)),
   },
   Limits: {
-    max_key_bytes: setting("4096", integer(1, 65_536)),
-    max_value_bytes: setting("1048576", integer(1, 4_194_304)),
-    max_pending_proposals: setting("4096", integer(1, 1_000_000)),
-    max_pending_bytes: setting("67108864", integer(1, 4_294_967_296)),
-    quota_backend_bytes: setting("0", integer(0, Number.MAX_SAFE_INTEGER)),
-    max_index_bytes: setting("0", integer(0, Number.MAX_SAFE_INTEGER)),
+    max_key_bytes: setting("4096", integerReader(1, 65_536)),
+    max_value_bytes: setting("1048576", integerReader(1, 4_194_304)),
+    max_pending_proposals: setting("4096", integerReader(1, 1_000_000)),
+    max_pending_bytes: setting("67108864", integerReader(1, 4_294_967_296)),
+    quota_backend_bytes: setting("0", integerReader(0, Number.MAX_SAFE_INTEGER)),
+    max_index_bytes: setting("0", integerReader(0, Number.MAX_SAFE_INTEGER)),
   },
   Snapshot: {
-    entries: setting("100000", integer(1, 1_000_000_000)),
-    bytes: setting("33554432", integer(1, 1_099_511_627_776)),
-    keep_entries: setting("4096", integer(0, 1_000_000_000)),
-    transfer_bytes_per_second: setting("67108864", integer(65_536, 1_099_511_627_776)),
+    entries: setting("100000", integerReader(1, 1_000_000_000)),
+    bytes: setting("33554432", integerReader(1, 1_099_511_627_776)),
+    keep_entries: setting("4096", integerReader(0, 1_000_000_000)),
+    transfer_bytes_per_second: setting("67108864", integerReader(65_536, 1_099_511_627_776)),
   },
   History: {
-    revisions: setting("2000000", integer(1, 1_000_000_000)),
-    bytes: setting("8589934592", integer(1, 1_099_511_627_776)),
+    revisions: setting("2000000", integerReader(1, 1_000_000_000)),
+    bytes: setting("8589934592", integerReader(1, 1_099_511_627_776)),
     auto_compaction_mode: setting("periodic", caseInsensitive(oneOf(COMPACTION_MODES))),
-    auto_compaction_retention: setting("0", caseInsensitive(retentionValue)),
+    auto_compaction_retention: setting("0", caseInsensitive(retentionValueReader)),
   },
   TLS: {
     cert: setting("", optionalPathReader),
@@ -78,13 +78,13 @@ export const SETTINGS = {
     allow_weak_certificates: setting("false", booleanReader),
   },
   Auth: {
-    token_lifetime_ms: setting("86400000", integer(1000, 31_536_000_000)),
+    token_lifetime_ms: setting("86400000", integerReader(1000, 31_536_000_000)),
   },
   Log: {
     level: setting("info", caseInsensitive(oneOf(LOG_LEVELS))),
     accounting: setting("true", booleanReader),
-    slow_call_ms: setting("300", integer(1, 31_536_000_000)),
-    slow_apply_ms: setting("100", integer(1, 31_536_000_000)),
+    slow_call_ms: setting("300", integerReader(1, 31_536_000_000)),
+    slow_apply_ms: setting("100", integerReader(1, 31_536_000_000)),
   },
 };
 
@@ -106,7 +106,8 @@ export function parseIniSettings(given: readonly IniSetting[], path: string): Se
     const values = Object.entries(keys).map(([key, { default: defaultText, reader }]) => {
       const found = findSetting(given, section, key);
       const value = reader.read(found?.value ?? defaultText);
-      if (value === null) throw badSetting(path, found ?? { section, key, value: "" }, reader.expected);
+      if (value === null)
+        throw invalidIniSettingError(path, found ?? { section, key, value: "" }, reader.expected);
       return [key, value];
     });
     return [section, Object.fromEntries(values)];
@@ -117,13 +118,13 @@ export function parseIniSettings(given: readonly IniSetting[], path: string): Se
 
 /** Refuses a misspelled key. If it were ignored, the default would silently stay in effect. */
 function rejectUnknownSetting(found: IniSetting, path: string): void {
-  const keys = Object.entries(SETTINGS).find(([section]) => isSameName(section, found.section))?.[1];
+  const keys = Object.entries(SETTINGS).find(([section]) => equalsIgnoringCase(section, found.section))?.[1];
   if (keys === undefined) {
     const sections = Object.keys(SETTINGS).map((section) => `[${section}]`);
-    throw badSetting(path, found, `a key in one of ${sections.join(", ")}`);
+    throw invalidIniSettingError(path, found, `a key in one of ${sections.join(", ")}`);
   }
-  if (!Object.keys(keys).some((key) => isSameName(key, found.key))) {
-    throw badSetting(path, found, `one of the keys ${Object.keys(keys).join(", ")}`);
+  if (!Object.keys(keys).some((key) => equalsIgnoringCase(key, found.key))) {
+    throw invalidIniSettingError(path, found, `one of the keys ${Object.keys(keys).join(", ")}`);
   }
 }
 

@@ -1,7 +1,7 @@
 /** The certificates of a process. */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { badSetting } from "./ini-file.ts";
+import { invalidIniSettingError } from "./ini-file.ts";
 import type { SettingValues } from "./settings.ts";
 
 /** The paths of PEM files. */
@@ -14,9 +14,9 @@ export interface CertificateFiles {
 
 export interface TlsConfig {
   /** The certificates of a frontend's or a server's client port, or null for plaintext. */
-  readonly clients: CertificateFiles | null;
+  readonly clientPortFiles: CertificateFiles | null;
   /** The certificates for the servers' peer ports and for connections to them, or null for plaintext. */
-  readonly servers: CertificateFiles | null;
+  readonly peerFiles: CertificateFiles | null;
   /** Whether a frontend requires client certificates. A server that uses these TLS settings always does. */
   readonly clientAuth: boolean;
   /**
@@ -25,9 +25,9 @@ export interface TlsConfig {
    */
   readonly isOptional: boolean;
   /** Whether ports without TLS may be open to other machines. */
-  readonly isInsecure: boolean;
+  readonly allowsInsecureRemoteAccess: boolean;
   /** Also accept the weak certificates that releases up to 0.3 accepted. */
-  readonly allowsWeak: boolean;
+  readonly allowsWeakCertificates: boolean;
 }
 
 /**
@@ -42,19 +42,19 @@ export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
     path,
   );
   return {
-    clients,
-    servers: servers ?? clients,
+    clientPortFiles: clients,
+    peerFiles: servers ?? clients,
     clientAuth: TLS.client_auth,
     isOptional: TLS.mode === "optional",
-    isInsecure: TLS.insecure,
-    allowsWeak: TLS.allow_weak_certificates,
+    allowsInsecureRemoteAccess: TLS.insecure,
+    allowsWeakCertificates: TLS.allow_weak_certificates,
   };
 }
 
 /** Returns a copy of `tls` that uses the certificates in `directory`, the value of --tls. */
 export function withCertificatesIn(directory: string, tls: TlsConfig): TlsConfig {
   const files = certificateFilesIn(directory);
-  return { ...tls, clients: files, servers: files };
+  return { ...tls, clientPortFiles: files, peerFiles: files };
 }
 
 /**
@@ -86,5 +86,5 @@ function requireAllFilesOrNone(
   if (missing.length === names.length) return null;
   if (missing.length === 0) return files;
   const expected = `a path, because ${names.map((name) => prefix + name).join(", ")} belong together`;
-  throw badSetting(path, { section: "TLS", key: `${prefix}${missing[0]}`, value: "" }, expected);
+  throw invalidIniSettingError(path, { section: "TLS", key: `${prefix}${missing[0]}`, value: "" }, expected);
 }

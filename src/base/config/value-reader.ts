@@ -12,7 +12,7 @@ export interface ValueReader<T> {
 export const MAX_SERVER_ID = 65_534;
 
 /** A whole number from `min` to `max` in plain decimal digits. */
-export function integer(min: number, max: number): ValueReader<number> {
+export function integerReader(min: number, max: number): ValueReader<number> {
   return {
     expected: `an integer from ${min} to ${max}`,
     read(text) {
@@ -23,14 +23,14 @@ export function integer(min: number, max: number): ValueReader<number> {
   };
 }
 
-export const port = integer(1, 65_535);
+export const portReader = integerReader(1, 65_535);
 
-export const serverId = integer(0, MAX_SERVER_ID);
+export const serverIdReader = integerReader(0, MAX_SERVER_ID);
 
 export const serverIdsReader: ValueReader<readonly number[]> = {
   expected: `distinct ids from 0 to ${MAX_SERVER_ID}, separated by commas, such as 0,1,2`,
   read(text) {
-    const parts = text.split(",").map((part) => serverId.read(part.trim()));
+    const parts = text.split(",").map((part) => serverIdReader.read(part.trim()));
     const ids = new Set(parts.filter((id) => id !== null));
     return ids.size === parts.length ? [...ids] : null;
   },
@@ -78,7 +78,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 const DURATION_PART = /(\d+\.?\d*|\.\d+)([nuµμm]?s|m|h)/g;
 
 /** Parses a duration in Go's syntax, such as "1h30m", into milliseconds. */
-export const goDurationMs: ValueReader<number> = {
+export const goDurationMsReader: ValueReader<number> = {
   expected: "a duration such as 500ms, 5s or 10m0s",
   read(text) {
     const unsigned = text.replace(/^\+/, "");

@@ -14,7 +14,9 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
   let rest = ~before;
   let at = 0;
   for (; at + 8 <= bytes.length; at += 8)
-    rest = lookUpWord(rest ^ view.getInt32(at, true), 4 * 256) ^ lookUpWord(view.getInt32(at + 4, true), 0);
+    rest =
+      crcOfWordFromTables(rest ^ view.getInt32(at, true), 4 * 256) ^
+      crcOfWordFromTables(view.getInt32(at + 4, true), 0);
   for (; at < bytes.length; at++)
     rest = (rest >>> 8) ^ (SLICING_TABLES[(rest ^ view.getUint8(at)) & 0xff] as number);
   return ~rest >>> 0;
@@ -28,7 +30,7 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
 const [NEAR_FOLD_WORDS, MIDDLE_FOLD_WORDS, FAR_FOLD_WORDS] = [767, 2524, 5275];
 
 /** Computes `crc32c` three times faster for long inputs, but overwrites `bytes`, which must be 4-byte aligned. */
-export function crc32cInPlace(bytes: Uint8Array, before: number): number {
+export function crc32cOverwritingInput(bytes: Uint8Array, before: number): number {
   const words = new Int32Array(bytes.buffer, bytes.byteOffset, bytes.length >>> 2);
   const cleared = words.length - FAR_FOLD_WORDS;
   if (cleared <= 0) return crc32c(bytes, before);
@@ -43,7 +45,7 @@ export function crc32cInPlace(bytes: Uint8Array, before: number): number {
   return crc32c(bytes.subarray(4 * cleared), ~0);
 }
 
-function lookUpWord(word: number, table: number): number {
+function crcOfWordFromTables(word: number, table: number): number {
   return (
     (SLICING_TABLES[table + 768 + (word & 0xff)] as number) ^
     (SLICING_TABLES[table + 512 + ((word >>> 8) & 0xff)] as number) ^

@@ -64,9 +64,9 @@ interface PlainError {
 }
 
 /** Limits how many nested causes are logged, because a chain of causes can be cyclic. */
-const MAX_CAUSES = 4;
+const MAX_ERROR_CAUSE_DEPTH = 4;
 
-function plainError(error: Error, causes = MAX_CAUSES): PlainError {
+function plainError(error: Error, causes = MAX_ERROR_CAUSE_DEPTH): PlainError {
   const { cause } = error;
   return {
     ...("code" in error && error.code !== undefined && { code: error.code }),

@@ -9,11 +9,11 @@ import { fstatSync, writeSync } from "node:fs";
 import { errnoOf } from "../errors.ts";
 
 const MAX_QUEUED_BYTES = 4 * 1024 * 1024;
-const RETRY_MS = 10;
+const WRITE_RETRY_DELAY_MS = 10;
 /** How long the flush at exit waits for a stalled reader. */
 const EXIT_FLUSH_TIMEOUT_MS = 1000;
 /** PIPE_BUF. Once poll(2) reports a pipe as writable, a write of this size does not block. */
-const CHUNK_BYTES = process.platform === "darwin" ? 512 : 4096;
+const PIPE_BUF_BYTES = process.platform === "darwin" ? 512 : 4096;
 const POLLOUT = 4;
 
 export class LogOutput {
@@ -21,17 +21,17 @@ export class LogOutput {
   droppedLines = 0;
   readonly #descriptor: number;
   readonly #isWritable: () => boolean;
-  readonly #onResumed: (droppedLines: number) => void;
+  readonly #onResumedAfterDrops: (droppedLines: number) => void;
   readonly #queuedLines: Uint8Array[] = [];
   #queuedBytes = 0;
   #reportedDroppedLines = 0;
-  #isRetrying = false;
+  #isRetryScheduled = false;
 
   /** `onResumed` is called when the output works again after lines were dropped. */
   constructor(descriptor: number, onResumed: (droppedLines: number) => void) {
     this.#descriptor = descriptor;
     this.#isWritable = createWritabilityCheck(descriptor);
-    this.#onResumed = onResumed;
+    this.#onResumedAfterDrops = onResumed;
     process.on("exit", () => this.#flushBeforeExit());
   }
 
@@ -57,7 +57,7 @@ export class LogOutput {
     ) {
       let count = line.length;
       try {
-        count = writeSync(this.#descriptor, line, 0, Math.min(line.length, CHUNK_BYTES));
+        count = writeSync(this.#descriptor, line, 0, Math.min(line.length, PIPE_BUF_BYTES));
         hasWritten = true;
       } catch (error) {
         if (errnoOf(error) === "EAGAIN") break;
@@ -70,23 +70,23 @@ export class LogOutput {
       else this.#queuedLines[0] = line.subarray(count);
     }
     if (this.#queuedLines.length > 0) this.#retryLater();
-    else if (hasWritten) this.#reportDropped();
+    else if (hasWritten) this.#reportDroppedLines();
     return hasWritten;
   }
 
   #retryLater(): void {
-    if (this.#isRetrying) return;
-    this.#isRetrying = true;
+    if (this.#isRetryScheduled) return;
+    this.#isRetryScheduled = true;
     setTimeout(() => {
-      this.#isRetrying = false;
+      this.#isRetryScheduled = false;
       this.#flush();
-    }, RETRY_MS).unref();
+    }, WRITE_RETRY_DELAY_MS).unref();
   }
 
-  #reportDropped(): void {
+  #reportDroppedLines(): void {
     const count = this.droppedLines - this.#reportedDroppedLines;
     this.#reportedDroppedLines = this.droppedLines;
-    if (count > 0) this.#onResumed(count);
+    if (count > 0) this.#onResumedAfterDrops(count);
   }
 
   #flushBeforeExit(): void {

@@ -10,7 +10,7 @@ import type { RotatedLog } from "./rotated-log.ts";
  * - undefined records it as a generic "warning" or "error".
  * - null does not record it. Use this for routine client errors, and if another event already covers the line.
  */
-export type LoggedEvent = EventKind | null | undefined;
+export type JournalEventChoice = EventKind | null | undefined;
 
 /** Writes log lines under one name. Its methods never throw. */
 export interface Logger {
@@ -19,14 +19,14 @@ export interface Logger {
   /** Logs a normal event of interest to operators. */
   info(message: string, fields?: LogFields): void;
   /** Logs an event that operators should investigate. */
-  warn(message: string, fields?: LogFields, event?: LoggedEvent): void;
-  error(message: string, fields?: LogFields, event?: LoggedEvent): void;
+  warn(message: string, fields?: LogFields, event?: JournalEventChoice): void;
+  error(message: string, fields?: LogFields, event?: JournalEventChoice): void;
 }
 
 const STDERR = 2;
 
 /** The index of the lowest level that is logged. Nothing is logged until `configureLogging` is called. */
-let minLevel: number = LOG_LEVELS.length;
+let minLevelIndex: number = LOG_LEVELS.length;
 
 export interface LogOutputs {
   readonly descriptors: readonly number[];
@@ -36,19 +36,19 @@ export interface LogOutputs {
   readonly format: "json" | "console" | null;
 }
 
-const TO_STDERR: LogOutputs = { descriptors: [STDERR], format: null };
+const STDERR_LOG_OUTPUTS: LogOutputs = { descriptors: [STDERR], format: null };
 
-let outputs: LogOutputs = TO_STDERR;
+let outputs: LogOutputs = STDERR_LOG_OUTPUTS;
 
 /** Enables logging at `level` and above. */
-export function configureLogging(level: LogLevel, to: LogOutputs = TO_STDERR): void {
-  minLevel = LOG_LEVELS.indexOf(level);
+export function configureLogging(level: LogLevel, to: LogOutputs = STDERR_LOG_OUTPUTS): void {
+  minLevelIndex = LOG_LEVELS.indexOf(level);
   outputs = to;
 }
 
 /** Returns whether debug logging is on, so that callers can skip building expensive fields. */
 export function isDebugLogged(): boolean {
-  return minLevel === 0;
+  return minLevelIndex === 0;
 }
 
 /** Returns the logger with that name, for example "server.storage" for `createLogger("server", "storage")`. */
@@ -57,7 +57,7 @@ export function createLogger(...name: readonly string[]): Logger {
   const logAt =
     (level: LogLevel) =>
     (message: string, fields: LogFields = {}): void => {
-      if (LOG_LEVELS.indexOf(level) < minLevel) return;
+      if (LOG_LEVELS.indexOf(level) < minLevelIndex) return;
       const line = { timeMs: Date.now(), level, logger, message, fields };
       for (const descriptor of outputs.descriptors) {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
@@ -71,12 +71,12 @@ export function createLogger(...name: readonly string[]): Logger {
 const outputsByDescriptor = new Map<number, LogOutput>();
 
 function outputForDescriptor(descriptor: number): LogOutput {
-  const output = outputsByDescriptor.get(descriptor) ?? new LogOutput(descriptor, reportDropped);
+  const output = outputsByDescriptor.get(descriptor) ?? new LogOutput(descriptor, reportDroppedLines);
   outputsByDescriptor.set(descriptor, output);
   return output;
 }
 
-function reportDropped(lines: number): void {
+function reportDroppedLines(lines: number): void {
   createLogger("log").error("log lines were dropped, because their output did not take them", { lines });
 }
 

@@ -17,36 +17,37 @@ type Series = MetricValueWithName<string>;
 export type Sample<Value = number | Histogram> = readonly [Labels, Value];
 
 /** One value without labels, or one for each set of labels. */
-type Values<Value> = Value | readonly Sample<Value>[];
+type ValueOrSamples<Value> = Value | readonly Sample<Value>[];
 
 /** The default bucket bounds in seconds, doubling from 0.1 ms to 6.6 s. */
 const DEFAULT_BUCKET_SECONDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_000);
 
 /** A latency histogram for hot paths. An observation takes 0.02 µs, against 0.55 µs with the Prometheus library. */
 export class Histogram {
-  readonly #bounds: readonly number[];
+  readonly #bucketBoundsSeconds: readonly number[];
   /** The count per bucket. The last element is the +Inf bucket. */
-  readonly #counts: Float64Array;
-  #sum = 0;
+  readonly #bucketCounts: Float64Array;
+  #sumSeconds = 0;
 
   /** `bounds` are in seconds. */
   constructor(bounds: readonly number[] = DEFAULT_BUCKET_SECONDS) {
-    this.#bounds = bounds;
-    this.#counts = new Float64Array(bounds.length + 1);
+    this.#bucketBoundsSeconds = bounds;
+    this.#bucketCounts = new Float64Array(bounds.length + 1);
   }
 
   /** Merges histograms into a new one. All of them must use the default bucket bounds. */
   static sum(parts: readonly Histogram[]): Histogram {
     const sum = new Histogram();
     for (const part of parts) {
-      sum.#sum += part.#sum;
-      for (const [at, count] of part.#counts.entries()) sum.#counts[at] = (sum.#counts[at] ?? 0) + count;
+      sum.#sumSeconds += part.#sumSeconds;
+      for (const [at, count] of part.#bucketCounts.entries())
+        sum.#bucketCounts[at] = (sum.#bucketCounts[at] ?? 0) + count;
     }
     return sum;
   }
 
   get count(): number {
-    return this.#counts.reduce((sum, count) => sum + count);
+    return this.#bucketCounts.reduce((sum, count) => sum + count);
   }
 
   /**
@@ -54,13 +55,13 @@ export class Histogram {
    * interpolated within its bucket, as in Prometheus.
    */
   summarySince(earlier: Histogram): Readonly<Record<"count" | "sumUs" | "p99Us", number>> {
-    const [count, sum] = [this.count - earlier.count, this.#sum - earlier.#sum];
+    const [count, sum] = [this.count - earlier.count, this.#sumSeconds - earlier.#sumSeconds];
     if (count === 0) return { count, sumUs: 0, p99Us: 0 };
-    const added = (at: number): number => (this.#counts[at] ?? 0) - (earlier.#counts[at] ?? 0);
+    const added = (at: number): number => (this.#bucketCounts[at] ?? 0) - (earlier.#bucketCounts[at] ?? 0);
     let [at, rank] = [0, 0.99 * count];
     for (; rank > added(at); at++) rank -= added(at);
-    const lower = this.#bounds[at - 1] ?? 0;
-    const upper = this.#bounds[at] ?? Math.max(lower, sum / count);
+    const lower = this.#bucketBoundsSeconds[at - 1] ?? 0;
+    const upper = this.#bucketBoundsSeconds[at] ?? Math.max(lower, sum / count);
     const p99 = Math.min(sum, lower + ((upper - lower) * rank) / added(at));
     return { count, sumUs: Math.round(1e6 * sum), p99Us: Math.round(1e6 * p99) };
   }
@@ -68,13 +69,13 @@ export class Histogram {
   observe(milliseconds: number): void {
     const seconds = milliseconds / 1000;
     let at = 0;
-    while (seconds > (this.#bounds[at] ?? Infinity)) at += 1;
-    this.#counts[at] = (this.#counts[at] ?? 0) + 1;
-    this.#sum += seconds;
+    while (seconds > (this.#bucketBoundsSeconds[at] ?? Infinity)) at += 1;
+    this.#bucketCounts[at] = (this.#bucketCounts[at] ?? 0) + 1;
+    this.#sumSeconds += seconds;
   }
 
   /** Starts a timer, and returns a function that records the elapsed time. */
-  start(): () => void {
+  startTimer(): () => void {
     const startMs = performance.now();
     return () => this.observe(performance.now() - startMs);
   }
@@ -82,17 +83,17 @@ export class Histogram {
   /** Returns this histogram as the Prometheus series NAME_bucket, NAME_sum and NAME_count. */
   series(name: string, labels: Labels): readonly Series[] {
     let count = 0;
-    const buckets = Array.from(this.#counts, (added, at) => {
+    const buckets = Array.from(this.#bucketCounts, (added, at) => {
       count += added;
       return {
         metricName: `${name}_bucket`,
-        labels: { ...labels, le: this.#bounds[at] ?? "+Inf" },
+        labels: { ...labels, le: this.#bucketBoundsSeconds[at] ?? "+Inf" },
         value: count,
       };
     });
     return [
       ...buckets,
-      { metricName: `${name}_sum`, labels, value: this.#sum },
+      { metricName: `${name}_sum`, labels, value: this.#sumSeconds },
       { metricName: `${name}_count`, labels, value: count },
     ];
   }
@@ -107,15 +108,15 @@ export function epochSeconds(): number {
   return Date.now() / 1000;
 }
 
-export function counter(name: string, help: string, values: Values<number>): Metric {
+export function counter(name: string, help: string, values: ValueOrSamples<number>): Metric {
   return metric("counter", name, help, values);
 }
 
-export function gauge(name: string, help: string, values: Values<number> | boolean): Metric {
+export function gauge(name: string, help: string, values: ValueOrSamples<number> | boolean): Metric {
   return metric("gauge", name, help, typeof values === "boolean" ? Number(values) : values);
 }
 
-export function histogram(name: string, help: string, values: Values<Histogram>): Metric {
+export function histogram(name: string, help: string, values: ValueOrSamples<Histogram>): Metric {
   return metric("histogram", name, help, values);
 }
 
@@ -123,7 +124,7 @@ function metric(
   type: Metric["type"],
   name: string,
   help: string,
-  values: Values<number | Histogram>,
+  values: ValueOrSamples<number | Histogram>,
 ): Metric {
   const isSingle = typeof values === "number" || values instanceof Histogram;
   return { name, help, type, samples: isSingle ? [[{}, values]] : values };
@@ -172,17 +173,21 @@ export function anonymousMemoryBytes(): number {
 }
 
 /** The process start time. Computed once, because alert rules treat any change as a restart. */
-let startSeconds: number | null = null;
+let processStartEpochSeconds: number | null = null;
 
 /** Returns the CPU, memory and file descriptor metrics that every process exports. */
 export function processMetrics(): readonly Metric[] {
   const { user, system } = process.cpuUsage();
-  startSeconds ??= epochSeconds() - process.uptime();
+  processStartEpochSeconds ??= epochSeconds() - process.uptime();
   return [
     counter("process_cpu_seconds_total", "CPU time of the process.", (user + system) / 1e6),
     gauge("process_resident_memory_bytes", "Memory of the process.", residentBytes()),
     gauge("raftkv_memory_bytes", "Memory of the process, without mapped files.", anonymousMemoryBytes()),
-    gauge("process_start_time_seconds", "When the process started, since the epoch.", startSeconds),
+    gauge(
+      "process_start_time_seconds",
+      "When the process started, since the epoch.",
+      processStartEpochSeconds,
+    ),
     ...openFileMetrics(),
   ];
 }

@@ -18,14 +18,14 @@ import { pipeline } from "node:stream/promises";
 import { createGzip } from "node:zlib";
 import { errnoOf } from "../errors.ts";
 
-export interface Rotation {
+export interface RotationPolicy {
   readonly maxBytes: number;
   /** The age at which rotated files are deleted, or Infinity to keep them. */
   readonly maxAgeMs: number;
   /** The number of rotated files to keep, or Infinity for all. */
   readonly maxBackups: number;
   /** Whether the names of rotated files use local time instead of UTC. */
-  readonly isLocalTime: boolean;
+  readonly usesLocalTimeInNames: boolean;
   readonly compresses: boolean;
 }
 
@@ -35,13 +35,13 @@ export class RotatedLog {
   /** Resolves when the rotated log files have been compressed, and those beyond the age or count limit deleted. */
   cleanupDone: Promise<void> = Promise.resolve();
   readonly #path: string;
-  readonly #rotation: Rotation;
+  readonly #rotation: RotationPolicy;
   #descriptor: number;
   #fileBytes: number;
   #rotatedAtMs = 0;
 
   /** Throws if the file cannot be opened. */
-  constructor(path: string, rotation: Rotation) {
+  constructor(path: string, rotation: RotationPolicy) {
     this.#path = path;
     this.#rotation = rotation;
     this.#descriptor = this.#open(0o600);
@@ -72,7 +72,7 @@ export class RotatedLog {
   #rotate(): void {
     // A rotated file is named after this timestamp, so keep it unique even for two rotations in one millisecond.
     this.#rotatedAtMs = Math.max(Date.now(), this.#rotatedAtMs + 1);
-    const offsetMs = this.#rotation.isLocalTime ? new Date().getTimezoneOffset() * 60_000 : 0;
+    const offsetMs = this.#rotation.usesLocalTimeInNames ? new Date().getTimezoneOffset() * 60_000 : 0;
     const stamp = new Date(this.#rotatedAtMs - offsetMs).toISOString().slice(0, -1).replaceAll(":", "-");
     const { dir, name, ext } = parse(this.#path);
     try {
@@ -120,7 +120,7 @@ export class RotatedLog {
     const stamp = file.slice(name.length + 1, file.length - ext.length);
     if (file !== `${name}-${stamp}${ext}` || !TIMESTAMP_PATTERN.test(stamp)) return NaN;
     return Date.parse(
-      stamp.replace(TIMESTAMP_PATTERN, this.#rotation.isLocalTime ? "$1:$2:$3" : "$1:$2:$3Z"),
+      stamp.replace(TIMESTAMP_PATTERN, this.#rotation.usesLocalTimeInNames ? "$1:$2:$3" : "$1:$2:$3Z"),
     );
   }
 }

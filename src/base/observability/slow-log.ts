@@ -1,13 +1,13 @@
 import type { LogFields } from "./log-line.ts";
 import type { Logger } from "./logger.ts";
 
-const PERIOD_MS = 10_000;
-const LINES_PER_PERIOD = 10;
+const THROTTLE_PERIOD_MS = 10_000;
+const MAX_LINES_PER_PERIOD = 10;
 
 /** Runs a function later, without keeping the process alive. */
 export type ScheduleTimer = (run: () => void, delayMs: number) => void;
 
-const unrefTimer: ScheduleTimer = (run, delayMs) => void setTimeout(run, delayMs).unref();
+const scheduleUnrefTimer: ScheduleTimer = (run, delayMs) => void setTimeout(run, delayMs).unref();
 
 /**
  * Logs slow events of one kind, up to ten per 10-second period. If there were more, a summary at the end of the period
@@ -16,33 +16,34 @@ const unrefTimer: ScheduleTimer = (run, delayMs) => void setTimeout(run, delayMs
 export class SlowLog {
   readonly #log: Pick<Logger, "warn">;
   readonly #message: string;
-  readonly #schedule: ScheduleTimer;
+  readonly #scheduleTimer: ScheduleTimer;
   #eventsInPeriod = 0;
-  #slowest: { readonly tookMs: number; readonly fields: LogFields } | null = null;
+  #slowestUnloggedEvent: { readonly tookMs: number; readonly fields: LogFields } | null = null;
 
-  constructor(log: Pick<Logger, "warn">, message: string, later: ScheduleTimer = unrefTimer) {
+  constructor(log: Pick<Logger, "warn">, message: string, later: ScheduleTimer = scheduleUnrefTimer) {
     this.#log = log;
     this.#message = message;
-    this.#schedule = later;
+    this.#scheduleTimer = later;
   }
 
   /** Records a slow event. `describe` builds its log fields, and is called only if the event may be logged. */
   add(tookMs: number, describe: () => LogFields): void {
     this.#eventsInPeriod += 1;
-    if (this.#eventsInPeriod === 1) this.#schedule(() => this.#endPeriod(), PERIOD_MS);
-    if (this.#eventsInPeriod <= LINES_PER_PERIOD) this.#log.warn(this.#message, describe());
-    else if (tookMs > (this.#slowest?.tookMs ?? -1)) this.#slowest = { tookMs, fields: describe() };
+    if (this.#eventsInPeriod === 1) this.#scheduleTimer(() => this.#endPeriod(), THROTTLE_PERIOD_MS);
+    if (this.#eventsInPeriod <= MAX_LINES_PER_PERIOD) this.#log.warn(this.#message, describe());
+    else if (tookMs > (this.#slowestUnloggedEvent?.tookMs ?? -1))
+      this.#slowestUnloggedEvent = { tookMs, fields: describe() };
   }
 
   #endPeriod(): void {
-    if (this.#slowest !== null) {
+    if (this.#slowestUnloggedEvent !== null) {
       this.#log.warn(`${this.#message}: more were not logged, and this is the slowest of them`, {
-        notLogged: this.#eventsInPeriod - LINES_PER_PERIOD,
-        withinSeconds: PERIOD_MS / 1000,
-        ...this.#slowest.fields,
+        notLogged: this.#eventsInPeriod - MAX_LINES_PER_PERIOD,
+        withinSeconds: THROTTLE_PERIOD_MS / 1000,
+        ...this.#slowestUnloggedEvent.fields,
       });
     }
     this.#eventsInPeriod = 0;
-    this.#slowest = null;
+    this.#slowestUnloggedEvent = null;
   }
 }

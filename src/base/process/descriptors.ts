@@ -1,13 +1,13 @@
 /** How a process divides its file descriptors. */
 export interface FileDescriptorBudget {
   /** Descriptors reserved for files, outgoing connections and the runtime. */
-  readonly files: number;
+  readonly reservedDescriptors: number;
   /** How many of the descriptors in `files` may be used to keep the value files of segments open. */
-  readonly valueFiles: number;
-  /** Descriptors reserved for peers and health probes, so that they can connect when clients have used up `connections`. */
-  readonly spareConnections: number;
+  readonly maxOpenValueFiles: number;
+  /** Descriptors reserved for peers and health probes, so that they can connect when clients have used up `maxIncomingConnections`. */
+  readonly peerAndProbeConnections: number;
   /** Descriptors for incoming connections, across all ports. */
-  readonly connections: number;
+  readonly maxIncomingConnections: number;
 }
 
 /** Caps the connections even under a very high file descriptor limit, because idle connections also use memory. */
@@ -19,10 +19,10 @@ export function divideDescriptorLimit(limit: number): FileDescriptorBudget {
   const files = Math.floor(Math.min(total / 2, 256 + total / 32));
   const spareConnections = Math.floor(Math.min(total / 12, 1024));
   return {
-    files,
-    valueFiles: Math.floor(files / 2),
-    spareConnections,
-    connections: Math.min(total - files - spareConnections, MAX_CONNECTIONS),
+    reservedDescriptors: files,
+    maxOpenValueFiles: Math.floor(files / 2),
+    peerAndProbeConnections: spareConnections,
+    maxIncomingConnections: Math.min(total - files - spareConnections, MAX_CONNECTIONS),
   };
 }
 

@@ -3,12 +3,12 @@ import type { ByteRange } from "../byte-string.ts";
 import { MessageWriter } from "./message-writer.ts";
 
 /** Shorter fields are copied, because that is cheaper than keeping a reference to them. */
-const MIN_REFERENCED_FIELD_BYTES = 1024;
+const MIN_ZERO_COPY_FIELD_BYTES = 1024;
 
 interface ReferencedField {
   readonly range: ByteRange;
   /** How many bytes of the writer's own buffer follow this range in the message. */
-  readonly followingBytes: number;
+  readonly bufferedBytesAfter: number;
 }
 
 /** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `start` or `truncateTo`. */
@@ -23,7 +23,7 @@ export class ChainWriter extends MessageWriter {
 
   /** The bytes in the writer's own buffer. Avoids `super.byteLength`, which compiles to a runtime call. */
   get #bufferedBytes(): number {
-    return this.buffer.length - this.start;
+    return this.buffer.length - this.startOffset;
   }
 
   override clear(): void {
@@ -31,21 +31,21 @@ export class ChainWriter extends MessageWriter {
     if (this.#referencedBytes > 0) [this.#referencedFields, this.#referencedBytes] = [[], 0];
   }
 
-  override bytes(value: Uint8Array): void {
-    if (value.length < MIN_REFERENCED_FIELD_BYTES || !Buffer.isBuffer(value)) super.bytes(value);
-    else this.range({ bytes: value, start: 0, length: value.length });
+  override writeBytes(value: Uint8Array): void {
+    if (value.length < MIN_ZERO_COPY_FIELD_BYTES || !Buffer.isBuffer(value)) super.writeBytes(value);
+    else this.writeRange({ bytes: value, start: 0, length: value.length });
   }
 
-  override range(range: ByteRange): void {
-    if (range.length < MIN_REFERENCED_FIELD_BYTES) return super.range(range);
-    this.#referencedFields.push({ range, followingBytes: this.#bufferedBytes });
+  override writeRange(range: ByteRange): void {
+    if (range.length < MIN_ZERO_COPY_FIELD_BYTES) return super.writeRange(range);
+    this.#referencedFields.push({ range, bufferedBytesAfter: this.#bufferedBytes });
     this.#referencedBytes += range.length;
   }
 
   /** Returns a copy of the message. If long fields were referenced, clears the writer so that their buffers can be freed. */
   override toBuffer(freeBytes: number): Buffer {
     if (this.#referencedBytes === 0) return super.toBuffer(freeBytes);
-    const chain = this.#interleaveReferencedFields(this.buffer, this.start);
+    const chain = this.#interleaveReferencedFields(this.buffer, this.startOffset);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
     chain.copy(copy, freeBytes, 0, chain.length);
     return copy;
@@ -61,8 +61,8 @@ export class ChainWriter extends MessageWriter {
   #interleaveReferencedFields(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;
-    for (const { range, followingBytes } of this.#referencedFields.toReversed()) {
-      const end = bytes.length - followingBytes;
+    for (const { range, bufferedBytesAfter } of this.#referencedFields.toReversed()) {
+      const end = bytes.length - bufferedBytesAfter;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;
     }

@@ -43,21 +43,21 @@ export function bytesTag(field: number): number {
 export class MessageCursor {
   readonly bytes: Buffer;
   readonly end: number;
-  at: number;
+  offset: number;
 
   constructor(bytes: Buffer, start = 0, end = bytes.length) {
     this.bytes = bytes;
-    this.at = start;
+    this.offset = start;
     this.end = end;
   }
 
   /** Returns the tag of the next field, whose value must then be read or skipped; null at the end. */
   nextTag(): number | null {
-    return this.at === this.end ? null : this.integer();
+    return this.offset === this.end ? null : this.readInteger();
   }
 
   /** Moves to the value of the next field with this tag. Returns false if there is none. */
-  find(tag: number): boolean {
+  seekToTag(tag: number): boolean {
     for (let next = this.nextTag(); next !== null; next = this.nextTag()) {
       if (next === tag) return true;
       this.skip(next & 7);
@@ -66,11 +66,11 @@ export class MessageCursor {
   }
 
   /** Reads an int64 varint as a number. The result is exact below 2^53. */
-  integer(): number {
-    const { at } = this;
-    const first = at < this.end ? (this.bytes[at] as number) : 0x80;
+  readInteger(): number {
+    const { offset } = this;
+    const first = offset < this.end ? (this.bytes[offset] as number) : 0x80;
     if (first >= 0x80) return this.#readMultiByteVarint();
-    this.at = at + 1;
+    this.offset = offset + 1;
     return first;
   }
 
@@ -78,18 +78,18 @@ export class MessageCursor {
   #readMultiByteVarint(): number {
     const { bytes, end } = this;
     let value = 0;
-    for (let at = this.at, shift = 0; shift < 28 && at < end; shift += 7) {
+    for (let at = this.offset, shift = 0; shift < 28 && at < end; shift += 7) {
       const byte = bytes[at++] as number;
       value |= (byte & 0x7f) << shift;
       if (byte >= 0x80) continue;
-      this.at = at;
+      this.offset = at;
       return value;
     }
-    return this.wideInteger();
+    return this.readLongVarint();
   }
 
   /** Reads a varint. Faster than `integer` for fields that usually exceed 28 bits. */
-  wideInteger(): number {
+  readLongVarint(): number {
     let value = 0;
     // A negative int64 is encoded as an unsigned value near 2^64, which a double cannot hold exactly. So also sum up
     // the inverted bits, and compute a negative result from that sum.
@@ -106,27 +106,27 @@ export class MessageCursor {
     return sign === 0 ? Math.min(value, MAX_INT64_AS_DOUBLE) : -complement - 1;
   }
 
-  text(): string {
-    const start = this.#skipBytes();
-    const text = decodeTextAt(this.bytes, start, this.at);
+  readText(): string {
+    const start = this.#skipLengthDelimited();
+    const text = decodeTextAt(this.bytes, start, this.offset);
     if (text === null) throw malformedMessageError("a string is not valid UTF-8");
     return text;
   }
 
   /** Reads a bytes field, which need not be valid UTF-8. */
-  byteString(): ByteString {
-    const start = this.#skipBytes();
-    return this.bytes.toString("latin1", start, this.at);
+  readByteString(): ByteString {
+    const start = this.#skipLengthDelimited();
+    return this.bytes.toString("latin1", start, this.offset);
   }
 
   /** Returns a cursor over a nested message. */
-  message(): MessageCursor {
-    const start = this.#skipBytes();
-    return new MessageCursor(this.bytes, start, this.at);
+  readMessage(): MessageCursor {
+    const start = this.#skipLengthDelimited();
+    return new MessageCursor(this.bytes, start, this.offset);
   }
 
   /** Reads a signed integer of up to 64 bits exactly. */
-  bigInteger(): bigint {
+  readBigInt(): bigint {
     let low = 0;
     let high = 0;
     for (let shift = 0; shift < 70; shift += 7) {
@@ -143,33 +143,33 @@ export class MessageCursor {
   }
 
   /** Reads an int64 as a number if that is exact, and as a bigint otherwise. Equal integers therefore compare with `===`. */
-  exactInteger(): number | bigint {
-    const start = this.at;
-    const value = this.integer();
+  readNumberOrBigInt(): number | bigint {
+    const start = this.offset;
+    const value = this.readInteger();
     if (Number.isSafeInteger(value)) return value;
-    this.at = start;
-    return this.bigInteger();
+    this.offset = start;
+    return this.readBigInt();
   }
 
   /** Reads the content of a length-delimited field. Long content shares memory with the message, and short content is copied. */
-  view(): Buffer {
-    const start = this.#skipBytes();
-    return sliceOrCopy(this.bytes, start, this.at);
+  readBytes(): Buffer {
+    const start = this.#skipLengthDelimited();
+    return sliceOrCopy(this.bytes, start, this.offset);
   }
 
   advance(byteLength: number): void {
-    if (byteLength < 0 || byteLength > this.end - this.at)
+    if (byteLength < 0 || byteLength > this.end - this.offset)
       throw malformedMessageError("a field ends after the message");
-    this.at = (this.at + byteLength) | 0;
+    this.offset = (this.offset + byteLength) | 0;
   }
 
   /** Skips the value of an unknown field. */
   skip(wireType: number): void {
     let openGroups = 0;
-    for (let type = wireType; ; type = this.integer() & 7) {
-      if (type === WIRE_VARINT) this.wideInteger();
+    for (let type = wireType; ; type = this.readInteger() & 7) {
+      if (type === WIRE_VARINT) this.readLongVarint();
       else if (type === WIRE_FIXED64) this.advance(8);
-      else if (type === WIRE_LENGTH_DELIMITED) this.#skipBytes();
+      else if (type === WIRE_LENGTH_DELIMITED) this.#skipLengthDelimited();
       else if (type === WIRE_FIXED32) this.advance(4);
       else if (type === WIRE_START_GROUP) openGroups += 1;
       else if (type === WIRE_END_GROUP && openGroups > 0) openGroups -= 1;
@@ -179,16 +179,16 @@ export class MessageCursor {
   }
 
   /** Skips a length-delimited field, and returns the offset of its content. */
-  #skipBytes(): number {
-    const length = this.integer();
-    const start = this.at;
+  #skipLengthDelimited(): number {
+    const length = this.readInteger();
+    const start = this.offset;
     this.advance(length);
     return start;
   }
 
   #readByte(): number {
-    if (this.at >= this.end) throw malformedMessageError("it ends within a field");
-    return this.bytes[this.at++] ?? 0;
+    if (this.offset >= this.end) throw malformedMessageError("it ends within a field");
+    return this.bytes[this.offset++] ?? 0;
   }
 }
 

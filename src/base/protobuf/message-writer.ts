@@ -9,12 +9,12 @@ export type Field = readonly [number: number, value: FieldValue];
 
 type FieldValue = number | bigint | ByteString | Uint8Array;
 
-const INITIAL_CAPACITY = 16 * 1024;
+const INITIAL_BUFFER_BYTES = 16 * 1024;
 /**
  * A buffer that has grown beyond this size is released instead of being reused for the next message. A full batch of
  * Raft log entries stays below it.
  */
-const MAX_RETAINED_BYTES = 1024 * 1024;
+const MAX_REUSED_BUFFER_BYTES = 1024 * 1024;
 
 /**
  * Encodes a protobuf message back to front, because a field's length precedes its content but is known only afterwards.
@@ -24,17 +24,17 @@ const MAX_RETAINED_BYTES = 1024 * 1024;
 export class MessageWriter {
   #bytes: Buffer;
   /** The offset of the encoded bytes, which extend to the end of the buffer. */
-  #start: number;
+  #startOffset: number;
 
   /** The buffer grows beyond `capacity` if necessary. */
-  constructor(capacity = INITIAL_CAPACITY) {
+  constructor(capacity = INITIAL_BUFFER_BYTES) {
     this.#bytes = Buffer.allocUnsafe(capacity);
-    this.#start = this.#bytes.length;
+    this.#startOffset = this.#bytes.length;
   }
 
   /** The size of what was written. */
   get byteLength(): number {
-    return this.#bytes.length - this.#start;
+    return this.#bytes.length - this.#startOffset;
   }
 
   /**
@@ -45,37 +45,37 @@ export class MessageWriter {
     return this.#bytes;
   }
 
-  get start(): number {
-    return this.#start;
+  get startOffset(): number {
+    return this.#startOffset;
   }
 
   /** Rolls the message back to an earlier `byteLength`. */
   truncateTo(byteLength: number): void {
-    this.#start = this.#bytes.length - byteLength;
+    this.#startOffset = this.#bytes.length - byteLength;
   }
 
   /** Empties the writer for the next message. */
   clear(): void {
-    if (this.#bytes.length > MAX_RETAINED_BYTES) this.#bytes = Buffer.allocUnsafe(INITIAL_CAPACITY);
-    this.#start = this.#bytes.length;
+    if (this.#bytes.length > MAX_REUSED_BUFFER_BYTES) this.#bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
+    this.#startOffset = this.#bytes.length;
   }
 
   /** Redirects writing into `target`, backwards from `end`. The caller guarantees that the message fits. */
-  moveTo(target: Buffer, end: number): void {
+  redirectInto(target: Buffer, end: number): void {
     this.#bytes = target;
-    this.#start = end;
+    this.#startOffset = end;
   }
 
   /** Returns a copy of the message, preceded by `freeBytes` uninitialized bytes that the caller must fill. */
   toBuffer(freeBytes: number): Buffer {
-    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#start);
-    this.#bytes.copy(copy, freeBytes, this.#start);
+    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#startOffset);
+    this.#bytes.copy(copy, freeBytes, this.#startOffset);
     return copy;
   }
 
   /** Writes a varint. A negative value is encoded as a 64-bit two's complement. */
-  integer(value: number): void {
-    if (value >= 0 && value < 0x80 && this.#start > 0) this.#bytes[--this.#start] = value;
+  writeInteger(value: number): void {
+    if (value >= 0 && value < 0x80 && this.#startOffset > 0) this.#bytes[--this.#startOffset] = value;
     else if (value >= 0 && value < 2 ** 31) this.#writeVarint32(value | 0);
     else this.#writeVarint64(value);
   }
@@ -102,28 +102,28 @@ export class MessageWriter {
     this.#bytes[at] = rest < 0 ? 1 : rest;
   }
 
-  bytes(value: Uint8Array): void {
+  writeBytes(value: Uint8Array): void {
     const at = this.reserve(value.length);
     this.#bytes.set(value, at);
   }
 
-  range({ bytes, start, length }: ByteRange): void {
+  writeRange({ bytes, start, length }: ByteRange): void {
     const at = this.reserve(length);
     bytes.copy(this.#bytes, at, start, start + length);
   }
 
-  byteString(value: ByteString): void {
+  writeByteString(value: ByteString): void {
     const at = this.reserve(value.length);
     writeByteString(value, this.#bytes, at);
   }
 
-  text(value: string): void {
+  writeText(value: string): void {
     const at = this.reserve(Buffer.byteLength(value));
     this.#bytes.write(value, at);
   }
 
   /** Writes a nested message as a field, even if it is empty. `writeFields` must write the nested fields in reverse order. */
-  messageField(number: number, writeFields: () => void): void {
+  writeMessageField(number: number, writeFields: () => void): void {
     const before = this.byteLength;
     writeFields();
     this.prependFieldHeader(number, before);
@@ -134,39 +134,39 @@ export class MessageWriter {
    * before that content.
    */
   prependFieldHeader(number: number, before: number): void {
-    this.integer(this.byteLength - before);
-    this.integer(bytesTag(number));
+    this.writeInteger(this.byteLength - before);
+    this.writeInteger(bytesTag(number));
   }
 
   /** Writes a field, its tag included. As in proto3, 0 and "" are left out. */
-  field(number: number, value: FieldValue): void {
+  writeField(number: number, value: FieldValue): void {
     if (value === 0 || value === 0n || value === "") return;
     if (typeof value === "bigint") {
-      this.bigInteger(value);
-      this.integer(integerTag(number));
+      this.writeBigInt(value);
+      this.writeInteger(integerTag(number));
       return;
     }
     if (typeof value === "number") {
-      this.integer(value);
-      this.integer(integerTag(number));
+      this.writeInteger(value);
+      this.writeInteger(integerTag(number));
       return;
     }
     const before = this.byteLength;
-    if (typeof value === "string") this.byteString(value);
-    else this.bytes(value);
+    if (typeof value === "string") this.writeByteString(value);
+    else this.writeBytes(value);
     this.prependFieldHeader(number, before);
   }
 
   /** Writes a byte range as a field, including its tag. An empty range is omitted. */
-  rangeField(number: number, range: ByteRange): void {
+  writeRangeField(number: number, range: ByteRange): void {
     if (range.length === 0) return;
-    this.range(range);
-    this.integer(range.length);
-    this.integer(bytesTag(number));
+    this.writeRange(range);
+    this.writeInteger(range.length);
+    this.writeInteger(bytesTag(number));
   }
 
   /** Writes an int64 as a varint, without the loss of precision that a number has from 2^53 on. */
-  bigInteger(value: bigint): void {
+  writeBigInt(value: bigint): void {
     INT64_SCRATCH[0] = value;
     let low = INT64_SCRATCH_HALVES[0] as number;
     let high = INT64_SCRATCH_HALVES[1] as number;
@@ -183,27 +183,27 @@ export class MessageWriter {
 
   /** Prepends `byteLength` bytes for the caller to fill, and returns their offset in `buffer`. */
   reserve(byteLength: number): number {
-    if (byteLength > this.#start) {
-      const usedBytes = this.#bytes.length - this.#start;
+    if (byteLength > this.#startOffset) {
+      const usedBytes = this.#bytes.length - this.#startOffset;
       const larger = Buffer.allocUnsafe(2 * (usedBytes + byteLength));
       const start = larger.length - usedBytes;
-      this.#bytes.copy(larger, start, this.#start);
+      this.#bytes.copy(larger, start, this.#startOffset);
       this.#bytes = larger;
-      this.#start = start;
+      this.#startOffset = start;
     }
-    this.#start -= byteLength;
-    return this.#start;
+    this.#startOffset -= byteLength;
+    return this.#startOffset;
   }
 }
 
-const writer = new MessageWriter();
+const sharedWriter = new MessageWriter();
 
 /** Returns a message with these fields, in this order. */
 export function encodeMessage(fields: readonly Field[]): Buffer {
-  writer.clear();
+  sharedWriter.clear();
   for (let at = fields.length - 1; at >= 0; at--) {
     const field = fields[at] as Field;
-    writer.field(field[0], field[1]);
+    sharedWriter.writeField(field[0], field[1]);
   }
-  return writer.toBuffer(0);
+  return sharedWriter.toBuffer(0);
 }

@@ -2,16 +2,16 @@
 import type { z } from "zod";
 import type { builders } from "./builders.ts";
 
-type Builders = typeof builders;
+type ZodBuilders = typeof builders;
 
 /** The type that a lazily built zod schema parses to. */
 export type InferShape<Shape extends () => z.ZodType> = z.infer<ReturnType<Shape>>;
 
-export function zod(): Builders {
-  return (require("./builders.ts") as { readonly builders: Builders }).builders;
+export function zod(): ZodBuilders {
+  return (require("./builders.ts") as { readonly builders: ZodBuilders }).builders;
 }
 
-export function lazyShape<Shape extends z.ZodType>(build: (z: Builders) => Shape): () => Shape {
+export function lazyShape<Shape extends z.ZodType>(build: (z: ZodBuilders) => Shape): () => Shape {
   let shape: Shape | undefined;
   return () => (shape ??= build(zod()));
 }

@@ -4,7 +4,7 @@ import { argument, command, type CliCommand } from "../shared/command.ts";
 import { successResult } from "../shared/result.ts";
 
 /**
- * The completions for a command line that matches `pattern`. The first matching rule wins. Without a match, file names
+ * The completions for a command line that matches `precedingArgsGlob`. The first matching rule wins. Without a match, file names
  * are completed.
  */
 interface CompletionRule {
@@ -12,7 +12,7 @@ interface CompletionRule {
    * A shell glob that is matched against the arguments before the cursor, each followed by a space. If the user is
    * typing a flag, "-" is appended. For example, `raftkv member add --a` is matched as "member add -".
    */
-  readonly pattern: string;
+  readonly precedingArgsGlob: string;
   readonly choices: readonly (readonly [word: string, description: string])[];
 }
 
@@ -46,7 +46,7 @@ function buildCompletionRules(commands: readonly CliCommand[]): readonly Complet
     .filter(([, group]) => group.some(({ name }) => name.includes(" ")))
     .map(([word, group]): CompletionRule => {
       const choices = group.map(({ name, summary }) => [name.replace(/.* /, ""), summary] as const);
-      return { pattern: `${word} `, choices };
+      return { precedingArgsGlob: `${word} `, choices };
     });
   // The default command, which runs a frontend, has an empty name. Its pattern matches every option, so it must come
   // last.
@@ -54,9 +54,12 @@ function buildCompletionRules(commands: readonly CliCommand[]): readonly Complet
     .toSorted((a, b) => b.name.length - a.name.length)
     .map(({ name, options }): CompletionRule => {
       const choices = Object.entries(options).map(([option, { help }]) => [`--${option}`, help] as const);
-      return { pattern: `${name} *-`.trim(), choices: [...choices, ["--help", "Explain the command"]] };
+      return {
+        precedingArgsGlob: `${name} *-`.trim(),
+        choices: [...choices, ["--help", "Explain the command"]],
+      };
     });
-  return [{ pattern: "", choices: firstWords }, ...secondWords, ...options];
+  return [{ precedingArgsGlob: "", choices: firstWords }, ...secondWords, ...options];
 }
 
 function bashScript(rules: readonly CompletionRule[]): string {
@@ -80,8 +83,8 @@ ${caseStatement(rules, (word, description) => shellQuote(`${word}:${description}
 }
 
 function fishScript(rules: readonly CompletionRule[]): string {
-  const cases = rules.map(({ pattern, choices }) => {
-    return `    case '${pattern}'; printf '%s\\t%s\\n' ${choices.flat().map(shellQuote).join(" ")}`;
+  const cases = rules.map(({ precedingArgsGlob, choices }) => {
+    return `    case '${precedingArgsGlob}'; printf '%s\\t%s\\n' ${choices.flat().map(shellQuote).join(" ")}`;
   });
   return `function __raftkv_choices
   set -l typed ''
@@ -100,9 +103,9 @@ function caseStatement(
   rules: readonly CompletionRule[],
   format: (word: string, description: string) => string,
 ): string {
-  const cases = rules.map(({ pattern, choices }) => {
+  const cases = rules.map(({ precedingArgsGlob, choices }) => {
     const words = choices.map((choice) => format(...choice));
-    return `    ${pattern.split("*").map(shellQuote).join("*")}) choices=(${words.join(" ")}) ;;`;
+    return `    ${precedingArgsGlob.split("*").map(shellQuote).join("*")}) choices=(${words.join(" ")}) ;;`;
   });
   return ["  case $typed in", ...cases, "  esac"].join("\n");
 }

@@ -1,5 +1,5 @@
-import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
-import { NEWEST_FORMAT } from "../../engine/storage/raised-format.ts";
+import { MAX_SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { NEWEST_FILE_FORMAT } from "../../engine/storage/raised-format.ts";
 import { command } from "../shared/command.ts";
 import { successResult } from "../shared/result.ts";
 
@@ -10,7 +10,7 @@ declare const BUILD_COMPILER: string | undefined;
 
 export const RAFTKV_VERSION = typeof BUILD_VERSION === "string" ? BUILD_VERSION : "dev";
 const COMMIT = typeof BUILD_COMMIT === "string" && BUILD_COMMIT !== "" ? BUILD_COMMIT : null;
-const COMPILER = typeof BUILD_COMPILER === "string" ? BUILD_COMPILER : "jit";
+const COMPILER_MODE = typeof BUILD_COMPILER === "string" ? BUILD_COMPILER : "jit";
 
 export const versionCommand = command({
   name: "version",
@@ -21,13 +21,13 @@ export const versionCommand = command({
   async run() {
     const commit = COMMIT === null ? "" : `commit ${COMMIT}, `;
     return successResult(
-      `raftkv ${RAFTKV_VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION}, compiler ${COMPILER})`,
+      `raftkv ${RAFTKV_VERSION} (${commit}file format ${NEWEST_FILE_FORMAT}, cluster version ${MAX_SUPPORTED_VERSION}, compiler ${COMPILER_MODE})`,
       {
         version: RAFTKV_VERSION,
         commit: COMMIT,
-        fileFormat: NEWEST_FORMAT,
-        clusterVersion: SUPPORTED_VERSION,
-        compiler: COMPILER,
+        fileFormat: NEWEST_FILE_FORMAT,
+        clusterVersion: MAX_SUPPORTED_VERSION,
+        compiler: COMPILER_MODE,
       },
     );
   },

@@ -19,14 +19,14 @@ import { dataDirectoryOf } from "./flags.ts";
 import { readEtcdSettings } from "./image/image-settings.ts";
 import { discoverIdentity } from "./peers/own-identity.ts";
 import { readInitialRootPassword, systemWithClusterSecret } from "./secrets.ts";
-import { checkDiscovery, firstStartModeFromEtcdFlags } from "./initial-cluster.ts";
-import { checkLogOutputs, withLogFlagFallback } from "./log-outputs.ts";
-import { checkClientPorts, checkPeerPort } from "./ports.ts";
+import { checkFirstStartDiscoveryFlags, creationMethodFromEtcdFlags } from "./initial-cluster.ts";
+import { checkLogOutputs, withInvalidLogFlagsIgnored } from "./log-outputs.ts";
+import { checkClientPorts, checkPeerPortAndDetectAuth } from "./ports.ts";
 import {
-  CLIENT_FLAGS_WITH_FALLBACK,
-  PEER_FLAGS_WITH_FALLBACK,
-  TOKEN_FLAGS_WITH_FALLBACK,
-  withFlagFallback,
+  CLIENT_FLAGS_IGNORED_IF_INVALID,
+  PEER_FLAGS_IGNORED_IF_INVALID,
+  TOKEN_FLAGS_IGNORED_IF_INVALID,
+  withInvalidFlagsIgnored,
   warnOfIgnoredSettings,
 } from "../legacy/tolerance.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
@@ -55,12 +55,12 @@ export async function dryRunStartup(args: readonly string[]): Promise<FinishedRe
   const given = await tryStartupCheck(findings, () => readEtcdSettings(flagArgs, process.env));
   if (given === null) return findingsToCliResult(findings, EMPTY_CONVERSION_PLAN);
   const identity = await tryStartupCheck(findings, () =>
-    checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => discoverIdentity(given)),
+    checkFirstStartDiscoveryFlags(given, dataDirectoryOf(given.flags)).then(() => discoverIdentity(given)),
   );
   const withSecret =
     identity && (await tryStartupCheck(findings, () => systemWithClusterSecret(identity, process.env)));
   const settings = { ...given, flags: identity?.flags ?? given.flags };
-  const authenticatesPeers = (await checkFlags(settings, findings)) || withSecret !== null;
+  const authenticatesPeers = (await checkFlagsAndDetectPeerAuth(settings, findings)) || withSecret !== null;
   return findingsToCliResult(
     findings,
     (await tryStartupCheck(findings, () =>
@@ -70,21 +70,28 @@ export async function dryRunStartup(args: readonly string[]): Promise<FinishedRe
 }
 
 /** Validates the flags, and adds any errors to `findings`. Resolves to whether the peer port requires certificates. */
-async function checkFlags(settings: ParsedEtcdSettings, findings: ConversionFindings): Promise<boolean> {
+async function checkFlagsAndDetectPeerAuth(
+  settings: ParsedEtcdSettings,
+  findings: ConversionFindings,
+): Promise<boolean> {
   const directory = dataDirectoryOf(settings.flags);
   warnOfIgnoredSettings(settings);
   for (const step of [
-    () => withLogFlagFallback(settings, checkLogOutputs),
+    () => withInvalidLogFlagsIgnored(settings, checkLogOutputs),
     () => readInitialRootPassword(settings.flags, process.env),
     () => revisionBumpFromFlags(settings.flags),
-    () => withFlagFallback(settings, TOKEN_FLAGS_WITH_FALLBACK, clientLimitsFromFlags),
+    () => withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, clientLimitsFromFlags),
   ])
     await tryStartupCheck<unknown>(findings, step);
   const needsCertificates = await tryStartupCheck(findings, () =>
-    withFlagFallback(settings, PEER_FLAGS_WITH_FALLBACK, (flags) => checkPeerPort(flags, directory)),
+    withInvalidFlagsIgnored(settings, PEER_FLAGS_IGNORED_IF_INVALID, (flags) =>
+      checkPeerPortAndDetectAuth(flags, directory),
+    ),
   );
   await tryStartupCheck(findings, () =>
-    withFlagFallback(settings, CLIENT_FLAGS_WITH_FALLBACK, (flags) => checkClientPorts(flags, directory)),
+    withInvalidFlagsIgnored(settings, CLIENT_FLAGS_IGNORED_IF_INVALID, (flags) =>
+      checkClientPorts(flags, directory),
+    ),
   );
   return needsCertificates === true;
 }
@@ -112,7 +119,7 @@ async function checkDataDirectory(
   }
   findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
   const callsOthers = flags["auto-join"] || flags.rejoin || flags["initial-cluster-state"] === "existing";
-  if (!callsOthers) await firstStartModeFromEtcdFlags(flags, new AbortController().signal);
+  if (!callsOthers) await creationMethodFromEtcdFlags(flags, new AbortController().signal);
   return EMPTY_CONVERSION_PLAN;
 }
 

@@ -8,7 +8,7 @@ export interface RawSetting {
   /** The flag's name, without leading dashes. */
   readonly name: string;
   /** The value, as it would be typed after the flag. */
-  readonly text: string;
+  readonly valueText: string;
   /** Where the setting came from, for error messages. */
   readonly source: string;
   /** If true, an invalid value is logged instead of preventing the start (see legacy/tolerance.ts). */
@@ -21,20 +21,20 @@ const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
 const SECTION_KEY_TO_FLAG: ReadonlyMap<string, (key: string) => string> = new Map([
   [
     "client-transport-security",
-    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${prefixAllowedKeyWithCert(key)}` : key),
+    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${addCertPrefixIfAllowlist(key)}` : key),
   ],
-  ["peer-transport-security", (key) => `peer-${prefixAllowedKeyWithCert(key)}`],
+  ["peer-transport-security", (key) => `peer-${addCertPrefixIfAllowlist(key)}`],
   ["socket-options", (key) => `socket-${key}`],
   ["discovery-config", (key) => `discovery-${key}`],
 ]);
 
-function prefixAllowedKeyWithCert(key: string): string {
+function addCertPrefixIfAllowlist(key: string): string {
   return key.startsWith("allowed-") ? `cert-${key}` : key;
 }
 
 /** Returns the settings of a config file: first the top-level keys, and then the keys of nested sections. Throws UsageError. */
 export function settingsInFile(path: string): readonly RawSetting[] {
-  const entries = lowercasedEntries(parseFile(path), path);
+  const entries = lowercasedEntries(parseConfigFile(path), path);
   const plain = entries.filter(([key]) => !SECTION_KEY_TO_FLAG.has(key));
   const nested = entries.flatMap(([section, content]) => {
     const nameOf = SECTION_KEY_TO_FLAG.get(section);
@@ -47,10 +47,10 @@ export function settingsInFile(path: string): readonly RawSetting[] {
     ...plain.map(([key, value]) => yamlValueToSetting(key, value, `${key} in ${path}`)),
     ...nested,
   ];
-  return all.filter(({ text }) => text !== "");
+  return all.filter(({ valueText }) => valueText !== "");
 }
 
-function parseFile(path: string): unknown {
+function parseConfigFile(path: string): unknown {
   try {
     return readYamlFile(path);
   } catch (error) {
@@ -77,13 +77,14 @@ function yamlValueToSetting(name: string, value: unknown, source: string): RawSe
   const items = [value ?? []].flat();
   if (items.some((item) => typeof item === "object")) {
     if (parameter !== undefined) throw new UsageError(`${source} must be a value or a list of values`);
-    return { name, text: JSON.stringify(value), source };
+    return { name, valueText: JSON.stringify(value), source };
   }
   const text = items.join(",").trim();
-  if (parameter?.placeholder === "DURATION" && /^\d+$/.test(text)) return { name, text: `${text}ns`, source };
+  if (parameter?.placeholder === "DURATION" && /^\d+$/.test(text))
+    return { name, valueText: `${text}ns`, source };
   // etcd parses YAML 1.1, in which yes, no, on, off, y and n are also booleans.
   if (parameter?.placeholder === null && /^(?:y|yes|on|n|no|off)$/i.test(text)) {
-    return { name, text: String(/^(?:y|on)/i.test(text)), source };
+    return { name, valueText: String(/^(?:y|on)/i.test(text)), source };
   }
-  return { name, text, source };
+  return { name, valueText: text, source };
 }

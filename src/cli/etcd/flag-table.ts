@@ -2,8 +2,8 @@
  * Lists every flag of etcd 3.4 to 3.7 as supported, ignored or refused. --help and docs/etcd-flags.md are generated
  * from these tables. Names omit the prefix "experimental-", which several flags had before etcd 3.6.
  */
-import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
-import { goDurationMs, oneOf } from "../../base/config/value-reader.ts";
+import { COMPACTION_MODES, retentionValueReader } from "../../base/config/retention.ts";
+import { goDurationMsReader, oneOf } from "../../base/config/value-reader.ts";
 import { RESTORE_OPTIONS } from "../shared/archive/restore-options.ts";
 import { flag, option, type Parameter, type Parameters, type ValuesOf } from "../shared/command.ts";
 import { REVISION_BUMP_OPTIONS } from "../shared/revision-bump.ts";
@@ -44,12 +44,12 @@ function defaultTrueFlag(help: string): Parameter<boolean> {
 }
 
 /** Declares a boolean flag whose value is null when it is not given. */
-function optionalFlag(help: string): Parameter<boolean | null> {
+function defaultNullFlag(help: string): Parameter<boolean | null> {
   return { ...flag(help), read: (text) => (text === null ? null : true) };
 }
 
 /** The flags that only RaftKV has. Unlike etcd's, they apply even with --config-file, so that file needs no change. */
-export const RAFTKV_FLAGS = {
+export const NON_ETCD_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),
   rejoin: flag(
@@ -196,7 +196,7 @@ export const SUPPORTED_FLAGS = {
   ),
   "auto-compaction-retention": option(
     "AMOUNT",
-    retentionValue,
+    retentionValueReader,
     "Keep this much history, such as 5m, or 1000 revisions; 0: up to 2,000,000 changes or 8 GiB",
     "0",
   ),
@@ -220,24 +220,24 @@ export const SUPPORTED_FLAGS = {
   ),
   "watch-progress-notify-interval": option(
     "DURATION",
-    goDurationMs,
+    goDurationMsReader,
     "How often idle watches are notified",
     "10m",
   ),
   "corrupt-check-time": option(
     "DURATION",
-    goDurationMs,
+    goDurationMsReader,
     "How often members compare their data, if not every 5m; 0s: never",
   ),
   "warning-unary-request-duration": option(
     "DURATION",
-    goDurationMs,
+    goDurationMsReader,
     "Log calls that take this long; 0s: the default",
     "300ms",
   ),
   "warning-apply-duration": option(
     "DURATION",
-    goDurationMs,
+    goDurationMsReader,
     "Log reads and entries that take this long in the store; 0s: the default",
     "100ms",
   ),
@@ -308,7 +308,7 @@ export const SUPPORTED_FLAGS = {
     textListReader,
     "Serve only members whose certificate is valid for one of these hosts",
   ),
-  "peer-skip-client-san-verification": optionalFlag(
+  "peer-skip-client-san-verification": defaultNullFlag(
     "Do not compare a peer's certificate with its source address. On by default, except in members converted from etcd",
   ),
   "tls-min-version": option(
@@ -330,7 +330,7 @@ export const SUPPORTED_FLAGS = {
     "Without TLS, answer only HTTP requests for these hosts; *: all",
   ),
   version: flag("Print the version of etcd whose API this is"),
-  ...RAFTKV_FLAGS,
+  ...NON_ETCD_FLAGS,
 } satisfies Parameters;
 
 export interface IgnoredFlagGroup {

@@ -1,7 +1,12 @@
 /** Parsers for the values of etcd's flags. They accept every spelling that etcd accepts. */
 import { formatUrl, parseUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { JWT_METHODS, type TokenKind } from "../../base/config/token-kind.ts";
-import { goDurationMs, caseInsensitive, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
+import {
+  goDurationMsReader,
+  caseInsensitive,
+  oneOf,
+  type ValueReader,
+} from "../../base/config/value-reader.ts";
 import { LOG_LEVELS, type LogLevel } from "../../base/observability/log-line.ts";
 
 type NonEmptyList<T> = readonly [T, ...T[]];
@@ -21,7 +26,7 @@ function commaListReader<T>(
   };
 }
 
-export interface NamedUrl extends ServerUrl {
+export interface NamedPeerUrl extends ServerUrl {
   readonly name: string;
   /** The --initial-cluster pattern with {n} that produced this URL. */
   readonly pattern?: string;
@@ -29,7 +34,7 @@ export interface NamedUrl extends ServerUrl {
   readonly sortKey?: string;
 }
 
-function parseAnyUrl(text: string): ServerUrl | null {
+function parseHttpOrSocketUrl(text: string): ServerUrl | null {
   // Strip brackets around a host that is not IPv6. Earlier etcd releases accept them, so some templates bracket IPv4
   // addresses too.
   const bare = text.replace(/^(\w+:\/\/)\[([^:\]]+)\]/, "$1$2");
@@ -38,7 +43,7 @@ function parseAnyUrl(text: string): ServerUrl | null {
 
 /** Parses a peer URL. Other members receive the URL as text, so it is rejected unless its formatted form can be parsed again. */
 function parsePeerUrl(text: string): ServerUrl | null {
-  const url = parseAnyUrl(text);
+  const url = parseHttpOrSocketUrl(text);
   return url === null ? null : parseUrl(formatUrl(url));
 }
 
@@ -57,7 +62,7 @@ function parseSocketUrl(text: string): ServerUrl | null {
 
 export const clientUrlsReader: ValueReader<NonEmptyList<ServerUrl>> = commaListReader(
   "URLs such as http://10.0.0.1:2379 or unix:///run/etcd.sock, separated by commas",
-  parseAnyUrl,
+  parseHttpOrSocketUrl,
 );
 
 export const peerUrlsReader: ValueReader<NonEmptyList<ServerUrl>> = commaListReader(
@@ -65,24 +70,24 @@ export const peerUrlsReader: ValueReader<NonEmptyList<ServerUrl>> = commaListRea
   parsePeerUrl,
 );
 
-function parseNamedUrl(text: string): NamedUrl | null {
+function parseNamedPeerUrl(text: string): NamedPeerUrl | null {
   const [, name = "", rest = ""] = /^([^=]*)=(.*)$/.exec(text) ?? [];
   const url = parsePeerUrl(rest.trim());
   return url === null ? null : { name, ...url };
 }
 
 /** Expands an --initial-cluster pattern with `ordinal` in place of {n}. Returns null if the resulting URL is invalid. */
-export function expandMemberPattern(pattern: string, ordinal: number): NamedUrl | null {
-  const url = parseNamedUrl(pattern.replaceAll("{n}", String(ordinal)));
+export function expandMemberPattern(pattern: string, ordinal: number): NamedPeerUrl | null {
+  const url = parseNamedPeerUrl(pattern.replaceAll("{n}", String(ordinal)));
   return url && { ...url, pattern };
 }
 
 /** Reads --initial-cluster. A pattern with {n} expands to the members 0 to 2. */
-export const initialClusterReader: ValueReader<NonEmptyList<NamedUrl>> = {
+export const initialClusterReader: ValueReader<NonEmptyList<NamedPeerUrl>> = {
   expected:
     "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380, or one pattern such as m{n}=http://m{n}.example:2380",
   read(text) {
-    if (!text.includes("{n}")) return commaListReader("", parseNamedUrl).read(text);
+    if (!text.includes("{n}")) return commaListReader("", parseNamedPeerUrl).read(text);
     if (!/^[^=,]*\{n\}[^=,]*=[^,]*\{n\}[^,]*$/.test(text)) return null;
     const [first, second, third] = [0, 1, 2].map((ordinal) => expandMemberPattern(text.trim(), ordinal));
     return first && second && third ? [first, second, third] : null;
@@ -162,7 +167,7 @@ export const authTokenReader: ValueReader<TokenKind> = {
     if (options.size < pairs.length || pairs.some((pair) => pair.length !== 2)) return null;
     if (kind === "simple") return { kind };
     const method = oneOf(JWT_METHODS).read(options.get("sign-method") ?? "");
-    const lifetimeMs = goDurationMs.read(options.get("ttl") || DEFAULT_JWT_TTL);
+    const lifetimeMs = goDurationMsReader.read(options.get("ttl") || DEFAULT_JWT_TTL);
     const [privateKeyPath, publicKeyPath] = [options.get("priv-key") || null, options.get("pub-key") || null];
     if (kind !== "jwt" || method === null || lifetimeMs === null) return null;
     if (privateKeyPath === null && (publicKeyPath === null || method.startsWith("HS"))) return null;

@@ -6,7 +6,7 @@ import { didYouMeanSuffix } from "../shared/suggestion.ts";
 import { settingsInFile, type RawSetting } from "./config-file.ts";
 import {
   SUPPORTED_FLAGS,
-  RAFTKV_FLAGS,
+  NON_ETCD_FLAGS,
   REFUSED_FLAGS,
   IGNORED_FLAGS,
   type EtcdFlags,
@@ -16,11 +16,11 @@ import {
   FORMERLY_IGNORED_SWITCHES,
   isFormerlyIgnoredFlag,
   isFormerlyIgnoredVariable,
-  isUnsetVariable,
+  countsAsUnsetVariable,
 } from "../legacy/tolerance.ts";
 import { flagsIgnoredByAutoJoin, withImpliedAutoJoinFlags } from "./peers/joining-flags.ts";
 
-export type { NamedUrl } from "./flag-values.ts";
+export type { NamedPeerUrl as NamedUrl } from "./flag-values.ts";
 
 export type EnvVariables = Readonly<Record<string, string | undefined>>;
 
@@ -33,7 +33,7 @@ const BOOLEAN_FLAGS: ReadonlySet<string> = new Set([
   ...IGNORED_FLAGS.flatMap(({ booleanFlags = [] }) => booleanFlags),
 ]);
 
-const IGNORE_REASONS: ReadonlyMap<string, string> = new Map(
+const IGNORE_REASON_BY_FLAG: ReadonlyMap<string, string> = new Map(
   IGNORED_FLAGS.flatMap(({ reason, options = [], booleanFlags = [] }) =>
     [...options, ...booleanFlags].map((name) => [name, reason] as const),
   ),
@@ -41,7 +41,7 @@ const IGNORE_REASONS: ReadonlyMap<string, string> = new Map(
 
 const KNOWN_FLAGS: ReadonlySet<string> = new Set([
   ...Object.keys(FLAG_DEFINITIONS),
-  ...IGNORE_REASONS.keys(),
+  ...IGNORE_REASON_BY_FLAG.keys(),
   ...REFUSED_FLAGS.flatMap(({ options = [] }) => options),
   FEATURE_GATES_FLAG,
 ]);
@@ -68,14 +68,14 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
   const outer = isVersion
     ? typed
     : indexSettingsByName([...settingsFromEnvironment(environment), ...typed.values()]);
-  const path = isVersion ? "" : (outer.get("config-file")?.text ?? "");
+  const path = isVersion ? "" : (outer.get("config-file")?.valueText ?? "");
   const isKept = ({ name }: RawSetting): boolean =>
-    path === "" || name === "config-file" || Object.hasOwn(RAFTKV_FLAGS, name);
+    path === "" || name === "config-file" || Object.hasOwn(NON_ETCD_FLAGS, name);
   const inFile = path === "" ? [] : settingsInFile(path).filter(({ name }) => name !== "version");
   const given = indexSettingsByName([...inFile, ...outer.values().filter(isKept)]);
   if (
-    given.get("initial-cluster")?.text === DEFAULT_INITIAL_CLUSTER &&
-    (given.get("name")?.text || "default") !== "default"
+    given.get("initial-cluster")?.valueText === DEFAULT_INITIAL_CLUSTER &&
+    (given.get("name")?.valueText || "default") !== "default"
   ) {
     given.delete("initial-cluster");
   }
@@ -101,7 +101,9 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
   return {
     flags,
     sourceByFlag: new Map(
-      given.values().flatMap(({ name, text, source }) => (text === "" ? [] : [[name, source] as const])),
+      given
+        .values()
+        .flatMap(({ name, valueText, source }) => (valueText === "" ? [] : [[name, source] as const])),
     ),
     unknownVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
     ignoredFlagsByReason: ignored,
@@ -149,8 +151,8 @@ function indexSettingsByName(settings: Iterable<RawSetting>): Map<string, RawSet
   for (const setting of settings) {
     const name = withoutExperimentalPrefix(setting.name);
     // Repeated --feature-gates accumulate instead of overriding each other.
-    const earlier = name === FEATURE_GATES_FLAG ? `${all.get(name)?.text ?? ""},` : "";
-    all.set(name, { ...setting, name, text: earlier + setting.text });
+    const earlier = name === FEATURE_GATES_FLAG ? `${all.get(name)?.valueText ?? ""},` : "";
+    all.set(name, { ...setting, name, valueText: earlier + setting.valueText });
   }
   return all;
 }
@@ -178,10 +180,10 @@ function isUnknownVariable(variable: string): boolean {
 function* settingsFromEnvironment(environment: EnvVariables): Generator<RawSetting> {
   for (const [variable, text = ""] of Object.entries(environment)) {
     const name = flagNameForVariable(variable);
-    if (name === null || isUnsetVariable(withoutExperimentalPrefix(name), text)) continue;
+    if (name === null || countsAsUnsetVariable(withoutExperimentalPrefix(name), text)) continue;
     yield {
       name,
-      text,
+      valueText: text,
       source: variable,
       isTolerated: isFormerlyIgnoredVariable(withoutExperimentalPrefix(name)),
     };
@@ -211,7 +213,7 @@ function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> 
       FORMERLY_IGNORED_SWITCHES.test(withoutExperimentalPrefix(name));
     const text = value ?? (isSwitch ? "true" : rest.next().value);
     if (text === undefined) throw new UsageError(`--${name} needs a value`);
-    yield { name, text, source: `--${name}`, isTolerated };
+    yield { name, valueText: text, source: `--${name}`, isTolerated };
   }
 }
 
@@ -220,21 +222,21 @@ function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> 
  * one pair for each gate. Throws UsageError if the setting is refused.
  */
 function ignoredNamesWithReasons(setting: RawSetting): readonly (readonly [name: string, reason: string])[] {
-  const { name, text, source } = setting;
-  if (text === "" || Object.hasOwn(FLAG_DEFINITIONS, name)) return [];
-  if (name === FEATURE_GATES_FLAG) return parseIgnoredFeatureGates(text, source);
+  const { name, valueText, source } = setting;
+  if (valueText === "" || Object.hasOwn(FLAG_DEFINITIONS, name)) return [];
+  if (name === FEATURE_GATES_FLAG) return parseIgnoredFeatureGates(valueText, source);
   const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
   if (refused === undefined)
-    return [[name, IGNORE_REASONS.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
+    return [[name, IGNORE_REASON_BY_FLAG.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
   if (refused.ignoreReasonIfDataExists !== undefined) return [[name, refused.ignoreReasonIfDataExists]];
   const refusal = unsupportedFlagMessage(setting);
   if (refusal === null) return [];
   throw new UsageError(refusal);
 }
 
-function unsupportedFlagMessage({ name, text, source }: RawSetting): string | null {
+function unsupportedFlagMessage({ name, valueText, source }: RawSetting): string | null {
   const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
-  if (refused === undefined || text === "" || refused.disablingValues?.includes(text)) return null;
+  if (refused === undefined || valueText === "" || refused.disablingValues?.includes(valueText)) return null;
   return `${source} is not supported: ${refused.alternativeAdvice}`;
 }
 
@@ -254,12 +256,12 @@ function parseIgnoredFeatureGates(
 
 function parseFlagValues(given: ReadonlyMap<string, RawSetting>): EtcdFlags {
   const values = Object.entries(FLAG_DEFINITIONS).map(([name, parameter]) => {
-    const { text, source } = given.get(name) ?? { text: "", source: `--${name}` };
-    const value = text || parameter.default;
+    const { valueText, source } = given.get(name) ?? { valueText: "", source: `--${name}` };
+    const value = valueText || parameter.default;
     return [
       name,
       BOOLEAN_FLAGS.has(name) && value !== null
-        ? parseBooleanSetting({ name, text: value, source })
+        ? parseBooleanSetting({ name, valueText: value, source })
         : parameter.read(value, source),
     ];
   });
@@ -276,8 +278,8 @@ function parseFlagValues(given: ReadonlyMap<string, RawSetting>): EtcdFlags {
 const BOOLEAN_PATTERN = /^(?:[01tf]|true|false)$/i;
 
 function parseBooleanSetting(setting: RawSetting | undefined): boolean {
-  if (setting === undefined || setting.text === "") return false;
-  const { text, source } = setting;
-  if (BOOLEAN_PATTERN.test(text)) return /^[1t]/i.test(text);
-  throw new UsageError(`${source} must be true or false, not ${JSON.stringify(text)}`);
+  if (setting === undefined || setting.valueText === "") return false;
+  const { valueText, source } = setting;
+  if (BOOLEAN_PATTERN.test(valueText)) return /^[1t]/i.test(valueText);
+  throw new UsageError(`${source} must be true or false, not ${JSON.stringify(valueText)}`);
 }

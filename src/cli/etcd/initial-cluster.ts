@@ -35,11 +35,11 @@ export async function prepareEtcdConversion(
 ): Promise<PendingEtcdConversion | null> {
   if (!(await needsConversion(new OsFileSystem(), directory))) return null;
   warnNotRestored(
-    withoutForceNewClusterBump(flags),
+    withoutBumpUnlessForRestore(flags),
     `${directory} has data of etcd, which is converted. A restore needs an empty --data-dir`,
   );
   const etcd = await openEtcdDirectory(new OsFileSystem(), directory, flags["wal-dir"] ?? undefined);
-  return { etcd, ...convertedMembers(etcd, flags["force-new-cluster"]) };
+  return { etcdDirectory: etcd, ...convertedMembers(etcd, flags["force-new-cluster"]) };
 }
 
 /**
@@ -52,16 +52,16 @@ export async function manualIntentFromFlags(
   stop: AbortSignal,
 ): Promise<ManualIntent> {
   // This call also validates --bump-revision, --mark-compacted and --at, even if this start will not use them.
-  const { bump } = bootstrapSourceFromFlags(flags);
+  const { revisionBump } = bootstrapSourceFromFlags(flags);
   const listed = initialClusterUrls(flags).filter(({ name }) => name === flags.name);
   const advertised = listed.length === 0 ? [] : (flags["initial-advertise-peer-urls"] ?? []);
   return {
     kind: "manual",
     id: null,
-    addresses: [...new Set([...listed, ...advertised].map(formatAddress))],
-    creation: await firstStartModeIfEmpty(withoutForceNewClusterBump(flags), directory, stop),
+    ownAddresses: [...new Set([...listed, ...advertised].map(formatAddress))],
+    creationMethod: await creationMethodIfNoData(withoutBumpUnlessForRestore(flags), directory, stop),
     rejoinsIfListed: flags["auto-rejoin"],
-    force: flags["force-new-cluster"] ? { bump } : null,
+    forceNewCluster: flags["force-new-cluster"] ? { revisionBump } : null,
   };
 }
 
@@ -69,12 +69,12 @@ export async function manualIntentFromFlags(
  * Clears --bump-revision and --mark-compacted if they were given for --force-new-cluster. A restore uses the same
  * flags, so they would otherwise be mistaken for a restore request.
  */
-function withoutForceNewClusterBump(flags: EtcdFlags): EtcdFlags {
+function withoutBumpUnlessForRestore(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
 }
 
-async function firstStartModeIfEmpty(
+async function creationMethodIfNoData(
   flags: EtcdFlags,
   directory: string,
   stop: AbortSignal,
@@ -91,14 +91,14 @@ async function firstStartModeIfEmpty(
   await warnOfUnusedWal(flags, directory);
   // A usage error is returned instead of thrown. With --auto-rejoin, the member may rejoin a running cluster, and never
   // need these flags.
-  return firstStartModeFromEtcdFlags(flags, stop).catch((error: unknown): MemberCreationMethod => {
+  return creationMethodFromEtcdFlags(flags, stop).catch((error: unknown): MemberCreationMethod => {
     if (error instanceof UsageError) return { kind: "invalid", error };
     throw error;
   });
 }
 
 /** Decides from the flags whether a member without data bootstraps, joins or rejoins a cluster. Rejects with UsageError. */
-export async function firstStartModeFromEtcdFlags(
+export async function creationMethodFromEtcdFlags(
   flags: EtcdFlags,
   stop: AbortSignal,
 ): Promise<MemberCreationMethod> {
@@ -125,7 +125,7 @@ export async function firstStartModeFromEtcdFlags(
     id,
     members,
     origin: bootstrapSourceFromFlags(flags),
-    matchingFlagsText: "flags",
+    flagsThatMustMatch: "flags",
   };
 }
 
@@ -136,7 +136,7 @@ export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterOrigin {
     token: flags["initial-cluster-token"],
     backupPath: flags.restore,
     archive,
-    bump: revisionBumpFromFlags(flags),
+    revisionBump: revisionBumpFromFlags(flags),
   };
 }
 
@@ -144,7 +144,7 @@ export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterOrigin {
  * Rejects with UsageError if a member without data has unusable discovery flags. If the flags were ignored, each member
  * would bootstrap a cluster of its own.
  */
-export async function checkDiscovery(
+export async function checkFirstStartDiscoveryFlags(
   { firstStartError }: ParsedEtcdSettings,
   directory: string,
 ): Promise<void> {

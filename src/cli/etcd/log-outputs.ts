@@ -3,9 +3,9 @@ import { accessSync, constants, existsSync, openSync } from "node:fs";
 import { dirname } from "node:path";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
-import { RotatedLog, type Rotation } from "../../base/observability/rotated-log.ts";
+import { RotatedLog, type RotationPolicy } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
-import { withFlagFallback } from "../legacy/tolerance.ts";
+import { withInvalidFlagsIgnored } from "../legacy/tolerance.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
 import { zod } from "../../base/shapes/lazy-shape.ts";
 import { DAY_MS } from "../../base/time.ts";
@@ -29,12 +29,12 @@ const DEFAULT_ROTATION_SIZE_MIB = 100;
  * Calls `use` with the flags, and retries with the default log flags if it fails. Release 0.1 started even with
  * unusable log flags, so they must not prevent an upgrade.
  */
-export function withLogFlagFallback<T>(
+export function withInvalidLogFlagsIgnored<T>(
   settings: ParsedEtcdSettings,
   use: (flags: EtcdFlags) => T,
 ): Promise<T> {
-  return withFlagFallback(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
-    withFlagFallback({ ...settings, flags }, ["enable-log-rotation"], use),
+  return withInvalidFlagsIgnored(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
+    withInvalidFlagsIgnored({ ...settings, flags }, ["enable-log-rotation"], use),
   );
 }
 
@@ -42,10 +42,10 @@ export function withLogFlagFallback<T>(
 export function openLogOutputs(flags: EtcdFlags): LogOutputs {
   const [{ streamFds, files, rotation }, format] = [parseLogTargets(flags), flags["log-format"]];
   if (rotation === null) {
-    const opened = files.map((file) => withLogFilePath(file, (path) => openSync(path, "a", 0o640)));
+    const opened = files.map((file) => openLogFileWith(file, (path) => openSync(path, "a", 0o640)));
     return { descriptors: [...streamFds, ...opened], format };
   }
-  const [rotated] = files.map((file) => withLogFilePath(file, (path) => new RotatedLog(path, rotation)));
+  const [rotated] = files.map((file) => openLogFileWith(file, (path) => new RotatedLog(path, rotation)));
   return { descriptors: streamFds, rotated, format };
 }
 
@@ -58,13 +58,13 @@ export function checkLogOutputs(flags: EtcdFlags): void {
     else if (rotation === null) accessSync(dirname(path), constants.W_OK);
     else check(dirname(path));
   };
-  for (const file of files) withLogFilePath(file, check);
+  for (const file of files) openLogFileWith(file, check);
 }
 
 interface LogTargets {
   readonly streamFds: readonly number[];
   readonly files: readonly string[];
-  readonly rotation: Rotation | null;
+  readonly rotation: RotationPolicy | null;
 }
 
 function parseLogTargets(flags: EtcdFlags): LogTargets {
@@ -85,7 +85,7 @@ function parseLogTargets(flags: EtcdFlags): LogTargets {
   };
 }
 
-function withLogFilePath<T>(target: string, open: (path: string) => T): T {
+function openLogFileWith<T>(target: string, open: (path: string) => T): T {
   try {
     return open(target.replace(/^file:\/\//, ""));
   } catch (error) {
@@ -99,7 +99,7 @@ function withLogFilePath<T>(target: string, open: (path: string) => T): T {
  * Parses --log-rotation-config-json. As in etcd, keys are case-insensitive, unknown keys are ignored, and 0 means the
  * default.
  */
-function parseRotationConfig(json: string): Rotation {
+function parseRotationConfig(json: string): RotationPolicy {
   let parsed: unknown;
   try {
     parsed = JSON.parse(json.replaceAll(/"\w+"/g, (key) => key.toLowerCase()));
@@ -119,7 +119,7 @@ function parseRotationConfig(json: string): Rotation {
     maxBytes: (data.maxsize || DEFAULT_ROTATION_SIZE_MIB) * 1024 * 1024,
     maxAgeMs: (data.maxage || Infinity) * DAY_MS,
     maxBackups: data.maxbackups || Infinity,
-    isLocalTime: data.localtime === true,
+    usesLocalTimeInNames: data.localtime === true,
     compresses: data.compress === true,
   };
 }

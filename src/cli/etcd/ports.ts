@@ -10,11 +10,11 @@ import { Dialer } from "../../net/dialer.ts";
 import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
 import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
 import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../../net/grpc/socket-problem.ts";
-import { forbidsSignatures } from "../../net/grpc/tls/tls-der.ts";
+import { lacksDigitalSignatureUsage } from "../../net/grpc/tls/tls-der.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { matchesSourceAddress } from "../../net/grpc/tls/tls-source.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
-import { serverTls, clientTls, acceptsOnlyCertificates } from "../../net/tls.ts";
+import { serverTls, clientTls, requiresClientCertificates } from "../../net/tls.ts";
 import type { ClientPort, ServerOptions } from "../../server/options.ts";
 import { UsageError } from "../shared/result.ts";
 import {
@@ -29,7 +29,7 @@ import { describeValidHosts } from "../../net/grpc/tls/tls-admission.ts";
 
 const log = createLogger("server", "tls");
 
-type PeerOptions = Pick<ServerOptions, "listening" | "dialer" | "ownCertificate">;
+type PeerOptions = Pick<ServerOptions, "peerListenOptions" | "dialer" | "ownCertificate">;
 
 interface PeerTls {
   readonly incoming: ServerTls;
@@ -78,7 +78,7 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
     .filter((url) => !isMain(url))
     .map((url) => ({ hosts: hostsToBind([url], urls), port: url.port, tls: url.isTls ? tls : null }));
   return {
-    listening: {
+    peerListenOptions: {
       hosts: hostsToBind(urls.filter(isMain), urls),
       port,
       tls: isTls ? tls : null,
@@ -102,7 +102,7 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
     sourceRefusal: skipsSources
       ? undefined
       : (certificate: X509Certificate, address: string) =>
-          sourceAddressMismatch(certificate, address, hosts()),
+          describeSourceAddressMismatch(certificate, address, hosts()),
   };
   const files = {
     ...options.files,
@@ -119,7 +119,7 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
   const ownCertificate = readCertificate(files.cert);
   const callsWithTls = flags["initial-cluster"]?.some(({ name, isTls }) => isTls && name !== flags.name);
   for (const path of new Set([options.files.cert, files.cert])) {
-    if (!forbidsSignatures(readCertificate(path))) continue;
+    if (!lacksDigitalSignatureUsage(readCertificate(path))) continue;
     const problem = `other members cannot accept ${path}: ${MISSING_SIGNATURE_USAGE_MESSAGE}`;
     if (callsWithTls === true) throw new RaftKvError("failedPrecondition", problem);
     log.warn(problem);
@@ -127,7 +127,7 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
   return { incoming, outgoing, ownCertificate };
 }
 
-async function sourceAddressMismatch(
+async function describeSourceAddressMismatch(
   certificate: X509Certificate,
   address: string,
   hosts: ReturnType<PeerUrls["hosts"]>,
@@ -153,7 +153,7 @@ export async function buildClientPorts(flags: EtcdFlags, directory: string): Pro
       port: same[0]?.port ?? 0,
       tls: tls !== null && same.some(hasTls) ? { ...tls, allowsPlain: !same.every(hasTls) } : null,
       serves,
-      trustsServerCertificates: false,
+      grantsPeerRightsToMemberCerts: false,
     }));
   return [
     ...portsOf(clients, http.length === 0 ? "all" : "grpc"),
@@ -166,9 +166,9 @@ export async function buildClientPorts(flags: EtcdFlags, directory: string): Pro
  * Validates the peer port flags like `buildPeerPortOptions`, without creating a certificate. Resolves to whether peers must present
  * a certificate.
  */
-export async function checkPeerPort(flags: EtcdFlags, directory: string): Promise<boolean> {
+export async function checkPeerPortAndDetectAuth(flags: EtcdFlags, directory: string): Promise<boolean> {
   if (!usesAutoTls(flags, "peer-"))
-    return acceptsOnlyCertificates((await buildPeerPortOptions(flags, directory)).listening);
+    return requiresClientCertificates((await buildPeerPortOptions(flags, directory)).peerListenOptions);
   checkUnauthenticatedExposure(flags, "peer-", flags["listen-peer-urls"]);
   return false;
 }
@@ -199,7 +199,7 @@ async function clientPortTls(flags: EtcdFlags, directory: string): Promise<Serve
   const options = await tlsOptions(flags, "", directory);
   const tls = serverTls(options, hasCa(flags, ""));
   const { cert } = options.files;
-  if (forbidsSignatures(readCertificate(cert))) {
+  if (lacksDigitalSignatureUsage(readCertificate(cert))) {
     log.warn(
       `some clients refuse ${cert}, and a client with such a certificate is refused: ${MISSING_SIGNATURE_USAGE_MESSAGE}`,
     );

@@ -45,7 +45,7 @@ export async function readInitialRootPassword(
 }
 
 function readRootPasswordFile(path: string): string | undefined {
-  const lines = passwordLines(readSecretFlagFile(path, "--root-password-file"));
+  const lines = passwordLines(readNonEmptySecretFile(path, "--root-password-file"));
   if (lines.length > 1)
     createLogger("server").warn(
       "the file has several lines: a new cluster takes only the first as root's password",
@@ -66,7 +66,7 @@ export function systemWithClusterSecret(
   const text =
     path === null
       ? environment["ETCD_CLUSTER_SECRET"]?.trim()
-      : parseClusterSecret(readSecretFlagFile(path, "--secret-file"));
+      : parseClusterSecret(readNonEmptySecretFile(path, "--secret-file"));
   const own = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   const how = `"openssl rand -hex 32" creates one`;
   if (!text) {
@@ -85,7 +85,7 @@ export function systemWithClusterSecret(
     ...own.map(formatAddress),
     ...(selfAndPeers === null ? [] : [selfAndPeers.self.address]),
   ];
-  const open = (): ClusterSecret => new ClusterSecret(null, { text, addresses });
+  const open = (): ClusterSecret => new ClusterSecret(null, { text, advertisedAddresses: addresses });
   return { ...OS_SYSTEM, secretFile: { ...OS_SYSTEM.secretFile, open } };
 }
 
@@ -93,7 +93,7 @@ export function systemWithClusterSecret(
  * Reads a file with a password or secret. Throws UsageError, which names the flag `source`, if the file is unreadable
  * or empty.
  */
-export function readSecretFlagFile(path: string, source: string): Buffer {
+export function readNonEmptySecretFile(path: string, source: string): Buffer {
   let bytes;
   try {
     bytes = readFileSync(path);

@@ -8,7 +8,7 @@ import { createLogger } from "../../base/observability/logger.ts";
 import { makeDirectoryDurably, replaceFile } from "../../engine/storage/fs/durable-files.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { RevocationList, type AllowedNames } from "../../net/grpc/tls/tls-admission.ts";
-import type { TlsFiles, TlsProtocol } from "../../net/grpc/tls/tls-credentials.ts";
+import type { TlsFiles, TlsProtocolOptions } from "../../net/grpc/tls/tls-credentials.ts";
 import type { TlsOptions } from "../../net/tls.ts";
 import { createCa, createCertificate } from "../shared/certificates.ts";
 import { UsageError } from "../shared/result.ts";
@@ -83,11 +83,11 @@ export async function tlsOptions(
     // `ca`.
     files: { cert, key, ca: flags[`${side}trusted-ca-file`] ?? cert },
     protocol: tlsProtocolFromFlags(flags),
-    allowedNames: allowedNames(flags, side),
+    allowedNames: allowedCertificateNames(flags, side),
     revoked: crl === null ? undefined : new RevocationList(crl),
     allowsPlain: false,
     allowsWeak: flags["allow-weak-certificates"],
-    onProblem: (problem) => log.error("new certificates are not used", { problem }),
+    onReloadFailed: (problem) => log.error("new certificates are not used", { problem }),
   };
 }
 
@@ -110,7 +110,7 @@ export function certificateRestrictionFlags(flags: EtcdFlags, side: TlsFlagPrefi
   return names.filter((name) => flags[name]).map((name) => `--${name}`);
 }
 
-function allowedNames(flags: EtcdFlags, side: TlsFlagPrefix): AllowedNames | undefined {
+function allowedCertificateNames(flags: EtcdFlags, side: TlsFlagPrefix): AllowedNames | undefined {
   const prefix = `${side || "client-"}cert-allowed` as const;
   const [commonNames, hosts] = [flags[`${prefix}-cn`], flags[`${prefix}-hostname`]];
   if (commonNames !== null && hosts !== null) {
@@ -120,7 +120,7 @@ function allowedNames(flags: EtcdFlags, side: TlsFlagPrefix): AllowedNames | und
 }
 
 /** Returns the TLS versions and cipher suites, which apply to all ports. Throws UsageError. */
-export function tlsProtocolFromFlags(flags: EtcdFlags): TlsProtocol {
+export function tlsProtocolFromFlags(flags: EtcdFlags): TlsProtocolOptions {
   const minVersion = flags["tls-min-version"] === "TLS1.3" ? "TLSv1.3" : "TLSv1.2";
   const maxVersion = flags["tls-max-version"] === "TLS1.2" ? "TLSv1.2" : "TLSv1.3";
   // In TLS 1.2, a client must offer the elliptic curve that the server's certificate uses. The default list of curves
@@ -152,9 +152,9 @@ async function ensureAutoTlsCertificate(directory: string): Promise<string> {
   const path = `${directory}/auto-tls.pem`;
   if (existsSync(path)) return path;
   const { cert, key } = await createCertificate(await createCa(), {
-    name: "etcd",
+    commonName: "etcd",
     hosts: ["localhost"],
-    days: AUTO_TLS_VALIDITY_DAYS,
+    validityDays: AUTO_TLS_VALIDITY_DAYS,
   });
   const fs = new OsFileSystem();
   await makeDirectoryDurably(fs, directory);

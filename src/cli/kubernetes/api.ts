@@ -9,7 +9,7 @@ import { RAFTKV_VERSION } from "../commands/version.ts";
 import { jittered } from "./pacing.ts";
 
 const SERVICE_ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
-const TIMEOUT_MS = 3000;
+const DEFAULT_API_TIMEOUT_MS = 3000;
 const MAX_ERROR_MESSAGE_LENGTH = 400;
 /** As in client-go, a watch lasts five to ten minutes. */
 const MAX_WATCH_DURATION_MS = 600_000;
@@ -54,7 +54,7 @@ export interface ApiAccess {
   readonly host: string;
   readonly port: number;
   /** The service account's directory, with the files token, namespace and ca.crt. */
-  readonly directory: string;
+  readonly serviceAccountDirectory: string;
   readonly timeoutMs: number;
 }
 
@@ -62,7 +62,12 @@ export interface ApiAccess {
 export function inClusterApiAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess {
   const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = variables;
   if (host && port)
-    return { host, port: Number(port), directory: SERVICE_ACCOUNT_DIRECTORY, timeoutMs: TIMEOUT_MS };
+    return {
+      host,
+      port: Number(port),
+      serviceAccountDirectory: SERVICE_ACCOUNT_DIRECTORY,
+      timeoutMs: DEFAULT_API_TIMEOUT_MS,
+    };
   const why = "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set";
   throw new RaftKvError("failedPrecondition", `this process must run in a pod of Kubernetes, but ${why}`);
 }
@@ -169,12 +174,12 @@ export class KubernetesApi {
   }
 
   async #send({ method, resource, urlSuffix, body, signal }: ApiRequest): Promise<Response> {
-    const { host, port, directory } = this.#access;
+    const { host, port, serviceAccountDirectory } = this.#access;
     // The kubelet replaces the token before it expires, so each call reads the files.
     const read = async (name: string): Promise<string> =>
-      (await readFile(join(directory, name), "utf8")).trim();
+      (await readFile(join(serviceAccountDirectory, name), "utf8")).trim();
     const [token, namespace, ca] = await Promise.all([read("token"), read("namespace"), read("ca.crt")]);
-    const server = formatAddress({ host: await this.#ipAddress(), port });
+    const server = formatAddress({ host: await this.#resolveApiServerIp(), port });
     const collection = `https://${server}/${API_PATH_BY_RESOURCE[resource]}/namespaces/${namespace}/${resource}`;
     return fetch(collection + urlSuffix, {
       method,
@@ -201,7 +206,7 @@ export class KubernetesApi {
    * Returns an IP address of the API server, which some providers specify by host name. The lookup is not left to
    * `fetch`, whose resolver could block the threads that also sync the Raft log.
    */
-  async #ipAddress(): Promise<string> {
+  async #resolveApiServerIp(): Promise<string> {
     const { host } = this.#access;
     if (isIP(host) !== 0) return host;
     const addresses = await OS_NAME_SERVICE.addressesOf(host);

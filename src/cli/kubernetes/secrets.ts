@@ -4,33 +4,33 @@
  */
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
-import { createCa, createCertificate, type Certificate } from "../shared/certificates.ts";
+import { createCa, createCertificate, type CertificateWithKey } from "../shared/certificates.ts";
 import type { KubernetesApi, StringMap } from "./api.ts";
 
 /** The certificates last ten years, because nothing renews them. */
 const CERTIFICATE_VALIDITY_DAYS = 3650;
 
 export interface WantedSecrets {
-  readonly name: string;
+  readonly baseName: string;
   /** The hosts for the members' certificate; null to create no certificates. */
-  readonly hosts: readonly string[] | null;
-  readonly password: boolean;
+  readonly certificateHosts: readonly string[] | null;
+  readonly wantsPassword: boolean;
 }
 
 /** Creates the missing password and certificate Secrets. Rejects with RaftKvError. */
 export async function createSecrets(
   api: KubernetesApi,
-  { name, hosts, password }: WantedSecrets,
+  { baseName, certificateHosts, wantsPassword }: WantedSecrets,
 ): Promise<void> {
-  if (password && (await readSecret(api, name)) === null)
-    await createSecret(api, name, { "etcd-root-password": randomBytes(18).toString("hex") });
-  if (hosts !== null) await createCertificates(api, name, hosts);
+  if (wantsPassword && (await readSecret(api, baseName)) === null)
+    await createSecret(api, baseName, { "etcd-root-password": randomBytes(18).toString("hex") });
+  if (certificateHosts !== null) await createCertificates(api, baseName, certificateHosts);
 }
 
 async function createCertificates(api: KubernetesApi, name: string, hosts: readonly string[]): Promise<void> {
   const subjects = [
-    { secret: `${name}-tls`, name: "raftkv-member", hosts, days: CERTIFICATE_VALIDITY_DAYS },
-    { secret: `${name}-client`, name: "root", hosts: [], days: CERTIFICATE_VALIDITY_DAYS },
+    { secret: `${name}-tls`, commonName: "raftkv-member", hosts, validityDays: CERTIFICATE_VALIDITY_DAYS },
+    { secret: `${name}-client`, commonName: "root", hosts: [], validityDays: CERTIFICATE_VALIDITY_DAYS },
   ];
   const found = await Promise.all(subjects.map(({ secret }) => readSecret(api, secret)));
   const missing = subjects.filter((_, at) => found[at] === null);
@@ -46,7 +46,11 @@ async function createCertificates(api: KubernetesApi, name: string, hosts: reado
  * Resolves to the CA that is stored in the Secret. Even a newly created CA is read back from the Secret, because a
  * concurrent run may have stored a different CA first.
  */
-async function loadOrCreateCa(api: KubernetesApi, secret: string, mayCreate: boolean): Promise<Certificate> {
+async function loadOrCreateCa(
+  api: KubernetesApi,
+  secret: string,
+  mayCreate: boolean,
+): Promise<CertificateWithKey> {
   if (mayCreate) {
     const { cert, key } = await createCa();
     await createSecret(api, secret, { "ca.crt": cert, "ca.key": key });

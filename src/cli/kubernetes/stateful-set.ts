@@ -33,21 +33,21 @@ export function statefulSetPlatform(name: string, access: ApiAccess = inClusterA
     const wantedSize = set?.spec?.replicas;
     if (set === null || wantedSize === undefined)
       throw new RaftKvError("unavailable", `the namespace of this pod has no StatefulSet ${name}`);
-    const outdated = await rollout.outdatedPods(set);
+    const outdated = await rollout.outdatedPodsIfNoneReady(set);
     const record = await api.get("configmaps", recordName);
     const { annotations = {} } = set.metadata;
     const archive = annotations["raftkv/archive"];
     return {
       wantedSize,
       record: record && clusterRecordFromConfigMap(record),
-      order: annotations["raftkv/recover"] ?? "",
+      recoveryOrderText: annotations["raftkv/recover"] ?? "",
       outdated,
       ...(archive !== undefined && { archive: archive.split("\n").filter(Boolean) }),
     };
   }
 
   return {
-    read: (poll) => (poll === undefined ? reader.read() : reader.poll(poll.maxAgeMs)),
+    read: (poll) => (poll === undefined ? reader.read() : reader.readUnlessCached(poll.maxAgeMs)),
 
     compareAndSwapRecord(former, { clusterId, replaced, refused, grownAt }) {
       const data = {

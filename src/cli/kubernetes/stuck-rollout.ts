@@ -2,7 +2,7 @@
  * Detects a deadlocked StatefulSet rollout. Kubernetes updates the next pod only when the previous one is ready.
  * Without a quorum no pod becomes ready, so the remaining pods are never updated.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { ApiObject, KubernetesApi } from "./api.ts";
 
@@ -24,7 +24,7 @@ export class StuckRolloutDetector {
    * Resolves to the pods that still run an older pod template, or to an empty list if any pod is ready. Pods that
    * cannot be read are skipped, because the list only serves as advice to the operator.
    */
-  async outdatedPods({ metadata, spec, status = {} }: ApiObject): Promise<readonly string[]> {
+  async outdatedPodsIfNoneReady({ metadata, spec, status = {} }: ApiObject): Promise<readonly string[]> {
     const { replicas = 0, readyReplicas = 0, updatedReplicas = 0, updateRevision } = status;
     if (readyReplicas > 0 || updatedReplicas >= replicas) return [];
     const { name, resourceVersion: version = "" } = metadata;
@@ -37,7 +37,7 @@ export class StuckRolloutDetector {
     const length = Math.min(spec?.replicas ?? 0, MAX_MEMBERS);
     const found = await Promise.all(
       Array.from({ length }, (_, ordinal) =>
-        this.#api.get("pods", `${name}-${ordinal}`).catch(nullIfExpected),
+        this.#api.get("pods", `${name}-${ordinal}`).catch(nullIfRaftKvError),
       ),
     );
     const pods = found

@@ -5,7 +5,7 @@
  * The cache is bypassed while a watch is not open, for example because the RBAC Role of release 0.5 does not allow watches.
  */
 import type { Backoff } from "../../base/backoff.ts";
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { KubernetesApi, Resource } from "./api.ts";
 import { RetryPacer } from "./pacing.ts";
 
@@ -55,7 +55,7 @@ export class WatchInvalidatedCache<T> {
    * Like `read`, but returns the cached value if it is younger than `maxAgeMs` and no watch has reported a change.
    * During the backoff after a failed read, rethrows that read's error.
    */
-  async poll(maxAgeMs: number): Promise<T> {
+  async readUnlessCached(maxAgeMs: number): Promise<T> {
     if (!this.#retryPacer.isDue) throw this.#lastReadError;
     const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#cachedRead : null;
     if (latest !== null && performance.now() - latest.atMs < maxAgeMs) return latest.value;
@@ -71,12 +71,12 @@ export class WatchInvalidatedCache<T> {
 
 class ObjectWatch {
   isOpen = false;
-  readonly #watch: (signal: AbortSignal) => Promise<void>;
+  readonly #watchUntilStreamEnds: (signal: AbortSignal) => Promise<void>;
   readonly #retryPacer = new RetryPacer(WATCH_BACKOFF);
   #activeWatchAbort: AbortController | null = null;
 
   constructor(api: KubernetesApi, resource: Resource, name: string, onChange: () => void) {
-    this.#watch = (signal) =>
+    this.#watchUntilStreamEnds = (signal) =>
       api.watch(resource, name, signal, () => {
         this.isOpen = true;
         onChange();
@@ -88,7 +88,7 @@ class ObjectWatch {
     if (this.#activeWatchAbort !== null || !this.#retryPacer.isDue) return;
     this.#activeWatchAbort = new AbortController();
     const startMs = performance.now();
-    await this.#watch(this.#activeWatchAbort.signal).catch(nullIfExpected);
+    await this.#watchUntilStreamEnds(this.#activeWatchAbort.signal).catch(nullIfRaftKvError);
     this.isOpen = false;
     this.#activeWatchAbort = null;
     if (performance.now() - startMs < MIN_HEALTHY_WATCH_DURATION_MS) this.#retryPacer.recordFailure();

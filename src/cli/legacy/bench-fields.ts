@@ -3,7 +3,7 @@ import type { RecordableHistogram } from "node:perf_hooks";
 import { latencyJson, successfulCallsPerSecond } from "../commands/bench/report.ts";
 import type { BenchResult } from "../commands/bench/run.ts";
 
-export function oldBenchFields(result: BenchResult, askedPerSecond: number | null): object {
+export function legacyBenchJsonFields(result: BenchResult, askedPerSecond: number | null): object {
   const { answered, puts, gets, errors, cpuShare, longestLagMs, unsent } = result;
   return {
     operations: {
@@ -15,9 +15,9 @@ export function oldBenchFields(result: BenchResult, askedPerSecond: number | nul
     answeredMeanwhile: answered,
     generatorCpuShare: cpuShare,
     latency: {
-      all: oldLatencyJson(result.all),
-      puts: oldLatencyJson(puts),
-      gets: oldLatencyJson(gets),
+      all: legacyLatencyJson(result.all),
+      puts: legacyLatencyJson(puts),
+      gets: legacyLatencyJson(gets),
     },
     rate:
       askedPerSecond === null
@@ -28,7 +28,7 @@ export function oldBenchFields(result: BenchResult, askedPerSecond: number | nul
   };
 }
 
-function oldLatencyJson(histogram: RecordableHistogram): object | null {
+function legacyLatencyJson(histogram: RecordableHistogram): object | null {
   const times = latencyJson(histogram, "Us");
   // Computing the buckets is slow, so `toJSON` defers that work until the result is printed as JSON.
   return times && { ...times, buckets: { toJSON: () => histogramBuckets(histogram) } };

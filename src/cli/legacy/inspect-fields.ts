@@ -4,7 +4,7 @@
  */
 import { stat } from "node:fs/promises";
 import { basename } from "node:path";
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import { readBackupFile } from "../../backup/backup-file.ts";
 import { COMMIT_HINT_FILE, CLEAN_STOP_FILE } from "../../engine/storage/log/commit-files.ts";
@@ -19,11 +19,11 @@ import {
   LISTED_BY_OTHER_CLUSTER_FILE,
   DIVERGED_MARKER_FILE,
   END_MARK_FILE,
-  isServerData,
+  isServerDataFile,
   isSegmentFile,
   RETIRED_MARKER_FILE,
-  serverFiles,
-  setAsideNumber,
+  serverPaths,
+  parseSetAsideNumber,
   STATE_COPY_FILE,
   isEventOrMetricsFile,
   PEER_HINT_FILE,
@@ -37,7 +37,7 @@ const KNOWN_FILE_NAME_PATTERN =
   /^(server_\d+(\.json|\.log|\.replaced-.+)?|users_\d+\.jsonl|cluster\.json|frontend\.lock|secret|auto-tls\.pem)(\.tmp)?$/;
 const TEMP_FILE_PATTERN = /\.(tmp|part)$/;
 
-export async function oldInspectFields(json: DirectoryInspection | FileInspection): Promise<object> {
+export async function legacyInspectJsonFields(json: DirectoryInspection | FileInspection): Promise<object> {
   const fs = new OsFileSystem();
   if (!("servers" in json)) return legacyFileJson(fs, json, null);
   const { stateDir } = json;
@@ -49,13 +49,13 @@ export async function oldInspectFields(json: DirectoryInspection | FileInspectio
 }
 
 async function legacyServerJson(fs: FileSystem, stateDir: string, server: ServerInspection): Promise<object> {
-  const { directory, lock, stateFileTemporary } = serverFiles(stateDir, server.serverId);
+  const { directory, lockFile, temporaryStateFile } = serverPaths(stateDir, server.serverId);
   const content = server.files[0]?.content;
   const owner = content?.kind === "state" ? content.state.identity : null;
   const files: object[] = [];
   for (const file of server.files) files.push(await legacyFileJson(fs, file, owner));
   const known = new Set([
-    basename(lock),
+    basename(lockFile),
     COMMIT_HINT_FILE,
     CLEAN_STOP_FILE,
     END_MARK_FILE,
@@ -66,14 +66,19 @@ async function legacyServerJson(fs: FileSystem, stateDir: string, server: Server
     PEER_HINT_FILE,
     FORMAT_1_RESERVE_FILE,
   ]);
-  const listed = await fs.listDirectory(directory).catch(nullIfExpected);
+  const listed = await fs.listDirectory(directory).catch(nullIfRaftKvError);
   const names = (listed ?? []).filter(
-    (name) => !known.has(name) && !isEventOrMetricsFile(name) && setAsideNumber(name) === null,
+    (name) => !known.has(name) && !isEventOrMetricsFile(name) && parseSetAsideNumber(name) === null,
   );
   const path = (name: string): string => `${directory}/${name}`;
-  const leftOvers = names.filter((name) => isServerData(name) && TEMP_FILE_PATTERN.test(name)).map(path);
-  if (fs.exists(stateFileTemporary)) leftOvers.unshift(stateFileTemporary);
-  return { ...server, files, leftOvers, strangers: names.filter((name) => !isServerData(name)).map(path) };
+  const leftOvers = names.filter((name) => isServerDataFile(name) && TEMP_FILE_PATTERN.test(name)).map(path);
+  if (fs.exists(temporaryStateFile)) leftOvers.unshift(temporaryStateFile);
+  return {
+    ...server,
+    files,
+    leftOvers,
+    strangers: names.filter((name) => !isServerDataFile(name)).map(path),
+  };
 }
 
 /**
@@ -93,14 +98,14 @@ async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOw
     };
   }
   if (name.startsWith("log-") && content?.kind !== "snapshot") {
-    const details = content && owner && (await logFileFields(fs, path, owner).catch(nullIfExpected));
+    const details = content && owner && (await logFileFields(fs, path, owner).catch(nullIfRaftKvError));
     return { ...common, kind: "segment", ...details };
   }
   if (isSegmentFile(name)) return common;
-  await using backup = content ? await readBackupFile(fs, path).catch(nullIfExpected) : null;
+  await using backup = content ? await readBackupFile(fs, path).catch(nullIfRaftKvError) : null;
   // A checkpoint has its values in separate files, so `readBackupFile` fails on it. It is then read as a plain snapshot
   // file.
-  const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(nullIfExpected) : null);
+  const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(nullIfRaftKvError) : null);
   return {
     position: null,
     keys: null,

@@ -1,10 +1,10 @@
 /** Adds the fields of release 0.0 to the --json output of commands, for backward compatibility. */
 import type { ClusterStatus } from "../../net/wire/wire.ts";
 import type { CliResult, FinishedResult } from "../shared/result.ts";
-import { oldInspectFields } from "./inspect-fields.ts";
-import { oldSimulateFields } from "./swarm.ts";
+import { legacyInspectJsonFields } from "./inspect-fields.ts";
+import { legacySimulateJsonFields } from "./swarm.ts";
 
-const SERVER_FIELDS = [
+const LEGACY_SERVER_STATUS_FIELDS = [
   "role",
   "term",
   "commitIndex",
@@ -23,7 +23,7 @@ const LEGACY_FIELDS_BY_COMMAND: Readonly<Record<string, (json: never) => object 
   status: ({ members }: ClusterStatus) => ({
     members: members.map((member) => ({
       ...member,
-      ...Object.fromEntries(SERVER_FIELDS.map((name) => [name, member.server?.[name] ?? null])),
+      ...Object.fromEntries(LEGACY_SERVER_STATUS_FIELDS.map((name) => [name, member.server?.[name] ?? null])),
     })),
   }),
   import: ({ lines, seconds }: { lines: number; seconds: number }) => ({
@@ -31,8 +31,8 @@ const LEGACY_FIELDS_BY_COMMAND: Readonly<Record<string, (json: never) => object 
     perSecond: Math.round(lines / seconds),
   }),
   "snapshot restore": ({ directory }: { directory: string }) => ({ stateDir: directory }),
-  simulate: oldSimulateFields,
-  inspect: oldInspectFields,
+  simulate: legacySimulateJsonFields,
+  inspect: legacyInspectJsonFields,
 };
 
 /** Returns the result of the command `name`, with the old fields beside the new ones. */

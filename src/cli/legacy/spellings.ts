@@ -1,5 +1,5 @@
 /** Supports the command and flag names of release 0.0. They are hidden from --help and from shell completion. */
-import { integer, oneOf } from "../../base/config/value-reader.ts";
+import { integerReader, oneOf } from "../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import { hidden, option } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
@@ -12,10 +12,12 @@ export const OLD_SERVER_OPTIONS = {
 };
 
 export const OLD_BENCH_OPTIONS = {
-  connections: hidden(option("N", integer(1, 100_000), "Number of connections")),
-  count: hidden(option("N", integer(1, 1_000_000_000), "Measure this many calls instead of a duration")),
-  jobs: hidden(option("N", integer(1, 256), "The least number of connections", "1")),
-  seed: hidden(option("SEED", integer(0, 999_999_999_999), "Draws keys and values", "1")),
+  connections: hidden(option("N", integerReader(1, 100_000), "Number of connections")),
+  count: hidden(
+    option("N", integerReader(1, 1_000_000_000), "Measure this many calls instead of a duration"),
+  ),
+  jobs: hidden(option("N", integerReader(1, 256), "The least number of connections", "1")),
+  seed: hidden(option("SEED", integerReader(0, 999_999_999_999), "Draws keys and values", "1")),
 };
 
 const READ_FRACTION_BY_WORKLOAD = { put: "0", get: "1", mixed: "0.5" } as const;
@@ -35,11 +37,11 @@ export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
   if (name === "bench") rewriteBenchArgs(head);
   if (name.startsWith("-")) rewriteServerArgs(head);
   if (name === "snapshot restore") {
-    const directory = removeOption(head, "--dir");
+    const directory = takeOptionValue(head, "--dir");
     if (directory !== null) tail.push(...(tail.length === 0 ? ["--"] : []), directory);
   }
   if (name === "simulate") {
-    const swarm = removeOption(head, "--swarm");
+    const swarm = takeOptionValue(head, "--swarm");
     if (swarm !== null) head.push("--settings", swarmOptionToSettings(swarm));
   }
   const replacesFiles = name === "export" || name === "snapshot save";
@@ -48,29 +50,29 @@ export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
 
 function rewriteBenchArgs(args: string[]): void {
   const workload = option("", oneOf(["put", "get", "mixed"]), "").read(
-    removeOption(args, "--workload"),
+    takeOptionValue(args, "--workload"),
     "--workload",
   );
   if (workload === null) return;
-  const reads = removeOption(args, "--reads");
+  const reads = takeOptionValue(args, "--reads");
   if (reads !== null && workload !== "mixed") throw new UsageError("--reads is for --workload mixed only");
   args.push("--reads", reads?.replace(/\.0+$/, "") ?? READ_FRACTION_BY_WORKLOAD[workload]);
 }
 
 function rewriteServerArgs(args: string[]): void {
   for (const name of ["--bootstrap", "--rejoin"]) {
-    if (!/^\d+$/.test(removeOption([...args], name) ?? "")) continue;
-    const count = option("", integer(1, MAX_MEMBERS), "", "").read(removeOption(args, name), name);
-    const peers = removeOption(args, "--peers") ?? [...Array(count).keys()].join(",");
+    if (!/^\d+$/.test(takeOptionValue([...args], name) ?? "")) continue;
+    const count = option("", integerReader(1, MAX_MEMBERS), "", "").read(takeOptionValue(args, name), name);
+    const peers = takeOptionValue(args, "--peers") ?? [...Array(count).keys()].join(",");
     const { length } = peers.split(",");
     if (length !== count) throw new UsageError(`${name} ${count} does not fit --peers, which has ${length}`);
-    const clusterId = name === "--bootstrap" ? removeOption(args, "--cluster-id") : null;
+    const clusterId = name === "--bootstrap" ? takeOptionValue(args, "--cluster-id") : null;
     args.push(name, "--peers", peers, ...(clusterId === null ? [] : [`--new-cluster-id=${clusterId}`]));
   }
 }
 
 /** Removes an option with its value from `args`. Returns the value; null if the option is absent or has none. */
-function removeOption(args: string[], name: string): string | null {
+function takeOptionValue(args: string[], name: string): string | null {
   const at = args.findIndex((arg) => arg === name || arg.startsWith(`${name}=`));
   if (at === -1) return null;
   if (args[at] !== name)

@@ -1,5 +1,5 @@
 /** Translates simulator settings to and from the names of release 0.0, in which a run's settings were called its "swarm". */
-import { SESSION_CAPACITY } from "../../engine/kv/log-rules.ts";
+import { MAX_RETRY_SESSIONS } from "../../engine/kv/log-rules.ts";
 import type { FaultKind } from "../../sim/faults/fault-kinds.ts";
 import type { SimulationSettings } from "../../sim/settings.ts";
 import { UsageError } from "../shared/result.ts";
@@ -51,7 +51,7 @@ const OLD_FAULT_NAMES: Readonly<Partial<Record<FaultKind, string>>> = {
 };
 
 /** Returns the output of `simulate --json` with the old names beside the new ones. */
-export function oldSimulateFields(json: RunJson): object {
+export function legacySimulateJsonFields(json: RunJson): object {
   const { settings, faults, violation, firstViolation, smaller } = json;
   const oldCounts = Object.entries(OLD_FAULT_NAMES).flatMap(([kind, old]) =>
     faults?.[kind] === undefined ? [] : [[old, faults[kind]]],
@@ -60,9 +60,9 @@ export function oldSimulateFields(json: RunJson): object {
     ...json,
     ...(settings && { swarm: toLegacySwarmJson(settings) }),
     ...(oldCounts.length > 0 && { faults: { ...faults, ...Object.fromEntries(oldCounts) } }),
-    ...(violation && { violation: oldSimulateFields(violation) }),
-    ...(firstViolation && { firstViolation: oldSimulateFields(firstViolation) }),
-    ...(smaller && { smaller: oldSimulateFields(smaller) }),
+    ...(violation && { violation: legacySimulateJsonFields(violation) }),
+    ...(firstViolation && { firstViolation: legacySimulateJsonFields(firstViolation) }),
+    ...(smaller && { smaller: legacySimulateJsonFields(smaller) }),
   };
 }
 
@@ -76,6 +76,7 @@ function toLegacySwarmJson(settings: Partial<SimulationSettings>): object {
     ...same
   } = settings;
   const strikes = faults?.map((kind) => OLD_FAULT_NAMES[kind] ?? kind);
-  const memory = retryWindow === undefined ? undefined : { window: retryWindow, sessions: SESSION_CAPACITY };
+  const memory =
+    retryWindow === undefined ? undefined : { window: retryWindow, sessions: MAX_RETRY_SESSIONS };
   return { ...same, batches, stormUs, clockSkew, strikes, memory };
 }

@@ -24,9 +24,9 @@ const VARIABLES_UNSET_IF_FALSE =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
 /** Groups of flags that fall back to their defaults if a value parses but is unusable, such as the path of a missing file. */
-export const TOKEN_FLAGS_WITH_FALLBACK = ["auth-token"] as const;
-export const PEER_FLAGS_WITH_FALLBACK = ["peer-client-cert-file", "peer-client-key-file"] as const;
-export const CLIENT_FLAGS_WITH_FALLBACK = [
+export const TOKEN_FLAGS_IGNORED_IF_INVALID = ["auth-token"] as const;
+export const PEER_FLAGS_IGNORED_IF_INVALID = ["peer-client-cert-file", "peer-client-key-file"] as const;
+export const CLIENT_FLAGS_IGNORED_IF_INVALID = [
   "client-cert-file",
   "client-key-file",
   "listen-client-http-urls",
@@ -40,7 +40,7 @@ export function isFormerlyIgnoredVariable(name: string): boolean {
   return isFormerlyIgnoredFlag(name) || FORMERLY_IGNORED_VARIABLES.test(name);
 }
 
-export function isUnsetVariable(name: string, text: string): boolean {
+export function countsAsUnsetVariable(name: string, text: string): boolean {
   return text === "" || (text === "false" && VARIABLES_UNSET_IF_FALSE.test(name));
 }
 
@@ -48,7 +48,7 @@ export function isUnsetVariable(name: string, text: string): boolean {
  * Calls `use` with the flags. If that fails, resets the flags in `names` to their defaults, retries, and warns. Only
  * flags that release 0.1 ignored are reset.
  */
-export async function withFlagFallback<T>(
+export async function withInvalidFlagsIgnored<T>(
   { flags, flagsIgnoredIfInvalid }: Pick<ParsedEtcdSettings, "flags" | "flagsIgnoredIfInvalid">,
   names: readonly (keyof EtcdFlags)[],
   use: (flags: EtcdFlags) => T | Promise<T>,

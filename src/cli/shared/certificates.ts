@@ -5,27 +5,27 @@ import type { Extension, X509CertificateCreateParams } from "@peculiar/x509";
 import { DAY_MS } from "../../base/time.ts";
 
 /** A certificate and its private key, in PEM format. */
-export interface Certificate {
+export interface CertificateWithKey {
   readonly cert: string;
   readonly key: string;
 }
 
 export interface CertificateSubject {
   /** The common name. */
-  readonly name: string;
+  readonly commonName: string;
   /** The host names and IP addresses of a server certificate. Empty for a client certificate. */
   readonly hosts: readonly string[];
-  readonly days: number;
+  readonly validityDays: number;
 }
 
-const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
+const SIGNING_ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const CA_VALIDITY_DAYS = 20 * 365;
 
 /** Loads the X.509 library lazily, because it would add 40 ms to every command's start. */
 const loadX509Library = () => import("./x509.ts");
 
 /** Creates a CA, whose certificate is signed by its own key. */
-export async function createCa(): Promise<Certificate> {
+export async function createCa(): Promise<CertificateWithKey> {
   const { BasicConstraintsExtension, KeyUsageFlags, KeyUsagesExtension } = await loadX509Library();
   const { privateKey, publicKey } = await createKeys();
   // Each CA gets a unique name, because clients that trust several CAs select one by name.
@@ -48,13 +48,13 @@ export async function createCa(): Promise<Certificate> {
  * first is the issuer.
  */
 export async function createCertificate(
-  ca: Certificate,
-  { name, hosts, days }: CertificateSubject,
-): Promise<Certificate> {
+  ca: CertificateWithKey,
+  { commonName, hosts, validityDays }: CertificateSubject,
+): Promise<CertificateWithKey> {
   const library = await loadX509Library();
   const { ExtendedKeyUsage, KeyUsageFlags } = library;
   const [encodedKey = new ArrayBuffer(0)] = library.PemConverter.decode(ca.key);
-  const signingKey = await crypto.subtle.importKey("pkcs8", encodedKey, ALGORITHM, false, ["sign"]);
+  const signingKey = await crypto.subtle.importKey("pkcs8", encodedKey, SIGNING_ALGORITHM, false, ["sign"]);
   const [encodedCa = new ArrayBuffer(0)] = library.PemConverter.decode(ca.cert);
   const issuer = new library.X509Certificate(encodedCa);
   const { privateKey, publicKey } = await createKeys();
@@ -62,11 +62,11 @@ export async function createCertificate(
   const uses = [...(hosts.length === 0 ? [] : [ExtendedKeyUsage.serverAuth]), ExtendedKeyUsage.clientAuth];
   const addresses = hosts.map((host) => ({ type: isIP(host) === 0 ? "dns" : "ip", value: host }) as const);
   return signCertificate(privateKey, {
-    subject: [{ CN: [name] }],
+    subject: [{ CN: [commonName] }],
     issuer: issuer.subjectName.toJSON(),
     publicKey,
     signingKey,
-    ...validityPeriod(days),
+    ...validityPeriod(validityDays),
     extensions: [
       new library.BasicConstraintsExtension(false, undefined, true),
       new library.KeyUsagesExtension(KeyUsageFlags.digitalSignature, true),
@@ -78,7 +78,7 @@ export async function createCertificate(
 }
 
 async function createKeys(): Promise<CryptoKeyPair> {
-  return crypto.subtle.generateKey(ALGORITHM, true, ["sign", "verify"]) as Promise<CryptoKeyPair>;
+  return crypto.subtle.generateKey(SIGNING_ALGORITHM, true, ["sign", "verify"]) as Promise<CryptoKeyPair>;
 }
 
 /** Returns a validity period that begins yesterday, because the clocks of other machines may be behind. */
@@ -93,12 +93,12 @@ async function signCertificate(
     readonly extensions: readonly Extension[];
     readonly publicKey: CryptoKey;
   },
-): Promise<Certificate> {
+): Promise<CertificateWithKey> {
   const { SubjectKeyIdentifierExtension, X509CertificateGenerator } = await loadX509Library();
   const keyId = await SubjectKeyIdentifierExtension.create(parameters.publicKey);
   const cert = await X509CertificateGenerator.create({
     ...parameters,
-    signingAlgorithm: ALGORITHM,
+    signingAlgorithm: SIGNING_ALGORITHM,
     extensions: [...parameters.extensions, keyId],
   });
   const key = KeyObject.from(privateKey).export({ type: "pkcs8", format: "pem" }).toString();

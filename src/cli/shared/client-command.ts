@@ -18,13 +18,13 @@ import {
   option,
   type CliCommand,
   type CommandDefinition,
-  type CommonValues,
+  type CommonFlagValues,
   type Parameter,
   type Parameters,
   type ValuesOf,
 } from "./command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "./options.ts";
-import { withLogin, type LoginOptions } from "./password.ts";
+import { withCandidateAccounts, type LoginOptions } from "./password.ts";
 import { filePathReader, dialAddressesReader, timeoutMsReader, utf8TextReader } from "./values.ts";
 
 /** The default of --secret: the cluster secret's file in the default state directory. */
@@ -34,7 +34,7 @@ const DEFAULT_SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_
  * How often a command renews its auth token. A client does not know the servers' token_lifetime_ms, so this interval is
  * well below the usual lifetime.
  */
-const TOKEN_RENEWAL_MS = 300_000;
+const TOKEN_RENEWAL_INTERVAL_MS = 300_000;
 
 export function connectionOptions(timeoutSeconds: number) {
   return {
@@ -113,9 +113,9 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
   "sharedOptions"
 > {
   /** The default of --timeout. */
-  readonly timeoutSeconds: number;
+  readonly defaultTimeoutSeconds: number;
   /** Returns whether the ETCDCTL_* variables apply. By default they do. A command that only reads files must return false. */
-  readonly usesEtcdctlVariables?: (options: ValuesOf<Options> & CommonValues) => boolean;
+  readonly usesEtcdctlVariables?: (options: ValuesOf<Options> & CommonFlagValues) => boolean;
   /**
    * Advice to append to the error if the login fails with "unavailable". A login needs a quorum, so commands that work
    * without one use this to explain how to skip the login.
@@ -125,14 +125,14 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
 
 /** Defines a command that calls a frontend or a member. It connects and logs in before `run` is called. */
 export function clientCommand<Arguments extends Parameters, Options extends Parameters>({
-  timeoutSeconds,
+  defaultTimeoutSeconds,
   usesEtcdctlVariables,
   loginUnavailableAdvice,
   ...definition
 }: ClientCommandDefinition<Arguments, Options>): CliCommand {
   return command<Arguments, Options, ConnectionFlags>({
     ...definition,
-    sharedOptions: connectionOptions(timeoutSeconds),
+    sharedOptions: connectionOptions(defaultTimeoutSeconds),
     async run(values) {
       const destination = await resolveConnectionTarget(values, usesEtcdctlVariables?.(values));
       const { tlsFiles } = destination;
@@ -171,7 +171,7 @@ export function createCommandDialer(
   files: TlsFiles | null,
 ): Dialer {
   const dialer = new Dialer(
-    files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
+    files && clientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
   );
   const cert = files?.cert ?? null;
   const authenticator = new Authenticator({ dialer, secretPath: secret });
@@ -180,8 +180,8 @@ export function createCommandDialer(
   // With a client certificate, act as the user that the certificate names. The cluster secret is then used only if
   // --secret is given.
   if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
-  return dialer.with((address) =>
-    authenticator.secret.proofFor(address) === null
+  return dialer.withCredentials((address) =>
+    authenticator.secretProofs.proofFor(address) === null
       ? []
       : authenticator.privilegedDialer.credentials(address),
   );
@@ -205,12 +205,12 @@ async function logIn(
     accepted = account;
     return answer;
   };
-  return withLogin(user, async (accounts) => {
+  return withCandidateAccounts(user, async (accounts) => {
     const login = new Login(async () => accounts, dialer.network.clock);
     await login.logIn(authenticate);
     // Renew the token before it expires. Some calls, such as those of a long download, are not retried, so an expired
     // token would make them fail.
-    setInterval(() => void login.logIn(authenticate).catch(() => {}), TOKEN_RENEWAL_MS).unref();
-    return { dialer: dialer.with(login.credentials(dialer.credentials)), login: accepted };
+    setInterval(() => void login.logIn(authenticate).catch(() => {}), TOKEN_RENEWAL_INTERVAL_MS).unref();
+    return { dialer: dialer.withCredentials(login.credentials(dialer.credentials)), login: accepted };
   });
 }

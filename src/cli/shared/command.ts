@@ -47,7 +47,7 @@ type CommandValues<
   Arguments extends Parameters,
   Options extends Parameters,
   SharedOptions extends Parameters,
-> = ValuesOf<Arguments> & ValuesOf<Options> & ValuesOf<SharedOptions> & CommonValues;
+> = ValuesOf<Arguments> & ValuesOf<Options> & ValuesOf<SharedOptions> & CommonFlagValues;
 
 export interface CommandDefinition<
   Arguments extends Parameters,
@@ -66,7 +66,7 @@ export interface CommandDefinition<
 /** The unparsed values of the options that were given on the command line, by option name. */
 export type GivenOptions = Readonly<Record<string, string>>;
 
-export interface CommonValues {
+export interface CommonFlagValues {
   /**
    * The options as the user typed them. If an option and a positional argument have the same name (--key and KEY), the
    * parsed value is the argument's, and the option can only be read here.
@@ -105,7 +105,7 @@ export function command<
     ...parameters,
     options: Object.fromEntries(Object.entries(parameters.options).filter(([, { isHidden }]) => !isHidden)),
     async run(args) {
-      const values = parse({ ...definition, ...parameters }, args);
+      const values = parseCommandArgs({ ...definition, ...parameters }, args);
       return definition.run(values as CommandValues<Arguments, Options, SharedOptions>);
     },
   };
@@ -156,7 +156,7 @@ export function flag(help: string): Parameter<boolean> {
 
 /** Throws UsageError if an https:// URL would be used without encryption. */
 export function requireTlsForHttpsUrls(
-  { httpsOption }: Pick<CommonValues, "httpsOption">,
+  { httpsOption }: Pick<CommonFlagValues, "httpsOption">,
   hasTls: boolean,
 ): void {
   if (httpsOption === null || hasTls) return;
@@ -177,11 +177,14 @@ export function usageLine({ name, arguments: all, rest }: Omit<CliCommand, "run"
   return words.filter((word) => word !== "").join(" ");
 }
 
-function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Readonly<Record<string, unknown>> {
+function parseCommandArgs(
+  command: Omit<CliCommand, "run">,
+  args: readonly string[],
+): Readonly<Record<string, unknown>> {
   const program = command.name === "" ? "raftkv --mode frontend" : `raftkv ${command.name}`;
   const end = command.rest === undefined || !args.includes("--") ? args.length : args.indexOf("--");
   const rest = args.slice(end + 1);
-  const { values, positionals } = tokenize(program, command.options, args.slice(0, end));
+  const { values, positionals } = splitOptionsAndPositionals(program, command.options, args.slice(0, end));
   const names = Object.keys(command.arguments).map((name) => name.toUpperCase());
   const synopsis = command.name === "" ? "raftkv COMMAND [OPTIONS]" : usageLine(command);
   if (Object.values(command.arguments)[positionals.length]?.default === "") {
@@ -225,7 +228,7 @@ function checkBooleanFlagValue(parameters: Parameters, arg: string): void {
  * Splits the arguments into options and positional arguments. Throws UsageError for unknown options, which the argument
  * parser (citty) would accept.
  */
-function tokenize(program: string, parameters: Parameters, args: readonly string[]) {
+function splitOptionsAndPositionals(program: string, parameters: Parameters, args: readonly string[]) {
   const definitions = Object.entries(parameters).map(
     ([name, { placeholder }]) => [name, { type: placeholder === null ? "boolean" : "string" }] as const,
   );

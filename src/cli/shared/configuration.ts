@@ -27,7 +27,7 @@ interface ProcessFlagValues extends ValuesOf<typeof TLS_OPTIONS> {
 interface ProcessConfig {
   readonly config: Config;
   /** The TLS settings of a frontend's port, or of a server's peer port. */
-  readonly tls: ServerTls | null;
+  readonly listenerTls: ServerTls | null;
   readonly dialer: Dialer;
 }
 
@@ -38,47 +38,48 @@ export async function configureProcess(
 ): Promise<ProcessConfig> {
   const loaded = await loadConfig(options.config);
   const tls = applyTlsFlags(loaded.tls, options);
-  requireTlsForHttpsUrls(options, (tls.servers ?? tls.clients) !== null);
+  requireTlsForHttpsUrls(options, (tls.peerFiles ?? tls.clientPortFiles) !== null);
   configureLogging(loaded.logLevel);
   const log = createLogger(role, "tls");
   const tlsOptions = commonTlsOptions(role, tls);
   const isServer = role === "server";
-  const portFiles = isServer ? tls.servers : tls.clients;
+  const portFiles = isServer ? tls.peerFiles : tls.clientPortFiles;
   const onFailure = throttledConnectionLogger(log, "connection failed");
   return {
     config: { ...loaded, tls },
-    tls: portFiles && serverTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth),
-    dialer: new Dialer(tls.servers && clientTls({ ...tlsOptions, files: tls.servers }, onFailure)),
+    listenerTls: portFiles && serverTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth),
+    dialer: new Dialer(tls.peerFiles && clientTls({ ...tlsOptions, files: tls.peerFiles }, onFailure)),
   };
 }
 
 /** Returns the TLS settings of a server's client port, or null for plaintext. Throws RaftKvError if the files cannot be used. */
 export function clientPortTls({ tls }: Config): ServerTls | null {
-  return tls.clients === null
+  return tls.clientPortFiles === null
     ? null
-    : serverTls({ ...commonTlsOptions("server", tls), files: tls.clients }, true);
+    : serverTls({ ...commonTlsOptions("server", tls), files: tls.clientPortFiles }, true);
 }
 
 function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "files"> {
   return {
     allowsPlain: tls.isOptional,
-    allowsWeak: tls.allowsWeak,
-    onProblem: (problem) => createLogger(role, "tls").error("new certificates are not used", { problem }),
+    allowsWeak: tls.allowsWeakCertificates,
+    onReloadFailed: (problem) =>
+      createLogger(role, "tls").error("new certificates are not used", { problem }),
   };
 }
 
 /** Applies the TLS options. Options for single files override --tls, which overrides config.ini. */
 function applyTlsFlags(loaded: TlsConfig, options: ProcessFlagValues): TlsConfig {
   const tls = options.tls === null ? loaded : withCertificatesIn(options.tls, loaded);
-  const clients = certificateFilesFromFlags(options, "") ?? tls.clients;
-  const hasPeerFiles = tls.servers !== tls.clients;
+  const clients = certificateFilesFromFlags(options, "") ?? tls.clientPortFiles;
+  const hasPeerFiles = tls.peerFiles !== tls.clientPortFiles;
   return {
     ...tls,
-    clients,
-    servers: certificateFilesFromFlags(options, "peer-") ?? (hasPeerFiles ? tls.servers : clients),
+    clientPortFiles: clients,
+    peerFiles: certificateFilesFromFlags(options, "peer-") ?? (hasPeerFiles ? tls.peerFiles : clients),
     clientAuth: (options["client-auth"] ?? String(tls.clientAuth)) === "true",
-    isInsecure: tls.isInsecure || options.insecure,
-    allowsWeak: tls.allowsWeak || options["allow-weak-certificates"],
+    allowsInsecureRemoteAccess: tls.allowsInsecureRemoteAccess || options.insecure,
+    allowsWeakCertificates: tls.allowsWeakCertificates || options["allow-weak-certificates"],
   };
 }
 
@@ -105,9 +106,10 @@ export function checkInsecureExposure(
   const host = hosts.find((each) => !isLoopback(each));
   // A TLS-only port is protected if it requires client certificates. Without --insecure it is protected anyway, because
   // a frontend then requires clients without a certificate to log in.
-  const isClosed = portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.isInsecure);
+  const isClosed =
+    portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
   if (host === undefined || isClosed) return false;
-  if (!tls.isInsecure) {
+  if (!tls.allowsInsecureRemoteAccess) {
     const how =
       'create certificates with "raftkv cert server", and start with --tls server; ' +
       "or let anybody who reaches the port read and delete everything, with --insecure";

@@ -1,13 +1,13 @@
-import type { RuntimeSettings } from "../../base/config/runtime-settings.ts";
+import type { BunTuningVariables } from "../../base/config/runtime-settings.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
 
 /** Re-executes this program with the environment variables in `settings`, unless all of them are already set. */
-export function ensureRuntimeSettings(settings: RuntimeSettings): void {
+export function reexecUnlessBunTuned(settings: BunTuningVariables): void {
   if (!Object.keys(settings).every((name) => name in process.env)) reexecSelf(settings);
 }
 
 /** Re-executes this program with the same arguments. The pid stays the same, so the parent's signals still arrive. */
-export function reexecSelf(settings: RuntimeSettings): void {
+export function reexecSelf(settings: BunTuningVariables): void {
   const args = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];
   process.execve?.(process.execPath, args, { ...settings, ...process.env });
 }

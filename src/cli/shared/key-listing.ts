@@ -18,12 +18,12 @@ export async function printKeys(
   fields: object,
 ): Promise<CliResult> {
   if (json) await printAll(jsonLines(past, query, fields), printData);
-  else await printAll(keyTable(past, query), printText);
+  else await printAll(keyTableLines(past, query), printText);
   return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
 }
 
 /** Yields the lines of a table of keys and values. A first pass reads only the keys, to find the width of the key column. */
-export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGenerator<string> {
+export async function* keyTableLines(past: HistorySource, query: KeysQuery): AsyncGenerator<string> {
   const { keysOnly = false } = query;
   const layout = new TableLayout(keysOnly ? ["KEY"] : ["KEY", "VALUE"]);
   let { revision } = query;
@@ -38,7 +38,7 @@ export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGen
     for await (const page of past.keys({ ...query, revision })) {
       if (!hasBegun) yield `${layout.headingLine()}\n`;
       hasBegun = true;
-      for (const pair of page) yield `${layout.line(keyRowCells(pair, keysOnly))}\n`;
+      for (const pair of page) yield `${layout.formatRow(keyRowCells(pair, keysOnly))}\n`;
     }
   } catch (error) {
     if (!hasBegun || !(error instanceof RaftKvError)) throw error;

@@ -1,6 +1,6 @@
 /** Parses keys from arguments, and formats keys and values for output. */
 import { bytesFromBase64, bytesToJson, type JsonBytes } from "../../base/json-bytes.ts";
-import { keysWithPrefix } from "../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { flag } from "./command.ts";
 import { UsageError } from "./result.ts";
 import { printable } from "../../base/observability/printable.ts";
@@ -24,7 +24,7 @@ export function keyOrPrefixFields(
   isPrefix: boolean,
 ): { readonly key: Buffer; readonly range_end?: Buffer } {
   if (!isPrefix) return { key };
-  const { end } = keysWithPrefix(key.toString("latin1"));
+  const { end } = prefixKeyRange(key.toString("latin1"));
   // In etcd's API, "\0" as the key is the lowest possible key, and as `range_end` it means no upper bound.
   return { key: key.length === 0 ? Buffer.of(0) : key, range_end: Buffer.from(end ?? "\0", "latin1") };
 }

@@ -2,8 +2,8 @@
  * Parses the arguments that identify a member. A short decimal number always means a RaftKV server id, as in earlier
  * releases. This holds even if another member's hexadecimal etcd id consists of the same digits.
  */
-import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
-import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { serverIdReader, type ValueReader } from "../../base/config/value-reader.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import type { FrontendClient } from "../../cli-client/frontend-client.ts";
@@ -13,9 +13,9 @@ import { printable } from "../../base/observability/printable.ts";
 export type MemberSelector = MemberId | string;
 
 export const memberSelectorReader: ValueReader<MemberSelector> = {
-  expected: `${serverId.expected}, a name, or an id of etcdctl`,
+  expected: `${serverIdReader.expected}, a name, or an id of etcdctl`,
   // More than ten digits are read as a hexadecimal etcd id, not as a server id.
-  read: (text) => (/^-?\d{0,10}$/.test(text) ? serverId.read(text) : text),
+  read: (text) => (/^-?\d{0,10}$/.test(text) ? serverIdReader.read(text) : text),
 };
 
 /** Resolves a name or etcd id to a server id. Rejects with RaftKvError "invalidArgument" unless exactly one member matches. */
@@ -37,7 +37,7 @@ export async function resolveServerId(frontend: FrontendClient, given: MemberSel
  * A member's name, address and etcd id, formatted for a command's output. `text` and `json` are empty if the member
  * could not be looked up.
  */
-export interface MemberDetails {
+export interface FormattedMemberDetails {
   readonly text: string;
   readonly json: object;
 }
@@ -46,8 +46,8 @@ export interface MemberDetails {
 export async function fetchMemberDetails(
   frontend: FrontendClient,
   id: MemberId | null,
-): Promise<MemberDetails> {
-  const status = await frontend.call("Status", {}).catch(nullIfExpected);
+): Promise<FormattedMemberDetails> {
+  const status = await frontend.call("Status", {}).catch(nullIfRaftKvError);
   const member = status?.members.find((each) => each.id === id);
   if (member === undefined) return { text: "", json: {} };
   return {

@@ -38,13 +38,13 @@ const CONNECT_SCRIPT_BY_INTERPRETER: Readonly<Record<string, readonly string[]>>
 };
 
 /** Sends one notification to systemd, and returns whether the send succeeded. */
-export type SystemdSender = (text: string) => boolean;
+export type SendSystemdNotification = (text: string) => boolean;
 
 /**
  * Returns a function that sends messages to systemd's `socket`. It may re-execute this program, so call it before the
  * service starts.
  */
-export function systemdSenderWithoutJit(socket: string): SystemdSender {
+export function systemdSenderWithoutJit(socket: string): SendSystemdNotification {
   const descriptor = process.env[NOTIFY_FD_VARIABLE];
   delete process.env[NOTIFY_FD_VARIABLE];
   if (descriptor === undefined) reexecWithNotifySocket(socket);

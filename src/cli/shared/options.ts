@@ -1,5 +1,5 @@
 /** Options and arguments that several commands have. */
-import { port, serverId } from "../../base/config/value-reader.ts";
+import { portReader, serverIdReader } from "../../base/config/value-reader.ts";
 import { argument, flag, option } from "./command.ts";
 import { filePathReader } from "./values.ts";
 import { memberSelectorReader } from "./named-member.ts";
@@ -41,11 +41,11 @@ export const INSECURE_FLAG = flag(
 /** The --client-base-port option of servers and frontends. */
 export const CLIENT_BASE_PORT_OPTION = option(
   "PORT",
-  port,
+  portReader,
   "Server ID also serves clients on PORT + ID, without the calls between servers",
 );
 
-export const SERVER_ID_ARGUMENT = argument(serverId, "Id of the server: 0, 1, 2, …");
+export const SERVER_ID_ARGUMENT = argument(serverIdReader, "Id of the server: 0, 1, 2, …");
 
 export const MEMBER_ARGUMENT = argument(
   memberSelectorReader,

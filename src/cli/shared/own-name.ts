@@ -9,7 +9,7 @@ import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
 /** The DNS timeout. It is short because the lookup only serves a warning. */
 const LOOKUP_TIMEOUT_MS = 500;
 
-async function lookup(host: string): Promise<{ readonly address: string }> {
+async function resolveHostWithTimeout(host: string): Promise<{ readonly address: string }> {
   const addresses = await Promise.race([OS_NAME_SERVICE.addressesOf(host), Bun.sleep(LOOKUP_TIMEOUT_MS)]);
   return { address: addresses?.[0] ?? "" };
 }
@@ -21,7 +21,7 @@ async function lookup(host: string): Promise<{ readonly address: string }> {
 export async function loopbackNameWarning(
   id: number,
   peers: readonly PeerAddress[],
-  resolve: (host: string) => Promise<{ readonly address: string }> = lookup,
+  resolve: (host: string) => Promise<{ readonly address: string }> = resolveHostWithTimeout,
 ): Promise<string | null> {
   const addressOf = (peer: PeerAddress): Promise<string> =>
     resolve(parseHostAndPort(peer.address)?.host ?? "localhost").then(

@@ -17,10 +17,10 @@ const BACKSPACE_KEYS = new Set(["\u007F", "\b"]);
 
 export interface LoginOptions {
   /** The user name. It may have the form NAME:PASSWORD if no file or variable supplies a password. */
-  readonly name: string;
+  readonly userName: string;
   readonly passwordFile: string | null;
   /** The password from ETCDCTL_PASSWORD or ETCDCTL_USER. */
-  readonly password: string | undefined;
+  readonly etcdctlPassword: string | undefined;
   /**
    * Whether the name is from ETCDCTL_USER. Errors must then not suggest --password-file, because that option can make
    * the command ignore the ETCDCTL_* variables.
@@ -29,8 +29,8 @@ export interface LoginOptions {
 }
 
 /** Calls `logIn` with the accounts to try for --user and --password-file. Rejects with RaftKvError. */
-export async function withLogin<T>(
-  { name: user, passwordFile: file, password: ofEtcdctl, isFromVariable }: LoginOptions,
+export async function withCandidateAccounts<T>(
+  { userName: user, passwordFile: file, etcdctlPassword: ofEtcdctl, isFromVariable }: LoginOptions,
   logIn: (accounts: readonly Account[]) => Promise<T>,
 ): Promise<T> {
   if (file !== null) return logIn(await readCandidateAccounts(file, user));

@@ -1,7 +1,7 @@
 /** The results that commands return. main.ts prints them, handles signals and exits. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 
-export type CliResult = FinishedResult | Job | Service;
+export type CliResult = FinishedResult | InterruptibleJob | Service;
 
 /** What a command prints. With --json, only the `json` field is printed. */
 export interface Output {
@@ -28,7 +28,7 @@ export interface FinishedResult {
 }
 
 /** A long-running command that Ctrl-C can interrupt. It returns a result even when interrupted. */
-export interface Job {
+export interface InterruptibleJob {
   readonly kind: "job";
   /** If set, the process exits with the result's code even after a signal, instead of 128 plus the signal's number. */
   readonly ownsExitCode?: true;
@@ -47,7 +47,7 @@ export interface Service {
 
 interface RunningService {
   /** The message to print once the service has started. */
-  readonly announcement: Output | null;
+  readonly startupMessage: Output | null;
   /** Resolves when readiness may be reported to systemd. Without this method, the service is ready at once. */
   untilReady?(): Promise<void>;
   /** Resolves when the service has ended by itself. Rejects with the RaftKvError that ended it. */

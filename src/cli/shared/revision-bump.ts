@@ -1,5 +1,5 @@
 /** The revision flags of `etcdutl snapshot restore`, shared by all commands that restore. */
-import { integer } from "../../base/config/value-reader.ts";
+import { integerReader } from "../../base/config/value-reader.ts";
 import { MAX_BUMPED_REVISION } from "../../engine/storage/recovery/restored-state.ts";
 import { flag, option, type Parameters, type ValuesOf } from "./command.ts";
 import { UsageError } from "./result.ts";
@@ -7,7 +7,7 @@ import { UsageError } from "./result.ts";
 export const REVISION_BUMP_OPTIONS = {
   "bump-revision": option(
     "N",
-    integer(0, MAX_BUMPED_REVISION),
+    integerReader(0, MAX_BUMPED_REVISION),
     "Add N to the revision of a restored or forced cluster",
     "0",
   ),

@@ -1,8 +1,8 @@
 /** Reports startup progress to systemd (Type=notify). It calls the C library, because Bun has no Unix datagram sockets. */
 import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
-import { onLongWork } from "../../base/long-work.ts";
-import { systemdSenderWithoutJit, type SystemdSender } from "./notify-without-jit.ts";
+import { onLongWorkProgress } from "../../base/long-work.ts";
+import { systemdSenderWithoutJit, type SendSystemdNotification } from "./notify-without-jit.ts";
 
 /** Linux's socket constants. */
 const AF_UNIX = 1;
@@ -36,7 +36,7 @@ export function lacksJit(): boolean {
  * Returns a sender for systemd's NOTIFY_SOCKET, or null. Unsets the variable, so that child processes cannot notify.
  * Without a JIT, this may re-execute the program.
  */
-export function takeNotifySocket(): SystemdSender | null {
+export function takeNotifySocket(): SendSystemdNotification | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;
   delete process.env["NOTIFY_SOCKET"];
   if (socket === null || process.platform !== "linux") return null;
@@ -44,7 +44,7 @@ export function takeNotifySocket(): SystemdSender | null {
 }
 
 /** Tells systemd that the service is ready. Rejects if the message cannot be sent. */
-export function notifyReady(send: SystemdSender): Promise<void> {
+export function notifyReady(send: SendSystemdNotification): Promise<void> {
   return notify(send, "READY=1");
 }
 
@@ -53,7 +53,7 @@ export function notifyReady(send: SystemdSender): Promise<void> {
  * store can exceed the 90 s that etcd's unit files allow, and systemd would then kill and restart the member forever.
  */
 export function extendStartTimeout(
-  send: SystemdSender | null,
+  send: SendSystemdNotification | null,
   intervalMs: number = TIMEOUT_EXTENSION_INTERVAL_MS,
 ): Disposable | null {
   if (send === null) return null;
@@ -65,7 +65,7 @@ export function extendStartTimeout(
     notify(send, EXTEND_TIMEOUT_MESSAGE).catch(() => {});
   };
   const timer = setInterval(extend, intervalMs);
-  const listening = onLongWork(() => {
+  const listening = onLongWorkProgress(() => {
     if (performance.now() >= dueAtMs) extend();
   });
   return {
@@ -77,7 +77,7 @@ export function extendStartTimeout(
 }
 
 /** Returns a function that sends datagrams to a Unix socket. `socket` is a path, or "@" followed by an abstract name. */
-export function unixDatagramSender(socket: string): SystemdSender {
+export function unixDatagramSender(socket: string): SendSystemdNotification {
   const path = Buffer.from(socket.replace(/^@/, "\0"));
   // Build a sockaddr_un. Both supported architectures are little-endian. No zero byte is appended, because it would
   // become part of an abstract socket name.
@@ -102,7 +102,7 @@ function loadLibc() {
   }).symbols;
 }
 
-async function notify(send: SystemdSender, text: string): Promise<void> {
+async function notify(send: SendSystemdNotification, text: string): Promise<void> {
   for (let attempts = 0; attempts < MAX_SEND_ATTEMPTS; attempts++) {
     if (send(text)) return;
     await Bun.sleep(RETRY_DELAY_MS);

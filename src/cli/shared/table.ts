@@ -21,7 +21,7 @@ export function* tableLines(
   const layout = new TableLayout(headings);
   for (const row of rows) layout.widenToFit(row);
   yield layout.headingLine();
-  for (const row of rows) yield layout.line(row);
+  for (const row of rows) yield layout.formatRow(row);
 }
 
 interface Column {
@@ -50,10 +50,10 @@ export class TableLayout {
   }
 
   headingLine(): string {
-    return this.line(this.#headings);
+    return this.formatRow(this.#headings);
   }
 
-  line(cells: readonly Cell[]): string {
+  formatRow(cells: readonly Cell[]): string {
     return this.#columns
       .map(({ width, isNumeric }, at) => {
         const cell = cells[at] ?? null;

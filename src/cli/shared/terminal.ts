@@ -46,7 +46,7 @@ function escapedText(text: string): string {
 }
 
 /** Returns JSON or a value unchanged for a pipe or a file, and escaped for a terminal. */
-function dataForStdout(data: string | Uint8Array): string | Uint8Array {
+function escapeIfTerminal(data: string | Uint8Array): string | Uint8Array {
   return isTerminal("stdout") ? printableLines(Buffer.from(data).toString()) : data;
 }
 
@@ -71,7 +71,7 @@ export function printText(text: string): Promise<boolean> {
  * the pipe.
  */
 export function printData(data: string | Uint8Array): Promise<boolean> {
-  return write(Bun.stdout, dataForStdout(data));
+  return write(Bun.stdout, escapeIfTerminal(data));
 }
 
 /**

@@ -13,11 +13,11 @@ import {
   parseAddress,
   parseAddresses,
   parseHostAndPort,
-  parseMembers,
+  parsePeersOrBareIds,
   parsePeers,
   PEERS_SYNTAX_HINT,
 } from "../../base/config/peers.ts";
-import { goDurationMs, type ValueReader } from "../../base/config/value-reader.ts";
+import { goDurationMsReader, type ValueReader } from "../../base/config/value-reader.ts";
 import { UsageError } from "./result.ts";
 
 interface AddressReader<T> extends ValueReader<T> {
@@ -57,7 +57,7 @@ export const directoryPathReader: ValueReader<string> = {
 /** Returns the milliseconds of a time such as "1d12h" or "500ms". A number without a unit is seconds. */
 function parseDurationMs(text: string): number {
   const inHours = text.replace(/^(\d+(?:\.\d+)?)d/, (_, days: string) => `${Number(days) * 24}h`);
-  return Math.round(goDurationMs.read(/^[\d.]+$/.test(text) ? `${text}s` : inHours) ?? NaN);
+  return Math.round(goDurationMsReader.read(/^[\d.]+$/.test(text) ? `${text}s` : inHours) ?? NaN);
 }
 
 /** Reads a timeout or interval, and returns milliseconds. */
@@ -159,7 +159,7 @@ export const peerListReader = addressReader(PEERS_SYNTAX_HINT, parsePeers);
 
 export const memberListReader = addressReader(
   `${PEERS_SYNTAX_HINT}, or ids alone, such as 0,1,2`,
-  parseMembers,
+  parsePeersOrBareIds,
 );
 
 /** Servers of a running cluster, with or without their ids. */

@@ -3,9 +3,15 @@
  * quotas and rate limits, backup archives, the cluster version, and the standby state.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import { FIRST_VERSION } from "./cluster-version.ts";
-import { isLimit, isLimitSubject, withLimit, type Limit, type LimitSubject } from "./limits.ts";
-import { isStandbyRecord, type Standby } from "./standby/standby-step.ts";
+import { FIRST_CLUSTER_VERSION } from "./cluster-version.ts";
+import {
+  isWellFormedLimit,
+  isWellFormedSubject,
+  withLimit,
+  type Limit,
+  type LimitSubject,
+} from "./limits.ts";
+import { isWellFormedStandbyState, type StandbyState } from "./standby/standby-step.ts";
 
 export interface MemberAttributes {
   /** The name is empty until a newly added member has started. */
@@ -55,7 +61,7 @@ export type ClusterInfoChange =
   /** Registers or unregisters a backup archive. Needs cluster version 4. */
   | { readonly kind: "archive"; readonly name: string; readonly isExpected: boolean }
   /** Restores the standby state from a snapshot. The log uses the "standby" command instead. */
-  | { readonly kind: "standby"; readonly standby: Standby }
+  | { readonly kind: "standby"; readonly standby: StandbyState }
   | { readonly kind: "version"; readonly version: number };
 
 /** The replicated metadata of the cluster. It is immutable, so a snapshot needs no copy. */
@@ -70,7 +76,7 @@ export class ClusterInfo {
   /** The UTF-8 names of the archives that a backup agent must keep up to date. The array is replaced only on a change. */
   readonly archives: readonly string[];
   /** The standby state, or null if the cluster has never been a standby. */
-  readonly standby: Standby | null;
+  readonly standby: StandbyState | null;
   /** Whether the cluster is a standby now: only the replication agent may change keys, leases and users. */
   readonly isStandby: boolean;
   readonly isOutOfSpace: boolean;
@@ -80,10 +86,10 @@ export class ClusterInfo {
   constructor(
     members: ClusterInfo["members"] = new Map(),
     alarms: readonly Alarm[] = [],
-    version: number = FIRST_VERSION,
+    version: number = FIRST_CLUSTER_VERSION,
     limits: readonly Limit[] = [],
     archives: readonly string[] = [],
-    standby: Standby | null = null,
+    standby: StandbyState | null = null,
   ) {
     this.standby = standby;
     this.isStandby = standby !== null && !standby.isOpen;
@@ -116,7 +122,7 @@ export class ClusterInfo {
   /** Returns changes that lead from an empty ClusterInfo to this one. */
   toChanges(): readonly ClusterInfoChange[] {
     return [
-      ...(this.version > FIRST_VERSION ? [{ kind: "version", version: this.version } as const] : []),
+      ...(this.version > FIRST_CLUSTER_VERSION ? [{ kind: "version", version: this.version } as const] : []),
       ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
       ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
       ...this.limits.map((limit) => ({ kind: "limit", limit }) as const),
@@ -139,7 +145,7 @@ export function isSameAlarm(left: Alarm, right: Alarm): boolean {
 }
 
 /** Parses a change from JSON. Returns null if it is malformed. */
-export function parseInfoChange(text: string): ClusterInfoChange | null {
+export function parseClusterInfoChange(text: string): ClusterInfoChange | null {
   try {
     const change: ClusterInfoChange = JSON.parse(text);
     return isValidChange(change) ? change : null;
@@ -151,10 +157,10 @@ export function parseInfoChange(text: string): ClusterInfoChange | null {
 /** Validates parsed JSON. Throws TypeError if a nested object is missing. */
 function isValidChange(change: ClusterInfoChange): boolean {
   if (change.kind === "version")
-    return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;
-  if (change.kind === "standby") return isStandbyRecord(change.standby);
-  if (change.kind === "limit") return isLimit(change.limit);
-  if (change.kind === "noLimit") return isLimitSubject(change.subject);
+    return Number.isSafeInteger(change.version) && change.version > FIRST_CLUSTER_VERSION;
+  if (change.kind === "standby") return isWellFormedStandbyState(change.standby);
+  if (change.kind === "limit") return isWellFormedLimit(change.limit);
+  if (change.kind === "noLimit") return isWellFormedSubject(change.subject);
   if (change.kind === "archive")
     return typeof change.name === "string" && typeof change.isExpected === "boolean";
   if (change.kind === "alarm") {

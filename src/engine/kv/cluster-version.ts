@@ -14,59 +14,59 @@
 import { RaftKvError } from "../../base/errors.ts";
 
 /** The version assumed when a cluster's log or a peer reports none. */
-export const FIRST_VERSION = 1;
+export const FIRST_CLUSTER_VERSION = 1;
 
 /** The first version whose snapshots are checkpoints, which list segments instead of containing keys. */
-export const SEGMENTS_VERSION = 2;
+export const MIN_VERSION_FOR_SEGMENTS = 2;
 
 /** The first version in which leaders save the remaining TTL of leases. */
-export const SAVED_TTLS_VERSION = 2;
+export const MIN_VERSION_FOR_SAVED_TTLS = 2;
 
 /** The first version that supports long member ids (storage/member-ids.ts). */
-export const LONG_IDS_VERSION = 3;
+export const MIN_VERSION_FOR_LONG_MEMBER_IDS = 3;
 
 /** The first version in which HashKV returns the same hash as etcd. */
-export const ETCD_HASH_VERSION = 3;
+export const MIN_VERSION_FOR_ETCD_HASH = 3;
 
 /** The first version that stores the time and author of a command. Earlier versions ignore these fields. */
-export const STAMPS_VERSION = 3;
+export const MIN_VERSION_FOR_STAMPS = 3;
 
 /** The first version in which log entries can set quotas and rate limits (limits.ts). */
-export const LIMITS_VERSION = 3;
+export const MIN_VERSION_FOR_LIMITS = 3;
 
 /** The first version in which one request to the leader can renew several leases. */
-export const BATCHED_RENEWALS_VERSION = 3;
+export const MIN_VERSION_FOR_BATCHED_RENEWALS = 3;
 
 /** The first version whose Raft configurations record each member's incarnation. */
-export const INCARNATIONS_VERSION = 4;
+export const MIN_VERSION_FOR_INCARNATIONS = 4;
 
 /** The first version in which a state has a lineage (state/lineage.ts), and entries can register archives. */
-export const LINEAGE_VERSION = 4;
+export const MIN_VERSION_FOR_LINEAGE = 4;
 
 /** The first version in which revision timestamps can go backwards after the clock is set back. */
-export const BACKWARD_STAMPS_VERSION = 4;
+export const MIN_VERSION_FOR_BACKWARD_STAMPS = 4;
 
 /**
  * The first version in which clients have their own sessions to deduplicate retries. A client's session never evicts
  * the session of a frontend or a member.
  */
-export const CLIENT_SESSIONS_VERSION = 4;
+export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
 
 /** The first version in which a cluster can be a standby (standby/). */
-export const STANDBY_VERSION = 4;
+export const MIN_VERSION_FOR_STANDBY = 4;
 
 /** The highest cluster version that this program understands. */
-export const SUPPORTED_VERSION = 4;
+export const MAX_SUPPORTED_VERSION = 4;
 
 /** Returns the version that a peer's message reports. Release 0.1 omits the field, which means the first version. */
 export function reportedVersion(field: number | undefined): number {
-  return field ?? FIRST_VERSION;
+  return field ?? FIRST_CLUSTER_VERSION;
 }
 
 /** Returns an error if `program` is too old for the cluster version, otherwise null. */
 export function programTooOldError(
   clusterVersion: number,
-  supported: number = SUPPORTED_VERSION,
+  supported: number = MAX_SUPPORTED_VERSION,
   program: string = "this raftkv",
 ): RaftKvError | null {
   if (clusterVersion <= supported) return null;

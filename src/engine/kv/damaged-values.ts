@@ -19,24 +19,24 @@ export type ValueIdentity = Pick<KeyVersion, "key" | "modRevision" | "valueLengt
 export type CopySearchState = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
 
 /** Thrown when the operating system fails the read of a value. The bytes on disk may be intact. */
-export class UnreadableError extends RaftKvError {
+export class UnreadableValueError extends RaftKvError {
   constructor(message: string) {
     super("corruption", message);
   }
 }
 
 /** The result of looking up a copy of a value. "unknown" means that some files that may hold it were not read. */
-export type CopyLookup = Uint8Array | "none" | "unknown";
+export type CopyLookupResult = Uint8Array | "none" | "unknown";
 
 const MAX_SHOWN_KEY_BYTES = 200;
 
 /** The error thrown by a read of a damaged value. It also tracks the repair. */
 export class DamagedValue extends RaftKvError {
-  readonly id: VersionId;
-  readonly value: ValueIdentity;
-  searchState: CopySearchState;
+  readonly versionId: VersionId;
+  readonly identity: ValueIdentity;
+  copySearchState: CopySearchState;
   /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
-  isResolved = false;
+  isRepairOver = false;
   /**
    * Whether log entries stop waiting for this value. An entry that sorts by it is applied anyway, and one that is
    * blocked on comparing it is skipped. That could make members diverge, so only an offline replay sets this, and only
@@ -48,38 +48,38 @@ export class DamagedValue extends RaftKvError {
   /** `why` is the error message, which names the damaged file. */
   constructor(id: VersionId, value: ValueIdentity, why: string, search: CopySearchState) {
     super("corruption", why);
-    this.id = id;
-    this.value = value;
-    this.searchState = search;
+    this.versionId = id;
+    this.identity = value;
+    this.copySearchState = search;
   }
 
   /** Whether a reader should wait for a copy. */
   get mayBeRepaired(): boolean {
-    return this.searchState === "sought" || this.searchState === "overdue";
+    return this.copySearchState === "sought" || this.copySearchState === "overdue";
   }
 
   /** Whether every other member has answered, and none has sent a copy. */
-  get hasNoCopy(): boolean {
-    return this.searchState === "lost" || this.searchState === "unreadable";
+  get hasCopySearchFailed(): boolean {
+    return this.copySearchState === "lost" || this.copySearchState === "unreadable";
   }
 
   get valueDescription(): string {
-    return `the value of key ${formatKey(this.value.key)} at revision ${this.value.modRevision}`;
+    return `the value of key ${formatKey(this.identity.key)} at revision ${this.identity.modRevision}`;
   }
 
   /** The error message for a client whose read fails. */
   get clientMessage(): string {
-    if (this.value.key === "" && this.value.modRevision === 1)
+    if (this.identity.key === "" && this.identity.modRevision === 1)
       return 'data that the standby has not applied yet is damaged: restart "raftkv follow run"';
-    if (this.value.key === "") {
-      const stamps = `the times and authors of the revisions up to ${this.value.modRevision} are damaged in part`;
-      return `${stamps}, and ${this.searchState === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
+    if (this.identity.key === "") {
+      const stamps = `the times and authors of the revisions up to ${this.identity.modRevision} are damaged in part`;
+      return `${stamps}, and ${this.copySearchState === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
     }
     const value = this.valueDescription;
-    if (this.searchState === "unreadable")
+    if (this.copySearchState === "unreadable")
       return `${value} is in a file that cannot be read: the members' logs name the cause`;
     const what = `${value} is damaged`;
-    return this.searchState === "lost"
+    return this.copySearchState === "lost"
       ? `${what}, and no member has a copy: put or delete the key and compact, or restore a backup`
       : `${what}, and a member that may have a copy has not sent it yet`;
   }
@@ -88,7 +88,7 @@ export class DamagedValue extends RaftKvError {
    * Calls `action` once when the repair state changes, so that a failed read can be retried. Returns a function that
    * unsubscribes.
    */
-  onNextRepairChange(action: () => void): () => void {
+  onceRepairStateChanges(action: () => void): () => void {
     this.#changeListeners.add(action);
     return () => void this.#changeListeners.delete(action);
   }
@@ -110,7 +110,7 @@ export class DamagedValues {
   hasNewDamagedSegment = false;
   readonly unrepaired = new Map<VersionId, DamagedValue>();
   /** Verified copies from other members, held in memory until they are written to a segment. */
-  readonly copies = new Map<VersionId, Buffer>();
+  readonly unwrittenIntactCopies = new Map<VersionId, Buffer>();
 
   reportDamagedSegment(): void {
     this.hasNewDamagedSegment = true;
@@ -126,25 +126,25 @@ export class DamagedValues {
   }
 
   /** Stores a copy. Returns false if the value is no longer missing, or the length or checksum is wrong. */
-  acceptCopy(damaged: DamagedValue, bytes: Uint8Array): boolean {
-    if (damaged.isResolved || !isIntactCopy(damaged.value, bytes)) return false;
-    this.forget(damaged.id);
-    this.copies.set(damaged.id, Buffer.from(bytes));
+  acceptIntactCopy(damaged: DamagedValue, bytes: Uint8Array): boolean {
+    if (damaged.isRepairOver || !isIntactCopy(damaged.identity, bytes)) return false;
+    this.forget(damaged.versionId);
+    this.unwrittenIntactCopies.set(damaged.versionId, Buffer.from(bytes));
     return true;
   }
 
   forget(id: VersionId): void {
     const damaged = this.unrepaired.get(id);
-    if (damaged !== undefined) damaged.isResolved = true;
+    if (damaged !== undefined) damaged.isRepairOver = true;
     damaged?.notifyWaiters();
     this.unrepaired.delete(id);
-    this.copies.delete(id);
+    this.unwrittenIntactCopies.delete(id);
   }
 
   abandonRepairs(): void {
     this.onDamageFound = null;
     for (const damaged of this.unrepaired.values()) {
-      damaged.searchState = "abandoned";
+      damaged.copySearchState = "abandoned";
       damaged.notifyWaiters();
     }
   }
@@ -162,7 +162,7 @@ export function repairableOrThrow(error: unknown): DamagedValue {
 
 /**
  * Returns the result of `read`. If `read` throws a DamagedValue that may still be repaired, yields that error and calls `read` again in
- * the next step. The caller should wait for the error's `onNextRepairChange` before it resumes the generator.
+ * the next step. The caller should wait for the error's `onceRepairStateChanges` before it resumes the generator.
  */
 export function* retryAfterRepair<R>(read: () => R): Generator<DamagedValue, R, void> {
   for (;;) {

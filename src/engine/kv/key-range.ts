@@ -25,7 +25,7 @@ export function singleKey(key: ByteString): KeyRange {
   return new SingleKey(key);
 }
 
-export function keysWithPrefix(prefix: ByteString): KeyRange {
+export function prefixKeyRange(prefix: ByteString): KeyRange {
   // 0xff cannot be incremented, so drop trailing 0xff bytes and increment the byte before them.
   // A regular expression would need quadratic time for that.
   let last = prefix.length - 1;

@@ -28,8 +28,8 @@ interface StoredLease extends LeaseRecord {
 }
 
 export interface LeaseListener {
-  granted(lease: LeaseRecord): void;
-  removed(lease: LeaseRecord): void;
+  onGranted(lease: LeaseRecord): void;
+  onRemoved(lease: LeaseRecord): void;
 }
 
 export class Leases {
@@ -59,12 +59,12 @@ export class Leases {
     if (this.#leases.has(id)) return false;
     const lease = { id, ttlSeconds, remainingSeconds: null, grantIndex, keys: new Set<ByteString>() };
     this.#leases.set(id, lease);
-    this.listener?.granted(lease);
+    this.listener?.onGranted(lease);
     return true;
   }
 
   /** Saves the remaining TTL of a lease, if the lease exists. Any value outside 1 to `ttlSeconds` resets it to the full TTL. */
-  setRemaining(id: LeaseId, seconds: number | null): void {
+  setRemainingSeconds(id: LeaseId, seconds: number | null): void {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;
     lease.remainingSeconds = seconds !== null && seconds > 0 && seconds <= lease.ttlSeconds ? seconds : null;
@@ -80,11 +80,11 @@ export class Leases {
   }
 
   /** Restores a saved TTL from a snapshot. Returns false if the lease does not exist. */
-  restore({ id, grantIndex, remainingSeconds }: SavedTtl): boolean {
+  restoreSavedTtl({ id, grantIndex, remainingSeconds }: SavedTtl): boolean {
     const lease = this.#leases.get(id);
     if (lease === undefined) return false;
     lease.grantIndex = grantIndex;
-    this.setRemaining(id, remainingSeconds);
+    this.setRemainingSeconds(id, remainingSeconds);
     return true;
   }
 
@@ -93,7 +93,7 @@ export class Leases {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;
     this.#leases.delete(id);
-    this.listener?.removed(lease);
+    this.listener?.onRemoved(lease);
   }
 
   /** Records that a key has changed from one lease to another. Either can be NO_LEASE. */

@@ -5,18 +5,18 @@
 import type { ByteString } from "../../base/byte-string.ts";
 
 /** Quotas limit the number of live keys under a prefix, and the size of those keys and values. History does not count. */
-export const QUOTAS = ["keys", "bytes"] as const;
-export const RATES = [
+export const QUOTA_MEASURES = ["keys", "bytes"] as const;
+export const RATE_MEASURES = [
   "writesPerSecond",
   "writeBytesPerSecond",
   "readsPerSecond",
   "readBytesPerSecond",
 ] as const;
-export const LIMIT_MEASURES = [...QUOTAS, ...RATES] as const;
+export const LIMIT_MEASURES = [...QUOTA_MEASURES, ...RATE_MEASURES] as const;
 
-export type Quota = (typeof QUOTAS)[number];
-export type Rate = (typeof RATES)[number];
-export type LimitMeasure = Quota | Rate;
+export type QuotaMeasure = (typeof QUOTA_MEASURES)[number];
+export type RateMeasure = (typeof RATE_MEASURES)[number];
+export type LimitMeasure = QuotaMeasure | RateMeasure;
 
 /** The key prefix or user to which a quota or rate limit applies. Each subject has at most one Limit. */
 export interface LimitSubject {
@@ -38,7 +38,7 @@ export interface Limit extends LimitSubject, Readonly<Partial<Record<LimitMeasur
 export const MAX_LIMITS = 256;
 export const MAX_LIMIT_NAME_BYTES = 1024;
 
-export function isQuota(measure: LimitMeasure): measure is Quota {
+export function isQuota(measure: LimitMeasure): measure is QuotaMeasure {
   return measure === "keys" || measure === "bytes";
 }
 
@@ -66,30 +66,30 @@ export function withLimit(
     : [...others, limit].toSorted((a, b) => (subjectId(a) < subjectId(b) ? -1 : 1));
 }
 
-export function isLimitSubject({ scope, name }: LimitSubject): boolean {
+export function isWellFormedSubject({ scope, name }: LimitSubject): boolean {
   return (scope === "prefix" || scope === "user") && typeof name === "string";
 }
 
 /** Checks only the types of a limit, so that a committed entry stays valid when the rules in `limitValidationError` change. */
-export function isLimit(limit: Limit): boolean {
+export function isWellFormedLimit(limit: Limit): boolean {
   const hasNumbers = LIMIT_MEASURES.map((measure) => limit[measure] ?? 0).every(
     (n) => Number.isSafeInteger(n) && n >= 0,
   );
-  return isLimitSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
+  return isWellFormedSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
 }
 
 /** Validates a new limit before it is proposed. Returns an error message, or null if it is valid. */
 export function limitValidationError(limit: Limit): string | null {
-  if (!isLimit(limit)) return "the numbers of a limit must be whole, not negative, and below 2^53";
+  if (!isWellFormedLimit(limit)) return "the numbers of a limit must be whole, not negative, and below 2^53";
   if (limit.name.length > MAX_LIMIT_NAME_BYTES)
     return `the ${limit.scope} of a limit has at most ${MAX_LIMIT_NAME_BYTES} bytes`;
   if (LIMIT_MEASURES.every((measure) => limit[measure] === undefined))
     return "a limit needs at least one quota or rate";
-  if (RATES.some((rate) => limit[rate] === 0))
+  if (RATE_MEASURES.some((rate) => limit[rate] === 0))
     return "a rate must be at least 1. To stop a user entirely, revoke their roles";
   if (limit.scope === "prefix") return null;
   if (limit.name === "") return "the user of a limit must not be empty";
-  return QUOTAS.some((quota) => limit[quota] !== undefined)
+  return QUOTA_MEASURES.some((quota) => limit[quota] !== undefined)
     ? "a user can have rates but no quota, because keys have no owner. Set the quota for the prefix that the user writes to"
     : null;
 }

@@ -9,7 +9,7 @@
 export const LEGACY_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
 /** The fixed cost of each key in a range towards the result limit. It accounts for the time of the lookup. */
-export const RESULT_BYTES_PER_KEY = 256;
+export const RESULT_OVERHEAD_BYTES_PER_KEY = 256;
 
 /** The maximum nesting depth of transactions, which are decoded and run recursively. */
 export const MAX_TXN_NESTING = 128;
@@ -21,7 +21,7 @@ export const MAX_TXN_NESTING = 128;
 export const RETRY_WINDOW_CAPACITY = 65_536;
 
 /** The maximum number of retry sessions. */
-export const SESSION_CAPACITY = 1024;
+export const MAX_RETRY_SESSIONS = 1024;
 
 /** Client sessions have ids from 2^51 to 2^52. They cannot collide with the 48-bit session ids of frontends and members. */
 export const MIN_CLIENT_SESSION_ID = 2 ** 51;
@@ -34,13 +34,13 @@ export function isClientSession(routerId: number): boolean {
  * Applying a write evicts the cached results that its sender has already received, but at most this many, to bound the
  * apply time. The rest are evicted when the cache is full.
  */
-export const MAX_EVICTIONS_PER_CALL = 1024;
+export const MAX_RESULT_EVICTIONS_PER_WRITE = 1024;
 
 /** Longer responses are not cached for retries, to bound every server's memory. Lock and election responses fit. */
 export const MAX_CACHED_RESPONSE_BYTES = 1024;
 
 /** A standby can receive a key that is attached to an unknown lease. It assumes this TTL until its agent fetches the real one. */
-export const PLACEHOLDER_TTL_SECONDS = 60;
+export const UNKNOWN_LEASE_TTL_SECONDS = 60;
 
 /** The name of the root user, which must exist before authentication is enabled, and of the role that has all permissions. */
-export const ROOT = "root";
+export const ROOT_NAME = "root";

@@ -12,7 +12,7 @@ export function* sortedInSteps<T>(
   pace: WorkBudget,
 ): Steps<T[]> {
   const { length } = items;
-  const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.stepKeys);
+  const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.keysPerStep);
   let from = items.slice();
   let to = items.slice();
   let merged = 0;
@@ -37,13 +37,13 @@ export function* sortedInSteps<T>(
 }
 
 /**
- * The built-in sort is used for lists that would take at most this many steps of `stepKeys` keys. It cannot yield, but
+ * The built-in sort is used for lists that would take at most this many steps of `keysPerStep` keys. It cannot yield, but
  * it is three times as fast and takes only a few milliseconds at that size.
  */
-const NATIVE_SORT_MAX_STEPS = 10;
+const MAX_STEPS_FOR_BUILTIN_SORT = 10;
 
 export function* sortedKeys(keys: readonly ByteString[], pace: WorkBudget): Steps<ByteString[]> {
-  if (keys.length <= NATIVE_SORT_MAX_STEPS * pace.stepKeys) return keys.toSorted();
+  if (keys.length <= MAX_STEPS_FOR_BUILTIN_SORT * pace.keysPerStep) return keys.toSorted();
   return yield* sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), pace);
 }
 
@@ -124,7 +124,7 @@ export function* forEachBatch(
   pace: WorkBudget,
   work: (start: number, end: number) => void,
 ): Steps<void> {
-  const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.stepKeys);
+  const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.keysPerStep);
   for (let start = 0; start < count; start += atOnce) {
     const end = Math.min(count, start + atOnce);
     work(start, end);

@@ -5,10 +5,10 @@ import { AuthState } from "./auth/auth-state.ts";
 import { applyStoreCommand, compactionRefusal, type StoreCommandOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
 import {
-  STAMPS_VERSION,
-  BACKWARD_STAMPS_VERSION,
-  LINEAGE_VERSION,
-  CLIENT_SESSIONS_VERSION,
+  MIN_VERSION_FOR_STAMPS,
+  MIN_VERSION_FOR_BACKWARD_STAMPS,
+  MIN_VERSION_FOR_LINEAGE,
+  MIN_VERSION_FOR_CLIENT_SESSIONS,
 } from "./cluster-version.ts";
 import type { Command, CommandRefusal, Write, RoutedCall } from "./commands/command.ts";
 import { authorOfCommand } from "./history/author.ts";
@@ -18,10 +18,10 @@ import {
   freezeParts,
   type FrozenState,
   type KvState,
-  type StateParts,
+  type FrozenStateParts,
 } from "./state/kv-state.ts";
 import { MAX_CACHED_RESPONSE_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
-import { encodeShortResult } from "./txn/result-codec.ts";
+import { encodeResultIfFits } from "./txn/result-codec.ts";
 import { RetryWindow } from "./retries/retry-window.ts";
 import { IncrementalStateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
@@ -33,7 +33,7 @@ import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
 import { LineageRecorder, type Lineage, type ChecksummedEntry } from "./state/lineage.ts";
-import { needsSpace, declarationOf } from "./commands/declarations.ts";
+import { mayAddData, declarationOf } from "./commands/declarations.ts";
 import type { CachedResponse, RememberedCall } from "./retries/remembered-calls.ts";
 import type { StandbyStep } from "./standby/standby-step.ts";
 import { applyStandbyStep } from "./standby/apply-step.ts";
@@ -49,8 +49,8 @@ export type ApplyResult =
   /** The command is not valid in the store's current state. Nothing changed. */
   | { readonly kind: "refused"; readonly why: CommandRefusal };
 
-const REPEATED: ApplyResult = { kind: "repeated", answer: null };
-const EXPIRED: ApplyResult = { kind: "expired" };
+const DUPLICATE_RESULT: ApplyResult = { kind: "repeated", answer: null };
+const EXPIRED_RETRY_RESULT: ApplyResult = { kind: "expired" };
 
 /**
  * The replicated state machine (Raft §2). It holds the keys and values, the users and roles, and the records that
@@ -60,10 +60,10 @@ export class KvStateMachine {
   /** Called on a standby before a full copy of the source cluster replaces the store. */
   onBeforeStoreReplaced: (() => void) | null = null;
   /** Called before a compaction takes effect. */
-  onCompacting: ((revision: Revision, isOfClient: boolean) => void) | null = null;
+  onBeforeCompaction: ((revision: Revision, isOfClient: boolean) => void) | null = null;
   #store = new RevisionStore();
-  #nextStore: RevisionStore | null = null;
-  #retries: RetryWindow;
+  #storeBeingLoaded: RevisionStore | null = null;
+  #retryWindow: RetryWindow;
   #auth = new AuthState();
   #clusterInfo = new ClusterInfo();
   #appliedIndex = 0;
@@ -73,13 +73,13 @@ export class KvStateMachine {
   #entryInProgress: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
   #blockingDamagedValue: DamagedValue | null = null;
   /** The user and client address to record for the current entry. Null if neither its time nor its author is recorded. */
-  #author: ByteString | null = null;
+  #currentEntryAuthor: ByteString | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
   constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY, tuning = DEFAULT_TUNING) {
     this.#tuning = tuning;
     this.#store.segments.tuning = tuning;
-    this.#retries = new RetryWindow(retryWindowCapacity);
+    this.#retryWindow = new RetryWindow(retryWindowCapacity);
   }
 
   /** Sets the cluster version before any entry is applied. Undefined means the first version. */
@@ -94,8 +94,8 @@ export class KvStateMachine {
   }
 
   /** The number of keys. */
-  get size(): number {
-    return this.#store.size;
+  get keyCount(): number {
+    return this.#store.keyCount;
   }
 
   get revision(): Revision {
@@ -103,7 +103,7 @@ export class KvStateMachine {
   }
 
   /** The cluster time according to the applied entries, in Unix milliseconds. 0 until an entry carries a timestamp. */
-  get timeMs(): number {
+  get clusterTimeMs(): number {
     return this.#store.stamps.timeMs;
   }
 
@@ -116,8 +116,8 @@ export class KvStateMachine {
     return this.#lineage.current;
   }
 
-  get retries(): RetryWindow {
-    return this.#retries;
+  get retryWindow(): RetryWindow {
+    return this.#retryWindow;
   }
 
   get clusterInfo(): ClusterInfo {
@@ -133,8 +133,8 @@ export class KvStateMachine {
   }
 
   /** The store that a standby is building from a full copy of its source. Its segments must be written to disk, too. */
-  get nextStore(): RevisionStore | null {
-    return this.#nextStore;
+  get storeBeingLoaded(): RevisionStore | null {
+    return this.#storeBeingLoaded;
   }
 
   /**
@@ -157,50 +157,55 @@ export class KvStateMachine {
   }
 
   /** Returns whether a command is known to repeat an earlier one, so that it would change nothing. */
-  isRepetition(command: Command): boolean {
+  isDuplicate(command: Command): boolean {
     const isRouted =
       command.routed !== null &&
-      this.#retries.sessions.duplicateStatus(command.routed, this.#hasClientSessions) !== "new";
-    return isRouted || this.#retries.isDuplicateRequest(command);
+      this.#retryWindow.sessions.duplicateStatus(command.routed, this.#supportsClientSessions) !== "new";
+    return isRouted || this.#retryWindow.isDuplicateRequest(command);
   }
 
   /** Returns whether a call may have been applied at `sinceRevision` or later, and then evicted from the retry window. */
-  mayHaveForgotten(routed: RoutedCall, sinceRevision: number): boolean {
-    return this.#retries.sessions.mayHaveForgotten(routed, sinceRevision);
+  mayHaveEvictedCall(routed: RoutedCall, sinceRevision: number): boolean {
+    return this.#retryWindow.sessions.mayHaveEvictedCall(routed, sinceRevision);
   }
 
   /** Applies the next entry completely, without yielding. `index` must be `appliedIndex + 1`. */
   apply(index: number, command: Command): ApplyResult {
-    let result = this.begin(index, command);
-    while (result === null) result = this.resume();
+    let result = this.beginApply(index, command);
+    while (result === null) result = this.resumeApply();
     return result;
   }
 
   /**
    * Begins to apply the entry at `index`, which must be the next one. Returns null if the entry is unfinished: the
-   * caller must then call `resume`. Throws DamagedValue if the command needs a value that cannot be repaired, after
+   * caller must then call `resumeApply`. Throws DamagedValue if the command needs a value that cannot be repaired, after
    * which the state machine is unusable.
    */
-  begin(index: number, command: Command): ApplyResult | null {
+  beginApply(index: number, command: Command): ApplyResult | null {
     this.#assertNextIndex(index);
     const { routed, timeMs = 0 } = command;
-    const isStamped = timeMs > 0 && this.#clusterInfo.version >= STAMPS_VERSION;
-    if (isStamped) this.#store.stamps.advanceTo(timeMs, this.#clusterInfo.version >= BACKWARD_STAMPS_VERSION);
-    this.#author = isStamped ? authorOfCommand(command) : null;
-    const { sessions } = this.#retries;
-    const admission = routed === null ? "new" : sessions.duplicateStatus(routed, this.#hasClientSessions);
+    const isStamped = timeMs > 0 && this.#clusterInfo.version >= MIN_VERSION_FOR_STAMPS;
+    if (isStamped)
+      this.#store.stamps.advanceClusterTime(
+        timeMs,
+        this.#clusterInfo.version >= MIN_VERSION_FOR_BACKWARD_STAMPS,
+      );
+    this.#currentEntryAuthor = isStamped ? authorOfCommand(command) : null;
+    const { sessions } = this.#retryWindow;
+    const admission =
+      routed === null ? "new" : sessions.duplicateStatus(routed, this.#supportsClientSessions);
     if (routed !== null && admission !== "new") {
       this.#appliedIndex = index;
       return admission === "expired"
-        ? EXPIRED
+        ? EXPIRED_RETRY_RESULT
         : { kind: "repeated", answer: sessions.cachedAnswerTo(routed) };
     }
     const result = this.#runUnlessDuplicate(index, command);
-    return result === null ? this.resume() : this.#finishEntry(command, result);
+    return result === null ? this.resumeApply() : this.#finishEntry(command, result);
   }
 
-  /** Continues to apply the entry that `begin` has left unfinished. Returns null if it is still unfinished. */
-  resume(): ApplyResult | null {
+  /** Continues to apply the entry that `beginApply` has left unfinished. Returns null if it is still unfinished. */
+  resumeApply(): ApplyResult | null {
     const { command, steps } = defined(this.#entryInProgress, "an entry was begun");
     const step = steps.next();
     this.#blockingDamagedValue = step.done === true ? null : (step.value ?? null);
@@ -231,14 +236,14 @@ export class KvStateMachine {
   }
 
   /** Advances the applied index past an entry that carries no command. `index` must be `appliedIndex + 1`. */
-  skip(index: number): void {
+  skipNonCommandEntry(index: number): void {
     this.#assertNextIndex(index);
     this.#appliedIndex = index;
   }
 
   /** Updates the log's running checksum (the lineage) with the entry that was just applied or skipped. */
   addToLineage(entry: ChecksummedEntry): void {
-    if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry);
+    if (this.#clusterInfo.version >= MIN_VERSION_FOR_LINEAGE) this.#lineage.add(entry);
   }
 
   /** Returns a point-in-time view of the state for a snapshot. Only valid between two entries. */
@@ -247,7 +252,7 @@ export class KvStateMachine {
   }
 
   /** Returns a point-in-time view of the state from which keys and history can be read. The caller must release its `store`. */
-  freezeWithHistory(onEvict: PinEvictionHandler | null = null): StateParts {
+  freezeWithHistory(onEvict: PinEvictionHandler | null = null): FrozenStateParts {
     return freezeParts(this.state, new FrozenStore(this.#store, "history", onEvict));
   }
 
@@ -259,8 +264,8 @@ export class KvStateMachine {
     return new FrozenStore(this.#store, "history");
   }
 
-  get #hasClientSessions(): boolean {
-    return this.#clusterInfo.version >= CLIENT_SESSIONS_VERSION;
+  get #supportsClientSessions(): boolean {
+    return this.#clusterInfo.version >= MIN_VERSION_FOR_CLIENT_SESSIONS;
   }
 
   /** The current state, not a copy. Do not keep the result, because applying an entry can replace the objects in it. */
@@ -269,7 +274,7 @@ export class KvStateMachine {
     return {
       appliedIndex: this.#appliedIndex,
       store: this.#store,
-      retries: this.#retries,
+      retryWindow: this.#retryWindow,
       auth: this.#auth,
       clusterInfo: this.#clusterInfo,
       lineage: this.lineage,
@@ -277,17 +282,17 @@ export class KvStateMachine {
   }
 
   /** Starts hashing a frozen view of the state. Only valid between two entries. */
-  hash(hasKeys: boolean = true): IncrementalStateHash {
-    const { store, auth, clusterInfo, retries } = this.state;
+  startHashing(hasKeys: boolean = true): IncrementalStateHash {
+    const { store, auth, clusterInfo, retryWindow } = this.state;
     return new IncrementalStateHash(
-      { store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retries.freeze() },
+      { store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retryWindow.freeze() },
       hasKeys,
     );
   }
 
   /** Installs the state of a snapshot, which must not be older than the current state. Takes ownership of `state`. */
   restore(state: KvState): void {
-    const { appliedIndex, store, retries, auth, clusterInfo } = state;
+    const { appliedIndex, store, retryWindow, auth, clusterInfo } = state;
     assert(
       appliedIndex >= this.#appliedIndex,
       `state ${appliedIndex} restored over entry ${this.#appliedIndex}`,
@@ -297,8 +302,8 @@ export class KvStateMachine {
     this.#blockingDamagedValue = null;
     this.#entryInProgress = null;
     this.#store = store;
-    this.#nextStore = null;
-    this.#retries = retries;
+    this.#storeBeingLoaded = null;
+    this.#retryWindow = retryWindow;
     this.#auth = auth;
     this.#clusterInfo = clusterInfo;
     this.#lineage = new LineageRecorder(state.lineage);
@@ -307,9 +312,10 @@ export class KvStateMachine {
 
   #finishEntry({ routed }: Command, result: ApplyResult): ApplyResult {
     this.#appliedIndex += 1;
-    if (routed !== null && this.#hasClientSessions) this.#retries.sessions.evictClientSessionIfFull(routed);
+    if (routed !== null && this.#supportsClientSessions)
+      this.#retryWindow.sessions.evictClientSessionIfFull(routed);
     if (routed !== null)
-      this.#retries.sessions.remember(this.#appliedIndex, routed, rememberedAnswer(result));
+      this.#retryWindow.sessions.remember(this.#appliedIndex, routed, answerToRemember(result));
     return result;
   }
 
@@ -317,39 +323,41 @@ export class KvStateMachine {
   #runUnlessDuplicate(index: number, command: Command): ApplyResult | null {
     if (this.#clusterInfo.isStandby && isClientWrite(command)) return { kind: "refused", why: "standby" };
     const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
-    if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
+    if (isCorrupt || (this.#clusterInfo.isOutOfSpace && mayAddData(command))) {
       // Do not record the request id, so that a retry can take effect after the alarm is cleared.
-      return this.#retries.isDuplicateRequest(command)
-        ? REPEATED
+      return this.#retryWindow.isDuplicateRequest(command)
+        ? DUPLICATE_RESULT
         : { kind: "refused", why: isCorrupt ? "corrupt" : "noSpace" };
     }
-    return this.#retries.repeatsRequest(index, command) ? REPEATED : this.#run(command);
+    return this.#retryWindow.checkDuplicateAndRecord(index, command)
+      ? DUPLICATE_RESULT
+      : this.#runCommand(command);
   }
 
-  #run(command: Command): ApplyResult | null {
+  #runCommand(command: Command): ApplyResult | null {
     switch (command.kind) {
       case "put":
         this.#store.writer.put(command.key, command.valueBytes ?? command.value, NO_LEASE);
-        return this.#commit("");
+        return this.#commitStoreWrites("");
       case "putMany":
         for (const [key, value] of lastValuePerKey(command.writes))
           this.#store.writer.put(key, value, NO_LEASE);
-        return this.#commit("");
+        return this.#commitStoreWrites("");
       case "baseWrites":
         for (const [key, value] of lastValuePerKey(command.writes))
           this.#store.writer.putWithoutHistory(key, value);
-        return this.#commit("");
+        return this.#commitStoreWrites("");
       case "auth":
         return this.#changeAuth(command.change);
       case "clusterInfo":
         this.#clusterInfo = this.#clusterInfo.withChange(command.change);
-        return this.#commit("");
+        return this.#commitStoreWrites("");
       case "standby":
         this.#entryInProgress = { command, steps: this.#applyStandbyStep(command.step) };
         return null;
       default:
         if (command.kind === "compact" && compactionRefusal(this.#store, command.revision) === null)
-          this.onCompacting?.(command.revision, isClientWrite(command));
+          this.onBeforeCompaction?.(command.revision, isClientWrite(command));
         this.#entryInProgress = {
           command,
           steps: applyStoreCommand(this.#store, command, this.#appliedIndex + 1, this.#clusterInfo.version),
@@ -360,17 +368,22 @@ export class KvStateMachine {
 
   *#applyStandbyStep(step: StandbyStep): Steps<StoreCommandOutcome> {
     const newStore = (): RevisionStore => {
-      this.#nextStore = new RevisionStore();
-      this.#nextStore.segments.tuning = this.#tuning;
-      this.#nextStore.counts = this.#store.counts;
-      return this.#nextStore;
+      this.#storeBeingLoaded = new RevisionStore();
+      this.#storeBeingLoaded.segments.tuning = this.#tuning;
+      this.#storeBeingLoaded.counts = this.#store.counts;
+      return this.#storeBeingLoaded;
     };
     const before = { store: this.#store, auth: this.#auth, standby: this.#clusterInfo.standby };
     const after = yield* applyStandbyStep(
-      { ...before, index: this.#appliedIndex + 1, recordsTimestamps: this.#author !== null, newStore },
+      {
+        ...before,
+        logIndex: this.#appliedIndex + 1,
+        recordsTimestamps: this.#currentEntryAuthor !== null,
+        createEmptyStore: newStore,
+      },
       step,
     );
-    this.#nextStore = null;
+    this.#storeBeingLoaded = null;
     if (typeof after === "string") return { kind: "refused", why: after };
     if (after.store !== before.store) this.onBeforeStoreReplaced?.();
     this.#store = after.store;
@@ -383,7 +396,7 @@ export class KvStateMachine {
     const outcome = this.#auth.withChange(authChange);
     if (typeof outcome === "string") return { kind: "refused", why: outcome };
     this.#auth = outcome;
-    return this.#commit("");
+    return this.#commitStoreWrites("");
   }
 
   /**
@@ -392,19 +405,21 @@ export class KvStateMachine {
    * response fails.
    */
   #commitWithResult(result: OperationResult | Buffer): ApplyResult | DamagedValue {
-    if (Buffer.isBuffer(result)) return this.#commit(result.toString("latin1"));
+    if (Buffer.isBuffer(result)) return this.#commitStoreWrites(result.toString("latin1"));
     let response: ByteString | null = null;
     try {
-      response = encodeShortResult(result, MAX_CACHED_RESPONSE_BYTES);
+      response = encodeResultIfFits(result, MAX_CACHED_RESPONSE_BYTES);
     } catch (error) {
-      if (!(error instanceof DamagedValue) || error.searchState === "abandoned") throw error;
+      if (!(error instanceof DamagedValue) || error.copySearchState === "abandoned") throw error;
       if (error.mayBeRepaired) return error;
     }
-    return response === null ? { ...this.#commit(""), long: result } : this.#commit(response);
+    return response === null
+      ? { ...this.#commitStoreWrites(""), long: result }
+      : this.#commitStoreWrites(response);
   }
 
-  #commit(response: ByteString): ApplyResult & { readonly kind: "applied" } {
-    this.#store.writer.commit(this.#author);
+  #commitStoreWrites(response: ByteString): ApplyResult & { readonly kind: "applied" } {
+    this.#store.writer.commit(this.#currentEntryAuthor);
     return { kind: "applied", answer: { revision: this.#store.revision, response } };
   }
 
@@ -429,7 +444,7 @@ function* yieldThenReturn(outcome: StoreCommandOutcome): Steps<StoreCommandOutco
 }
 
 /** Returns the response to cache for retries of the command. */
-function rememberedAnswer(result: ApplyResult): RememberedCall["answer"] {
+function answerToRemember(result: ApplyResult): RememberedCall["answer"] {
   if (result.kind === "refused") return result.why;
   return result.kind === "applied" && result.long === undefined ? result.answer : null;
 }

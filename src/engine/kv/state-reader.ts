@@ -4,15 +4,15 @@ import type { StoreReader } from "./store/store-reader.ts";
 type ReadableProperty =
   | "appliedIndex"
   | "revision"
-  | "timeMs"
-  | "size"
+  | "clusterTimeMs"
+  | "keyCount"
   | "auth"
   | "clusterInfo"
   | "lineage"
-  | "onCompacting"
+  | "onBeforeCompaction"
   | "isApplying"
-  | "isRepetition"
-  | "mayHaveForgotten"
+  | "isDuplicate"
+  | "mayHaveEvictedCall"
   | "freezeWithHistory"
   | "freezeStore";
 

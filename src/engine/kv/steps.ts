@@ -2,7 +2,7 @@ import type { DamagedValue } from "./damaged-values.ts";
 
 /**
  * A long computation as a generator, so that the caller can do other work between its steps. The caller must run it to
- * the end or call `return`. A step that yields a DamagedValue is blocked until that value's `onNextRepairChange` fires.
+ * the end or call `return`. A step that yields a DamagedValue is blocked until that value's `onceRepairStateChanges` fires.
  */
 export type Steps<R> = Generator<DamagedValue | void, R, void>;
 
@@ -22,7 +22,7 @@ const MAX_STEP_MS = 4;
  * depend on where it yields.
  */
 export class WorkBudget {
-  readonly stepKeys: number;
+  readonly keysPerStep: number;
   readonly #nowMs: (() => number) | undefined;
   #keysInStep = 0;
   /** The deadline of the current step. It is set only once the step has begun, so that the pause between steps does not count. */
@@ -30,7 +30,7 @@ export class WorkBudget {
 
   /** Without the clock `nowMs`, only the key count limits a step. */
   constructor(stepKeys: number, nowMs?: () => number) {
-    this.stepKeys = stepKeys;
+    this.keysPerStep = stepKeys;
     this.#nowMs = nowMs;
   }
 
@@ -41,7 +41,7 @@ export class WorkBudget {
     // `keys` can be a small fraction. Reading the clock is comparatively slow, so do it only when the total passes a
     // whole number.
     const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysInStep);
-    if (this.#keysInStep < this.stepKeys && (isWithinKey || !this.#isPastDeadline())) return false;
+    if (this.#keysInStep < this.keysPerStep && (isWithinKey || !this.#isPastDeadline())) return false;
     this.#keysInStep = 0;
     this.#stepDeadlineMs = null;
     return true;

@@ -1,6 +1,6 @@
 /** An item of a DeadlineHeap. `heapIndex` is -1 while the item is not in the heap. */
 export interface DeadlineItem {
-  endsAtMs: number;
+  dueAtMs: number;
   heapIndex: number;
 }
 
@@ -13,7 +13,7 @@ export class DeadlineHeap<T extends DeadlineItem> {
   }
 
   /** Adds an item, or restores the heap order after the item's deadline has changed. */
-  set(item: T): void {
+  addOrUpdate(item: T): void {
     this.#sift(item, item.heapIndex < 0 ? this.#heap.push(item) - 1 : item.heapIndex);
   }
 
@@ -26,20 +26,21 @@ export class DeadlineHeap<T extends DeadlineItem> {
 
   #sift(item: T, from: number): void {
     const heap = this.#heap;
-    const { endsAtMs } = item;
+    const { dueAtMs } = item;
     let at = from;
-    while (at > 0 && this.#timeAt((at - 1) >> 1) > endsAtMs) at = this.#move((at - 1) >> 1, at);
+    while (at > 0 && this.#deadlineAt((at - 1) >> 1) > dueAtMs) at = this.#move((at - 1) >> 1, at);
     for (let left = 2 * at + 1; left < heap.length; left = 2 * at + 1) {
-      const child = left + 1 < heap.length && this.#timeAt(left + 1) < this.#timeAt(left) ? left + 1 : left;
-      if (this.#timeAt(child) >= endsAtMs) break;
+      const child =
+        left + 1 < heap.length && this.#deadlineAt(left + 1) < this.#deadlineAt(left) ? left + 1 : left;
+      if (this.#deadlineAt(child) >= dueAtMs) break;
       at = this.#move(child, at);
     }
     heap[at] = item;
     item.heapIndex = at;
   }
 
-  #timeAt(position: number): number {
-    return (this.#heap[position] as T).endsAtMs;
+  #deadlineAt(position: number): number {
+    return (this.#heap[position] as T).dueAtMs;
   }
 
   /** Moves an item within the heap, and returns the vacated position. */

@@ -1,4 +1,4 @@
-import { FIRST_VERSION } from "../kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../kv/cluster-version.ts";
 import type { LeaseId } from "../kv/key-version.ts";
 import type { LeaseRecord } from "../kv/leases.ts";
 import type { StateReader } from "../kv/state-reader.ts";
@@ -14,7 +14,7 @@ const EXPIRY_CHECK_INTERVAL_MS = 500;
  * Leases age by at most this much between two expiry checks. A longer gap means that the process was paused. The pause
  * must not expire leases, because their keep-alives may still be unread in socket buffers.
  */
-const MAX_AGING_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
+const MAX_LEASE_AGING_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
 
 /** A new leader starts the timers of this many leases at a time, with a pause between batches. */
 const LEASES_PER_STEP = 2048;
@@ -29,14 +29,14 @@ const MAX_REVOCATIONS_IN_FLIGHT = 1000;
  * Only the leader knows when leases were renewed. A new leader restarts each lease with its full TTL, or with its last
  * saved TTL, so a leader change never shortens a lease.
  */
-export class LeaseClock {
+export class LeaseExpiryManager {
   /** Counters for metrics. */
   readonly counts = { renewed: 0, expired: 0 };
   readonly #node: Pick<Node, "status" | "execute" | "entryAt">;
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
   readonly #ttlSaver: LeaseTtlSaver;
-  readonly #revocations: PendingRevocations;
+  readonly #pendingRevocations: PendingRevocations;
   /** The time of the last expiry check. A long gap after it counts as a process stall, during which leases do not age. */
   #lastCheckAtMs = Infinity;
   #totalStallMs = 0;
@@ -45,7 +45,7 @@ export class LeaseClock {
   /** The leader's term in which the lease deadlines were set. They are discarded when the term changes. */
   #term: number | null = null;
   #revocationsInFlight = 0;
-  #timer: Timer | null = null;
+  #expiryCheckTimer: Timer | null = null;
 
   constructor(
     node: Pick<Node, "status" | "execute" | "entryAt">,
@@ -56,7 +56,7 @@ export class LeaseClock {
     this.#machine = machine;
     this.#clock = clock;
     this.#ttlSaver = new LeaseTtlSaver(node);
-    this.#revocations = new PendingRevocations(node);
+    this.#pendingRevocations = new PendingRevocations(node);
   }
 
   start(): void {
@@ -64,17 +64,17 @@ export class LeaseClock {
   }
 
   stop(): void {
-    this.#timer?.cancel();
+    this.#expiryCheckTimer?.cancel();
   }
 
   /**
    * Returns true if this member is the leader, all the leases exist, and no unapplied log entry revokes any of them.
    * They can then be renewed without waiting for the log to be applied.
    */
-  areRenewable(ids: readonly LeaseId[]): boolean {
+  canRenewWithoutApplying(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
     if (this.#termIfLeader() === null) return false;
-    const revoked = this.#revocations.revokedAfter(appliedIndex);
+    const revoked = this.#pendingRevocations.leasesRevokedAfter(appliedIndex);
     return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
 
@@ -82,7 +82,7 @@ export class LeaseClock {
    * Restarts the leases' TTLs, so that they do not expire while their keep-alive requests are queued. This needs no
    * leadership confirmation, because nothing is acknowledged to a client yet.
    */
-  extend(ids: readonly LeaseId[]): void {
+  renewProvisionally(ids: readonly LeaseId[]): void {
     const term = this.#termIfLeader();
     if (term === null) return;
     const times = this.#currentDeadlines(term);
@@ -104,7 +104,7 @@ export class LeaseClock {
     const lease = this.#machine.store.leases.get(id);
     if (lease === null) return 0;
     const time = times.deadlineOf(lease);
-    if (time.endsAtMs <= this.#nowExcludingStallsMs()) return 0;
+    if (time.dueAtMs <= this.#nowExcludingStallsMs()) return 0;
     times.setExpiry(time, lease.ttlSeconds);
     return lease.ttlSeconds;
   }
@@ -119,7 +119,7 @@ export class LeaseClock {
     if (term === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
     const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).saveSchedule;
-    return saving === null ? null : this.#ttlSaver.clear(saving);
+    return saving === null ? null : this.#ttlSaver.clearSavedTtl(saving);
   }
 
   /** Returns the remaining TTL in whole seconds. The caller must have confirmed its leadership. */
@@ -130,15 +130,15 @@ export class LeaseClock {
 
   #scheduleCheck(delayMs: number): void {
     this.#lastCheckAtMs = this.#clock.nowMs();
-    this.#timer = this.#clock.setTimer(delayMs, () => {
+    this.#expiryCheckTimer = this.#clock.setTimer(delayMs, () => {
       this.#totalStallMs = this.#clock.nowMs() - this.#nowExcludingStallsMs();
       this.#lastCheckAtMs = this.#clock.nowMs();
       const isLeader = this.#termIfLeader() !== null;
       if (!isLeader) this.#discardDeadlines();
-      const hasMore = isLeader && this.#currentDeadlines().scheduleExisting(LEASES_PER_STEP);
+      const hasMore = isLeader && this.#currentDeadlines().scheduleInheritedLeases(LEASES_PER_STEP);
       this.#revokeExpired();
-      const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
-      const isSaving = savesTimes && this.#ttlSaver.saveDue(this.#currentDeadlines());
+      const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_CLUSTER_VERSION;
+      const isSaving = savesTimes && this.#ttlSaver.saveDueTtls(this.#currentDeadlines());
       this.#scheduleCheck(hasMore || isSaving ? STEP_PAUSE_MS : EXPIRY_CHECK_INTERVAL_MS);
     });
   }
@@ -152,7 +152,7 @@ export class LeaseClock {
       const time = times.takeExpired();
       if (time === null) break;
       // Do not queue a second revocation of an id: it could hit a new lease that reuses the id.
-      revoked ??= this.#revocations.revokedAfter(this.#machine.appliedIndex);
+      revoked ??= this.#pendingRevocations.leasesRevokedAfter(this.#machine.appliedIndex);
       if (revoked.has(time.lease.id)) {
         skipped.push(time);
         continue;
@@ -177,11 +177,13 @@ export class LeaseClock {
 
   /** Returns the monotonic time, excluding process stalls. */
   #nowExcludingStallsMs(): number {
-    return Math.min(this.#clock.nowMs(), this.#lastCheckAtMs + MAX_AGING_PER_CHECK_MS) - this.#totalStallMs;
+    return (
+      Math.min(this.#clock.nowMs(), this.#lastCheckAtMs + MAX_LEASE_AGING_PER_CHECK_MS) - this.#totalStallMs
+    );
   }
 
   #remainingMs(lease: LeaseRecord): number {
-    return this.#currentDeadlines().deadlineOf(lease).endsAtMs - this.#nowExcludingStallsMs();
+    return this.#currentDeadlines().deadlineOf(lease).dueAtMs - this.#nowExcludingStallsMs();
   }
 
   /**

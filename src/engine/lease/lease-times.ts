@@ -6,7 +6,7 @@ import { DeadlineHeap, type DeadlineItem } from "./deadlines.ts";
 
 export interface LeaseDeadline extends DeadlineItem {
   readonly lease: LeaseRecord;
-  /** The schedule for saving the remaining TTL in the log. Null for leases shorter than LONG_LEASE_SECONDS. */
+  /** The schedule for saving the remaining TTL in the log. Null for leases shorter than LONG_LEASE_MIN_TTL_SECONDS. */
   readonly saveSchedule: TtlSaveSchedule | null;
 }
 
@@ -25,7 +25,7 @@ export interface TtlSaveSchedule extends DeadlineItem {
  * The remaining TTL is saved in the log only for leases at least this long. A new leader restarts shorter leases with
  * their full TTL, which delays their expiry only a little.
  */
-const LONG_LEASE_SECONDS = 120;
+const LONG_LEASE_MIN_TTL_SECONDS = 120;
 
 /**
  * A saved remaining TTL is rounded up to this minimum, so that after a leader change the client has time to reconnect
@@ -39,14 +39,17 @@ function ttlSaveIntervalMs({ ttlSeconds }: LeaseRecord): number {
 }
 
 /** Leases are sharded over this many maps, because resizing one map of a million leases blocks the event loop. */
-const MAP_SHARDS = 64;
+const DEADLINE_SHARD_COUNT = 64;
 
 /** The lease deadlines of one leader in one term. A lease's timer starts when the leader first sees the lease. */
 export class LeaseDeadlines implements LeaseListener {
   readonly leases: LeaseReader;
   readonly #clock: Pick<Clock, "nowMs">;
   /** Deadlines are keyed by lease object, so a new lease that reuses an id gets a new deadline. */
-  readonly #deadlineShards = Array.from({ length: MAP_SHARDS }, () => new Map<LeaseRecord, LeaseDeadline>());
+  readonly #deadlineShards = Array.from(
+    { length: DEADLINE_SHARD_COUNT },
+    () => new Map<LeaseRecord, LeaseDeadline>(),
+  );
   readonly #deadlines = new DeadlineHeap<LeaseDeadline>();
   readonly #saveSchedules = new DeadlineHeap<TtlSaveSchedule>();
   readonly #leasesToSchedule: Iterator<LeaseRecord>;
@@ -63,7 +66,7 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   /** Starts the timers of up to `count` leases from earlier terms. Returns whether there may be more. */
-  scheduleExisting(count: number): boolean {
+  scheduleInheritedLeases(count: number): boolean {
     for (let left = count; left > 0; left--) {
       const next = this.#leasesToSchedule.next();
       if (next.done === true) return false;
@@ -76,11 +79,11 @@ export class LeaseDeadlines implements LeaseListener {
     let time = this.#shardOf(lease).get(lease);
     if (time === undefined) {
       const proposed = Number(lease.remainingSeconds !== null);
-      const isLong = proposed > 0 || lease.ttlSeconds >= LONG_LEASE_SECONDS;
+      const isLong = proposed > 0 || lease.ttlSeconds >= LONG_LEASE_MIN_TTL_SECONDS;
       const saving = isLong
-        ? { lease, endsAtMs: 0, heapIndex: -1, proposedSaveCount: proposed, clearedSaveCount: 0 }
+        ? { lease, dueAtMs: 0, heapIndex: -1, proposedSaveCount: proposed, clearedSaveCount: 0 }
         : null;
-      time = { lease, endsAtMs: 0, heapIndex: -1, saveSchedule: saving };
+      time = { lease, dueAtMs: 0, heapIndex: -1, saveSchedule: saving };
       this.#shardOf(lease).set(lease, time);
       this.setExpiry(time, lease.remainingSeconds ?? lease.ttlSeconds);
     }
@@ -90,8 +93,8 @@ export class LeaseDeadlines implements LeaseListener {
   /** Sets a lease to expire `seconds` from now. */
   setExpiry(time: LeaseDeadline, seconds: number): void {
     const nowMs = this.#clock.nowMs();
-    time.endsAtMs = nowMs + 1000 * seconds;
-    this.#deadlines.set(time);
+    time.dueAtMs = nowMs + 1000 * seconds;
+    this.#deadlines.addOrUpdate(time);
     if (time.saveSchedule !== null) this.#scheduleSave(time.saveSchedule, nowMs);
   }
 
@@ -99,16 +102,16 @@ export class LeaseDeadlines implements LeaseListener {
    * Returns the remaining TTLs of up to `count` leases that are due to be saved. The caller must propose them in this
    * turn, before a renewal can outdate them.
    */
-  takeDueTtls(count: number): readonly SavedTtl[] {
+  takeTtlsToSave(count: number): readonly SavedTtl[] {
     const nowMs = this.#clock.nowMs();
     const due: SavedTtl[] = [];
     while (due.length < count) {
       const next = this.#saveSchedules.earliest;
-      if (next === null || next.endsAtMs > nowMs) break;
+      if (next === null || next.dueAtMs > nowMs) break;
       const { id, grantIndex } = next.lease;
       const remainingSeconds = Math.max(
         MIN_SAVED_TTL_SECONDS,
-        Math.ceil((this.deadlineOf(next.lease).endsAtMs - nowMs) / 1000),
+        Math.ceil((this.deadlineOf(next.lease).dueAtMs - nowMs) / 1000),
       );
       due.push({ id, grantIndex, remainingSeconds });
       next.proposedSaveCount += 1;
@@ -118,8 +121,8 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   #scheduleSave(saving: TtlSaveSchedule, nowMs: number): void {
-    saving.endsAtMs = nowMs + ttlSaveIntervalMs(saving.lease);
-    this.#saveSchedules.set(saving);
+    saving.dueAtMs = nowMs + ttlSaveIntervalMs(saving.lease);
+    this.#saveSchedules.addOrUpdate(saving);
   }
 
   /**
@@ -128,21 +131,21 @@ export class LeaseDeadlines implements LeaseListener {
    */
   takeExpired(): LeaseDeadline | null {
     const { earliest } = this.#deadlines;
-    if (earliest === null || earliest.endsAtMs > this.#clock.nowMs()) return null;
+    if (earliest === null || earliest.dueAtMs > this.#clock.nowMs()) return null;
     this.#deadlines.delete(earliest);
     return earliest;
   }
 
   /** Requeues an expired lease for another revocation attempt, unless it is gone. */
   requeueExpired(time: LeaseDeadline): void {
-    if (this.#shardOf(time.lease).has(time.lease)) this.#deadlines.set(time);
+    if (this.#shardOf(time.lease).has(time.lease)) this.#deadlines.addOrUpdate(time);
   }
 
-  granted(lease: LeaseRecord): void {
+  onGranted(lease: LeaseRecord): void {
     this.deadlineOf(lease);
   }
 
-  removed(lease: LeaseRecord): void {
+  onRemoved(lease: LeaseRecord): void {
     const time = this.#shardOf(lease).get(lease);
     if (time === undefined) return;
     this.#deadlines.delete(time);
@@ -152,7 +155,7 @@ export class LeaseDeadlines implements LeaseListener {
 
   #shardOf({ id }: LeaseRecord): Map<LeaseRecord, LeaseDeadline> {
     INT64_SCRATCH[0] = id;
-    return this.#deadlineShards[(INT64_SCRATCH_HALVES[0] as number) & (MAP_SHARDS - 1)] as Map<
+    return this.#deadlineShards[(INT64_SCRATCH_HALVES[0] as number) & (DEADLINE_SHARD_COUNT - 1)] as Map<
       LeaseRecord,
       LeaseDeadline
     >;

@@ -19,7 +19,7 @@ export class PendingRevocations {
     this.#node = node;
   }
 
-  revokedAfter(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
+  leasesRevokedAfter(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
     const { currentTerm, lastLogIndex } = this.#node.status();
     if (
       currentTerm === this.#term &&

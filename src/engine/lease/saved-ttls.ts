@@ -15,7 +15,7 @@ const MAX_LEASES_PER_ENTRY = 1000;
 
 interface TtlResetBatch {
   readonly savedTtls: SavedTtl[];
-  readonly isCommitted: Promise<boolean>;
+  readonly commitResult: Promise<boolean>;
 }
 
 export class LeaseTtlSaver {
@@ -33,9 +33,9 @@ export class LeaseTtlSaver {
    * Proposes one log entry with the remaining TTLs that are due to be saved, unless the previous entry is still in
    * flight. Returns whether more TTLs may be due.
    */
-  saveDue(times: LeaseDeadlines): boolean {
+  saveDueTtls(times: LeaseDeadlines): boolean {
     if (this.#ttlsInFlight === 0) {
-      const due = times.takeDueTtls(MAX_LEASES_PER_ENTRY);
+      const due = times.takeTtlsToSave(MAX_LEASES_PER_ENTRY);
       this.#ttlsInFlight = due.length;
       if (due.length > 0) void this.#propose(due).finally(() => (this.#ttlsInFlight = 0));
     }
@@ -46,13 +46,13 @@ export class LeaseTtlSaver {
    * Proposes clearing a lease's saved TTL, and resolves to true if the entry commits. Returns null if there is nothing
    * to clear.
    */
-  clear(time: TtlSaveSchedule): Promise<boolean> | null {
+  clearSavedTtl(time: TtlSaveSchedule): Promise<boolean> | null {
     const { proposedSaveCount, lease } = time;
     if (time.clearedSaveCount === proposedSaveCount) return null;
-    const { savedTtls, isCommitted } = (this.#resetBatch ??= this.#startResetBatch());
+    const { savedTtls, commitResult } = (this.#resetBatch ??= this.#startResetBatch());
     savedTtls.push({ id: lease.id, grantIndex: lease.grantIndex, remainingSeconds: null });
     if (savedTtls.length === MAX_LEASES_PER_ENTRY) this.#resetBatch = null;
-    return isCommitted.then((isDone) => {
+    return commitResult.then((isDone) => {
       if (isDone) time.clearedSaveCount = Math.max(time.clearedSaveCount, proposedSaveCount);
       return isDone;
     });
@@ -68,7 +68,7 @@ export class LeaseTtlSaver {
       if (this.#resetBatch?.savedTtls === savedTtls) this.#resetBatch = null;
       return this.#propose(savedTtls);
     });
-    return { savedTtls, isCommitted };
+    return { savedTtls, commitResult: isCommitted };
   }
 
   async #propose(savedTtls: readonly SavedTtl[]): Promise<boolean> {

@@ -18,7 +18,7 @@ type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
  * Applying may be postponed to the next turn only for at least this many entries. Fewer are cheaper to apply than an
  * extra turn is to run.
  */
-const MIN_POSTPONED_ENTRIES = 4;
+const MIN_ENTRIES_TO_POSTPONE = 4;
 
 /**
  * Commands that can be slow, because they read values from disk or have thousands of writes. After each, the applier
@@ -35,9 +35,9 @@ const SLOW_COMMAND_KINDS: ReadonlySet<Command["kind"]> = new Set([
 export class Applier {
   readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">;
   readonly #onApplied: OnApplied;
-  /** The queue of committed entries to apply. `#appliedInBatch` counts the applied entries of the first batch. */
-  readonly #batches: (readonly Entry[])[] = [];
-  #appliedInBatch = 0;
+  /** The queue of committed entries to apply. `#appliedCountInBatch` counts the applied entries of the first batch. */
+  readonly #queuedBatches: (readonly Entry[])[] = [];
+  #appliedCountInBatch = 0;
   /** Committed entries that the previous turn deferred to this one. */
   #postponedEntries: readonly Entry[] | null = null;
   /** The command of the entry that is partly applied, if any. */
@@ -48,15 +48,15 @@ export class Applier {
     this.#onApplied = onApplied;
   }
 
-  get hasMore(): boolean {
-    return this.#batches.length > 0 || this.#postponedEntries !== null;
+  get hasQueuedEntries(): boolean {
+    return this.#queuedBatches.length > 0 || this.#postponedEntries !== null;
   }
 
   /** Drops all queued entries, before a snapshot replaces the state. */
-  clear(): void {
-    this.#batches.length = 0;
+  dropQueuedEntries(): void {
+    this.#queuedBatches.length = 0;
     this.#postponedEntries = null;
-    this.#appliedInBatch = 0;
+    this.#appliedCountInBatch = 0;
     this.#commandInProgress = null;
   }
 
@@ -68,16 +68,16 @@ export class Applier {
   apply(committed: readonly Entry[], mayPostpone: boolean, mustWait: boolean = false): boolean {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
-    if (mayPostpone && committed.length >= MIN_POSTPONED_ENTRIES && !this.hasMore) {
+    if (mayPostpone && committed.length >= MIN_ENTRIES_TO_POSTPONE && !this.hasQueuedEntries) {
       this.#postponedEntries = committed;
       return false;
     }
     const entries = this.#postponedEntries?.concat(committed) ?? committed;
     this.#postponedEntries = null;
-    if (entries.length > 0) this.#batches.push(entries);
+    if (entries.length > 0) this.#queuedBatches.push(entries);
     if (mustWait) return false;
     try {
-      this.#applyBatch(this.#batches[0] ?? []);
+      this.#applyBatch(this.#queuedBatches[0] ?? []);
     } catch (error) {
       // The entry needs a damaged value. Stop the node, because continuing could diverge from the other members.
       if (!(error instanceof RaftKvError) || error.code !== "corruption") throw error;
@@ -88,41 +88,46 @@ export class Applier {
 
   #applyBatch(batch: readonly Entry[]): void {
     let pace: WorkBudget | null = null;
-    for (let entry = batch[this.#appliedInBatch]; entry !== undefined; entry = batch[this.#appliedInBatch]) {
+    for (
+      let entry = batch[this.#appliedCountInBatch];
+      entry !== undefined;
+      entry = batch[this.#appliedCountInBatch]
+    ) {
       const wasRunning = this.#commandInProgress !== null;
       const applied = this.#applyEntryStep(entry);
       if (applied === "running") return;
-      this.#appliedInBatch += 1;
+      this.#appliedCountInBatch += 1;
       this.#node.machine.addToLineage(entry);
       if (!this.#onApplied(entry, applied)) return;
       // End the turn after an entry that took several turns, so that waiting reads can run before the next entry.
-      if (wasRunning && this.#appliedInBatch < batch.length) return;
+      if (wasRunning && this.#appliedCountInBatch < batch.length) return;
       if (
         applied === null ||
         !SLOW_COMMAND_KINDS.has(applied.command.kind) ||
-        this.#appliedInBatch === batch.length
+        this.#appliedCountInBatch === batch.length
       )
         continue;
       pace ??= this.#node.machine.store.newWorkBudget();
       if (pace.shouldYield()) return;
     }
-    this.#batches.shift();
-    this.#appliedInBatch = 0;
+    this.#queuedBatches.shift();
+    this.#appliedCountInBatch = 0;
   }
 
   #applyEntryStep({ index, payload }: Entry): AppliedCommand | null | "running" {
     const { machine, onApplied, meter } = this.#node;
     if (payload.kind !== "command") {
-      machine.skip(index);
+      machine.skipNonCommandEntry(index);
       return null;
     }
     const command = this.#commandInProgress ?? decodeForApplying(payload.command);
     // Deliver pending changes to watches before the compaction discards them.
     if (command.kind === "compact") onApplied?.();
-    if (this.#commandInProgress === null) meter?.applyStarted();
-    const result = this.#commandInProgress === null ? machine.begin(index, command) : machine.resume();
+    if (this.#commandInProgress === null) meter?.recordApplyStart();
+    const result =
+      this.#commandInProgress === null ? machine.beginApply(index, command) : machine.resumeApply();
     this.#commandInProgress = result === null ? command : null;
-    if (result !== null) meter?.applied(command, result);
+    if (result !== null) meter?.recordApplyEnd(command, result);
     return result === null ? "running" : { command, result };
   }
 }

@@ -4,30 +4,30 @@ import { entriesByteLength } from "../raft/entry.ts";
 import type { LogFetch, FetchedEntries } from "../raft/batch.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { CancellableWaits } from "./snapshots/cancellable-waits.ts";
-import type { TransferRate } from "./snapshots/transfer-rate.ts";
+import type { TransferRateLimiter } from "./snapshots/transfer-rate.ts";
 import { maxCatchUpBytes } from "./maintenance/file-retention.ts";
 
 /** The delay before a log read is retried after the process has run out of file descriptors. */
-const RETRY_MS = 100;
+const READ_RETRY_DELAY_MS = 100;
 
 /**
  * Limits the size of one log read to this many seconds' worth of the transfer rate. Snapshot transfers share the same
  * rate limit, so a larger read would starve them.
  */
-const BURST_SECONDS = 1 / 16;
+const TRANSFER_SECONDS_PER_READ = 1 / 16;
 
 export class EntryFetcher {
   readonly #node: NodeContext;
-  readonly #rateLimiter: TransferRate;
+  readonly #rateLimiter: TransferRateLimiter;
   readonly #waits = new CancellableWaits();
   readonly #fetchesInFlight = new Set<Promise<unknown>>();
 
-  constructor(node: NodeContext, rate: TransferRate) {
+  constructor(node: NodeContext, rate: TransferRateLimiter) {
     this.#node = node;
     this.#rateLimiter = rate;
   }
 
-  begin(wanted: LogFetch): void {
+  startFetch(wanted: LogFetch): void {
     const running: Promise<unknown> = this.#serveFetch(wanted)
       .catch(this.#node.fail)
       .finally(() => this.#fetchesInFlight.delete(running));
@@ -45,7 +45,7 @@ export class EntryFetcher {
     const isDiscarded = wanted.from < raft.status().firstLogIndex;
     const fetched = isDiscarded ? await this.#readCompactedEntries(wanted) : await this.#read(wanted);
     if (this.#waits.isCancelled) return;
-    if (!raft.fetched(wanted, fetched))
+    if (!raft.handleFetched(wanted, fetched))
       throw new RaftKvError(
         "corruption",
         `entry ${wanted.from} of the log can no longer be read, and is not applied yet`,
@@ -60,8 +60,8 @@ export class EntryFetcher {
   async #readCompactedEntries(wanted: LogFetch): Promise<FetchedEntries | null> {
     const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
     if (bytes > maxCatchUpBytes(this.#node, wanted.from)) return null;
-    const burstBytes = BURST_SECONDS * this.#node.snapshots.transferBytesPerSecond;
-    const maxBytes = Math.min(wanted.maxBytes, Math.max(wanted.messageBytes, burstBytes));
+    const burstBytes = TRANSFER_SECONDS_PER_READ * this.#node.snapshots.transferBytesPerSecond;
+    const maxBytes = Math.min(wanted.maxBytes, Math.max(wanted.maxMessageBytes, burstBytes));
     const fetched = await this.#read({ ...wanted, maxBytes });
     if (fetched !== null) await this.#pause(this.#rateLimiter.reserve(entriesByteLength(fetched.entries)));
     return fetched;
@@ -74,13 +74,13 @@ export class EntryFetcher {
       } catch (error) {
         if (!isDiskFull(error)) throw error;
       }
-      await this.#pause(RETRY_MS);
+      await this.#pause(READ_RETRY_DELAY_MS);
     }
     return null;
   }
 
   async #pause(delayMs: number): Promise<void> {
     if (delayMs > 0)
-      await this.#waits.until<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
+      await this.#waits.waitForCallback<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
   }
 }

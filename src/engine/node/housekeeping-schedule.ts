@@ -18,14 +18,14 @@ export class HousekeepingSchedule {
   /** Whether the last turn ran housekeeping. */
   ranLastTurn = false;
   readonly #tickMs: number;
-  readonly #onBusy: () => void;
+  readonly #onIdlePeriodEnded: () => void;
   #sinceLastActivityMs = 0;
   #sinceLastRunMs = 0;
 
   /** Calls `onBusy` when the node is no longer idle. */
   constructor(tickMs: number, onBusy: () => void) {
     this.#tickMs = tickMs;
-    this.#onBusy = onBusy;
+    this.#onIdlePeriodEnded = onBusy;
   }
 
   get isIdle(): boolean {
@@ -36,7 +36,7 @@ export class HousekeepingSchedule {
   recordActivity(): void {
     const wasIdle = this.isIdle;
     this.#sinceLastActivityMs = 0;
-    if (wasIdle) this.#onBusy();
+    if (wasIdle) this.#onIdlePeriodEnded();
   }
 
   recordRun(): void {

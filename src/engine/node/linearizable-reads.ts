@@ -15,19 +15,20 @@
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { remove } from "../../base/remove.ts";
-import { SequenceMap } from "../../base/sequence-map.ts";
+import { SequentialIdMap } from "../../base/sequence-map.ts";
 import type { ReadId, ReadIndexOutcome } from "../raft/batch.ts";
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
-import type { Raft, RaftStatus } from "../raft/raft.ts";
+import type { Raft } from "../raft/raft.ts";
+import type { RaftStatus } from "../raft/status.ts";
 import type { ReadRequester } from "../raft/reads.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { NodeMeter } from "./node-parts.ts";
 import type { PeerReply, ReadIndex, ReadIndexReply } from "./peer-message.ts";
-import { Pipeline } from "./pipeline.ts";
+import { AppendPacer } from "./pipeline.ts";
 import type { Transport } from "./transport.ts";
 
 /** Whether the state machine can be read now. In all cases but "ready", the caller may try again. */
-export type Readiness =
+export type ReadReadiness =
   /** The state includes every write acknowledged before the call. The caller must read it at once. */
   | { readonly kind: "ready" }
   /** This server knows no leader, or has just lost its leadership. */
@@ -38,19 +39,26 @@ export type Readiness =
    * The leader does not reply, or this server lags too far. If it lags, `resume` waits again for the same read index. A
    * new read would get a newer index, which a lagging server might never reach in time.
    */
-  | { readonly kind: "unavailable"; readonly why: string; readonly resume?: () => Promise<Readiness> };
+  | {
+      readonly kind: "unavailable";
+      readonly why: string;
+      readonly resume?: () => Promise<ReadReadiness>;
+    };
 
 /** The two stages of confirming leadership. Both promises resolve to whether this server leads. */
 export interface LeadershipConfirmation {
   /** Resolves when a majority has acknowledged this leader since the read began. */
-  readonly majority: Promise<boolean>;
+  readonly majorityAcknowledged: Promise<boolean>;
   /** Resolves when this server has also applied every write acknowledged before the call. */
-  readonly applied: () => Promise<boolean>;
+  readonly waitUntilApplied: () => Promise<boolean>;
 }
 
 const RESOLVED_TRUE = Promise.resolve(true);
 const RESOLVED_FALSE = Promise.resolve(false);
-const UNCONFIRMED: LeadershipConfirmation = { majority: RESOLVED_FALSE, applied: () => RESOLVED_FALSE };
+const UNCONFIRMED: LeadershipConfirmation = {
+  majorityAcknowledged: RESOLVED_FALSE,
+  waitUntilApplied: () => RESOLVED_FALSE,
+};
 
 /**
  * How long a linearizable read waits for its read index to be applied. It then fails as "unavailable", and its caller
@@ -60,11 +68,19 @@ export const READ_APPLY_TIMEOUT_MS = 2000;
 
 export interface LinearizableReadsDependencies {
   readonly clock: Pick<Clock, "nowMs" | "setTimer">;
-  readonly raft: Pick<Raft, "read" | "readIndexFor" | "awaitedBy" | "status" | "learnCommitted" | "termAt">;
+  readonly raft: Pick<
+    Raft,
+    | "requestReadIndex"
+    | "readIndexWithoutHeartbeat"
+    | "markAwaitedByFollower"
+    | "status"
+    | "learnCommitted"
+    | "termAt"
+  >;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
   /** The maximum number of pending reads. Both local reads and ReadIndex requests from other servers count. */
-  readonly maxPending: number;
+  readonly maxPendingReads: number;
   /** Requests a turn of the driver loop. */
   readonly wake: () => void;
   readonly meter?: NodeMeter;
@@ -76,8 +92,8 @@ type ReadIndexCallback = (readIndex: LogIndex | null) => void;
 interface ReadGroup {
   /** How many reads of this server wait for `readiness`. */
   localReadCount: number;
-  readonly readiness: PromiseWithResolvers<Readiness>;
-  readonly peerCallbacks: ReadIndexCallback[];
+  readonly outcome: PromiseWithResolvers<ReadReadiness>;
+  readonly readIndexCallbacks: ReadIndexCallback[];
 }
 
 /** A group of reads that has requested its read index. */
@@ -95,24 +111,24 @@ interface ConfirmedReadGroup extends RequestedReadGroup {
 }
 
 export class LinearizableReads {
-  readonly #parts: LinearizableReadsDependencies;
+  readonly #dependencies: LinearizableReadsDependencies;
   /** The reads that have not requested a read index yet. */
   #nextGroup = emptyGroup();
   /** The groups that wait for a read index from the local Raft core. */
-  #awaitingQuorum = new SequenceMap<RequestedReadGroup>();
+  #awaitingQuorum = new SequentialIdMap<RequestedReadGroup>();
   /** The groups that wait for a read index from a remote leader. */
   #awaitingLeader: RequestedReadGroup[] = [];
-  readonly #pipeline: Pipeline;
+  readonly #readIndexPipeline: AppendPacer;
   /** The groups that wait for their read index to be applied, in order of confirmation. */
   #awaitingApply: ConfirmedReadGroup[] = [];
-  #nextId: ReadId = 1;
+  #nextReadId: ReadId = 1;
   #pendingReadCount = 0;
   #isStopped = false;
   #lowestReadIndex: LogIndex = Infinity;
 
   constructor(parts: LinearizableReadsDependencies) {
-    this.#parts = parts;
-    this.#pipeline = new Pipeline(parts.clock, parts.wake);
+    this.#dependencies = parts;
+    this.#readIndexPipeline = new AppendPacer(parts.clock, parts.wake);
   }
 
   /** The lowest read index confirmed since this process started, or Infinity. */
@@ -121,46 +137,47 @@ export class LinearizableReads {
   }
 
   /** Resolves to "ready" when the state machine can serve a linearizable read. */
-  read(): Promise<Readiness> {
+  waitUntilReadable(): Promise<ReadReadiness> {
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
     if (this.#isFull) return Promise.resolve({ kind: "overloaded" });
     const group = this.#joinNextGroup();
     group.localReadCount += 1;
-    return group.readiness.promise;
+    return group.outcome.promise;
   }
 
   /** Confirms with a majority that this server is still the leader. */
   confirmLeadership(asker?: ReadRequester): LeadershipConfirmation {
-    const { raft, appliedIndex } = this.#parts;
+    const { raft, appliedIndex } = this.#dependencies;
     const leads = (): boolean => raft.status().role === "leader";
     if (this.#isStopped || !leads()) return UNCONFIRMED;
     // Check the role again after the read. A deposed leader's read can also succeed, with a read index from the new
     // leader.
-    const applied = (read: Promise<Readiness>): Promise<boolean> =>
+    const applied = (read: Promise<ReadReadiness>): Promise<boolean> =>
       read.then(({ kind }) => kind === "ready" && leads());
-    const readIndex = asker === undefined ? null : raft.readIndexFor(asker);
+    const readIndex = asker === undefined ? null : raft.readIndexWithoutHeartbeat(asker);
     if (readIndex !== null)
       return {
-        majority: RESOLVED_TRUE,
-        applied: () => (readIndex <= appliedIndex() ? RESOLVED_TRUE : applied(this.read())),
+        majorityAcknowledged: RESOLVED_TRUE,
+        waitUntilApplied: () =>
+          readIndex <= appliedIndex() ? RESOLVED_TRUE : applied(this.waitUntilReadable()),
       };
-    const read = this.read();
+    const read = this.waitUntilReadable();
     return {
-      majority: new Promise((settle) =>
-        this.#joinNextGroup().peerCallbacks.push((index) => settle(index !== null)),
+      majorityAcknowledged: new Promise((settle) =>
+        this.#joinNextGroup().readIndexCallbacks.push((index) => settle(index !== null)),
       ),
-      applied: () => applied(read),
+      waitUntilApplied: () => applied(read),
     };
   }
 
   /** Handles a ReadIndex request of another server. Rejects with RaftKvError "overloaded". */
-  async handle({ asker }: ReadIndex): Promise<ReadIndexReply> {
+  async handleReadIndex({ asker }: ReadIndex): Promise<ReadIndexReply> {
     if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");
-    const { raft, wake } = this.#parts;
+    const { raft, wake } = this.#dependencies;
     const readIndex =
-      (asker === undefined ? null : raft.readIndexFor(asker)) ??
-      (await new Promise<LogIndex | null>((settle) => this.#joinNextGroup().peerCallbacks.push(settle)));
-    if (asker !== undefined && readIndex !== null && raft.awaitedBy(asker.id, readIndex)) wake();
+      (asker === undefined ? null : raft.readIndexWithoutHeartbeat(asker)) ??
+      (await new Promise<LogIndex | null>((settle) => this.#joinNextGroup().readIndexCallbacks.push(settle)));
+    if (asker !== undefined && readIndex !== null && raft.markAwaitedByFollower(asker.id, readIndex)) wake();
     // Send the term only for a committed index. A new leader's read index is its no-op, which may never commit.
     const indexTerm =
       readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;
@@ -172,35 +189,38 @@ export class LinearizableReads {
    * so that the request is sent in the same turn.
    */
   requestReadIndex(): void {
-    const { localReadCount, peerCallbacks } = this.#nextGroup;
-    if (localReadCount === 0 && peerCallbacks.length === 0) return;
-    const { id, currentTerm: term } = this.#parts.raft.status();
-    const read = this.#parts.raft.read(this.#nextId);
+    const { localReadCount, readIndexCallbacks } = this.#nextGroup;
+    if (localReadCount === 0 && readIndexCallbacks.length === 0) return;
+    const { id, currentTerm: term } = this.#dependencies.raft.status();
+    const read = this.#dependencies.raft.requestReadIndex(this.#nextReadId);
     if (read.kind === "accepted") {
-      this.#awaitingQuorum.set(this.#nextId, {
+      this.#awaitingQuorum.set(this.#nextReadId, {
         ...this.#takeNextGroup(),
         leaderId: id,
         term,
-        requestedAtMs: this.#parts.clock.nowMs(),
+        requestedAtMs: this.#dependencies.clock.nowMs(),
       });
-      this.#nextId += 1;
+      this.#nextReadId += 1;
     } else if (read.leaderId === null) {
       this.#fail(this.#takeNextGroup(), read);
     } else {
-      this.#answerReadIndexRequests(peerCallbacks, null);
-      if (localReadCount > 0 && (this.#awaitingLeader.length === 0 || this.#pipeline.canPipelineNow()))
+      this.#answerReadIndexRequests(readIndexCallbacks, null);
+      if (
+        localReadCount > 0 &&
+        (this.#awaitingLeader.length === 0 || this.#readIndexPipeline.canPipelineNow())
+      )
         this.#askLeader(id, read.leaderId, term);
     }
   }
 
   /** Records confirmed read indexes, and answers the reads that are ready or have failed. Runs after entries are applied. */
-  settle(outcomes: readonly ReadIndexOutcome[], status: RaftStatus): void {
-    for (const { read, readIndex } of outcomes) {
-      const group = this.#awaitingQuorum.get(read);
-      this.#awaitingQuorum.delete(read);
+  settleReads(outcomes: readonly ReadIndexOutcome[], status: RaftStatus): void {
+    for (const { readId, readIndex } of outcomes) {
+      const group = this.#awaitingQuorum.get(readId);
+      this.#awaitingQuorum.delete(readId);
       if (group === undefined) continue;
       if (readIndex === null) this.#fail(group, { kind: "notLeader", leaderId: status.leaderId });
-      else this.#confirm(group, readIndex);
+      else this.#onReadIndexConfirmed(group, readIndex);
     }
     this.#resolveAppliedReads();
     this.#failReadsOfLostLeader(status);
@@ -217,18 +237,18 @@ export class LinearizableReads {
       ...this.#awaitingApply,
     ];
     this.#awaitingLeader = [];
-    this.#awaitingQuorum = new SequenceMap();
+    this.#awaitingQuorum = new SequentialIdMap();
     this.#awaitingApply = [];
     for (const group of all) this.#fail(group, { kind: "stopping" });
   }
 
   get #isFull(): boolean {
-    return this.#pendingReadCount >= this.#parts.maxPending;
+    return this.#pendingReadCount >= this.#dependencies.maxPendingReads;
   }
 
   #joinNextGroup(): ReadGroup {
     this.#pendingReadCount += 1;
-    this.#parts.wake();
+    this.#dependencies.wake();
     return this.#nextGroup;
   }
 
@@ -239,10 +259,10 @@ export class LinearizableReads {
   }
 
   #askLeader(id: MemberId, leaderId: MemberId, term: Term): void {
-    const { transport, wake, clock } = this.#parts;
+    const { transport, wake, clock } = this.#dependencies;
     const group = { ...this.#takeNextGroup(), leaderId, term, requestedAtMs: clock.nowMs() };
     this.#awaitingLeader.push(group);
-    const ended = this.#pipeline.recordSend();
+    const ended = this.#readIndexPipeline.recordSend();
     transport.send(leaderId, { kind: "readIndex", asker: { id, term } }, (reply) => {
       ended(reply !== null);
       if (!remove(this.#awaitingLeader, group)) return;
@@ -254,23 +274,24 @@ export class LinearizableReads {
   #handleReply(group: RequestedReadGroup, reply: PeerReply | null): void {
     const readIndex = reply?.kind === "readIndexReply" ? reply.readIndex : null;
     const term = reply?.kind === "readIndexReply" ? reply.indexTerm : undefined;
-    if (readIndex !== null && term !== undefined) this.#parts.raft.learnCommitted({ index: readIndex, term });
-    if (readIndex !== null) this.#confirm(group, readIndex);
-    else if (reply === null) this.#fail(group, unavailable(group, "did not answer"));
-    else this.#fail(group, unavailable(group, "does not lead any more"));
+    if (readIndex !== null && term !== undefined)
+      this.#dependencies.raft.learnCommitted({ index: readIndex, term });
+    if (readIndex !== null) this.#onReadIndexConfirmed(group, readIndex);
+    else if (reply === null) this.#fail(group, unavailableOutcome(group, "did not answer"));
+    else this.#fail(group, unavailableOutcome(group, "does not lead any more"));
   }
 
-  #confirm(group: RequestedReadGroup, readIndex: LogIndex): void {
+  #onReadIndexConfirmed(group: RequestedReadGroup, readIndex: LogIndex): void {
     this.#lowestReadIndex = Math.min(this.#lowestReadIndex, readIndex);
-    this.#answerReadIndexRequests(group.peerCallbacks, readIndex);
-    const confirmedMs = this.#parts.clock.nowMs();
-    this.#parts.meter?.readConfirmed(confirmedMs - group.requestedAtMs);
+    this.#answerReadIndexRequests(group.readIndexCallbacks, readIndex);
+    const confirmedMs = this.#dependencies.clock.nowMs();
+    this.#dependencies.meter?.recordConfirmedRead(confirmedMs - group.requestedAtMs);
     this.#awaitingApply.push({ ...group, readIndex, confirmedAtMs: confirmedMs });
   }
 
   #resolveAppliedReads(): void {
     if (this.#awaitingApply.length === 0) return;
-    const appliedIndex = this.#parts.appliedIndex();
+    const appliedIndex = this.#dependencies.appliedIndex();
     const ready = this.#awaitingApply.filter(({ readIndex }) => readIndex <= appliedIndex);
     this.#awaitingApply = this.#awaitingApply.filter(({ readIndex }) => readIndex > appliedIndex);
     for (const group of ready) this.#answer(group, { kind: "ready" });
@@ -292,19 +313,19 @@ export class LinearizableReads {
       lost.push(...this.#awaitingLeader.filter(hasLostLeader));
       this.#awaitingLeader = this.#awaitingLeader.filter((group) => !hasLostLeader(group));
       // With these requests no longer in flight, the next group can request its read index.
-      this.#parts.wake();
+      this.#dependencies.wake();
     }
     for (const group of lost) {
       const wasLeader = group.leaderId === id;
       this.#fail(
         group,
-        wasLeader ? { kind: "notLeader", leaderId } : unavailable(group, "does not lead any more"),
+        wasLeader ? { kind: "notLeader", leaderId } : unavailableOutcome(group, "does not lead any more"),
       );
     }
   }
 
   #failTimedOutReads(): void {
-    const oldestMs = this.#parts.clock.nowMs() - READ_APPLY_TIMEOUT_MS;
+    const oldestMs = this.#dependencies.clock.nowMs() - READ_APPLY_TIMEOUT_MS;
     for (let group = this.#awaitingApply[0]; group !== undefined; group = this.#awaitingApply[0]) {
       if (group.confirmedAtMs > oldestMs) return;
       this.#awaitingApply.shift();
@@ -317,30 +338,30 @@ export class LinearizableReads {
   }
 
   /** Returns a function that waits again for a timed-out group's read index. Concurrent callers share one group. */
-  #createResumeCallback(late: ConfirmedReadGroup): () => Promise<Readiness> {
+  #createResumeCallback(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
     let group: ConfirmedReadGroup | null = null;
     return () => {
-      if (this.#isStopped || this.#isFull) return this.read();
+      if (this.#isStopped || this.#isFull) return this.waitUntilReadable();
       if (group === null || !this.#awaitingApply.includes(group)) {
-        group = { ...late, ...emptyGroup(), confirmedAtMs: this.#parts.clock.nowMs() };
+        group = { ...late, ...emptyGroup(), confirmedAtMs: this.#dependencies.clock.nowMs() };
         this.#awaitingApply.push(group);
       }
       group.localReadCount += 1;
       this.#pendingReadCount += 1;
-      this.#parts.wake();
-      return group.readiness.promise;
+      this.#dependencies.wake();
+      return group.outcome.promise;
     };
   }
 
-  #fail(group: ReadGroup, readiness: Readiness): void {
-    if (group.localReadCount > 0) this.#parts.meter?.readFailed();
-    this.#answerReadIndexRequests(group.peerCallbacks, null);
+  #fail(group: ReadGroup, readiness: ReadReadiness): void {
+    if (group.localReadCount > 0) this.#dependencies.meter?.recordFailedRead();
+    this.#answerReadIndexRequests(group.readIndexCallbacks, null);
     this.#answer(group, readiness);
   }
 
-  #answer(group: ReadGroup, readiness: Readiness): void {
+  #answer(group: ReadGroup, readiness: ReadReadiness): void {
     this.#pendingReadCount -= group.localReadCount;
-    group.readiness.resolve(readiness);
+    group.outcome.resolve(readiness);
   }
 
   /**
@@ -354,15 +375,15 @@ export class LinearizableReads {
 }
 
 function emptyGroup(): ReadGroup {
-  return { localReadCount: 0, readiness: Promise.withResolvers(), peerCallbacks: [] };
+  return { localReadCount: 0, outcome: Promise.withResolvers(), readIndexCallbacks: [] };
 }
 
-function unavailable({ leaderId }: RequestedReadGroup, why: string): Readiness {
+function unavailableOutcome({ leaderId }: RequestedReadGroup, why: string): ReadReadiness {
   return { kind: "unavailable", why: `server ${leaderId} ${why}` };
 }
 
 /** Throws RaftKvError "notLeader", "overloaded" or "unavailable" unless the state machine is ready. */
-export function requireReady(readiness: Readiness): void {
+export function requireReady(readiness: ReadReadiness): void {
   switch (readiness.kind) {
     case "ready":
       return;

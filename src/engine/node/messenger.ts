@@ -3,15 +3,16 @@ import type { Batch } from "../raft/batch.ts";
 import { type Configuration, memberOf } from "../raft/configuration.ts";
 import { entriesByteLength, type MemberId } from "../raft/entry.ts";
 import type { Reply, Request, InstallSnapshot } from "../raft/message.ts";
-import type { Raft, RaftStatus } from "../raft/raft.ts";
-import type { LeaderFitness } from "./checks/leader-fitness.ts";
-import type { TimeOfDay } from "./checks/time-of-day.ts";
+import type { Raft } from "../raft/raft.ts";
+import type { RaftStatus } from "../raft/status.ts";
+import type { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
+import type { ClusterWallClock } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { asCoreReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
-import { Pipeline } from "./pipeline.ts";
+import { AppendPacer } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
-import { TransferRate } from "./snapshots/transfer-rate.ts";
+import { TransferRateLimiter } from "./snapshots/transfer-rate.ts";
 import { EntryFetcher } from "./entry-fetcher.ts";
 import type { DiskAdmission } from "./maintenance/disk-admission.ts";
 import { RetiredFilesError } from "../storage/rebuild/damage.ts";
@@ -27,31 +28,31 @@ export class Messenger {
   hasWatchers: () => boolean = () => false;
   readonly #node: NodeContext;
   readonly #stepRaft: RaftInputRunner;
-  readonly #leaderFitness: LeaderFitness;
+  readonly #leaderFitnessCheck: LeaderFitnessCheck;
   readonly #diskAdmission: DiskAdmission;
-  readonly #time: TimeOfDay;
+  readonly #wallClock: ClusterWallClock;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
   readonly #fetcher: EntryFetcher;
   /** Paces the AppendEntries requests to each peer. */
-  #pipelines = new Map<MemberId, Pipeline>();
+  #appendPacers = new Map<MemberId, AppendPacer>();
   /** The configuration that the transport uses. */
   #configuration: Configuration | null = null;
 
   constructor(
     node: NodeContext,
-    fitness: LeaderFitness,
+    fitness: LeaderFitnessCheck,
     admission: DiskAdmission,
-    time: TimeOfDay,
+    time: ClusterWallClock,
     input: RaftInputRunner,
   ) {
-    this.#time = time;
+    this.#wallClock = time;
     this.#diskAdmission = admission;
-    this.#leaderFitness = fitness;
+    this.#leaderFitnessCheck = fitness;
     this.#node = node;
     this.#stepRaft = input;
     this.#rpcs = new PendingRpcs(node.limits.maxPendingRpcs);
-    const rate = new TransferRate(node);
+    const rate = new TransferRateLimiter(node);
     this.#snapshotSender = new SnapshotSender(node, rate);
     this.#fetcher = new EntryFetcher(node, rate);
   }
@@ -83,10 +84,11 @@ export class Messenger {
       const { transport, clock, requestTurn, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
       transport.setPeers(peers);
-      this.#pipelines = new Map(
+      this.#appendPacers = new Map(
         peers.map((peer) => [
           peer.id,
-          this.#pipelines.get(peer.id) ?? new Pipeline(clock, requestTurn, 1, raftOptions.maxBatchBytes),
+          this.#appendPacers.get(peer.id) ??
+            new AppendPacer(clock, requestTurn, 1, raftOptions.maxBatchBytes),
         ]),
       );
     }
@@ -115,37 +117,37 @@ export class Messenger {
   takeBatch(): Batch {
     const due: MemberId[] = [];
     const wide: MemberId[] = [];
-    for (const [id, pipeline] of this.#pipelines) {
+    for (const [id, pipeline] of this.#appendPacers) {
       if (pipeline.canPipelineNow()) due.push(id);
       if (pipeline.hasHighBandwidth) wide.push(id);
     }
     return this.#node.raft.takeBatch({
       followersToPipeline: due,
-      highBandwidth: wide,
+      highBandwidthFollowers: wide,
       isThrottled: this.#isThrottled,
     });
   }
 
   readonly #isThrottled = (follower: MemberId): boolean =>
-    this.#pipelines.get(follower)?.isThrottled() === true;
+    this.#appendPacers.get(follower)?.isThrottled() === true;
 
-  send({ requests, replies, persist, fetches }: Batch): void {
+  send({ requests, replies, diskWrites, logFetches }: Batch): void {
     for (const { to, request } of requests) {
       const ended =
         request.kind === "appendEntries"
-          ? this.#pipelines.get(to)?.recordSend(entriesByteLength(request.entries))
+          ? this.#appendPacers.get(to)?.recordSend(entriesByteLength(request.entries))
           : undefined;
       const settle = (reply: PeerReply | Reply | null): void => {
         ended?.(reply !== null);
-        this.#handleOutcome(to, request, reply);
+        this.#handleReplyOrLoss(to, request, reply);
       };
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
       else this.#node.transport.send(to, this.#withIncarnation(to, request), settle);
     }
     // Flush to followers before the local write, because replication takes longer than the local fsync.
-    if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
+    if (diskWrites !== null && requests.length > 0) this.#node.transport.flush?.();
     for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withHealthReport(reply));
-    for (const wanted of fetches) this.#fetcher.begin(wanted);
+    for (const wanted of logFetches) this.#fetcher.startFetch(wanted);
   }
 
   /** Resolves when this object no longer uses the storage. */
@@ -155,37 +157,40 @@ export class Messenger {
 
   /** Adds this server's clock, disk and health reports to a reply for a candidate or a leader. */
   #withHealthReport(reply: Reply): Reply {
-    if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#time.localWallClockMs };
+    if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#wallClock.localWallClockMs };
     if (reply.kind !== "appendEntriesReply") return reply;
     const { kind, term, success, conflict, diskFull } = reply;
     const { isLowOnSpace, availableBytes } = this.#node.diskSpace;
-    const { report } = this.#leaderFitness;
+    const { followerHealth } = this.#leaderFitnessCheck;
     return {
       kind,
       term,
       success,
       conflict,
       diskFull,
-      cannotCallLeader: report.cannotCallLeaderOf(term) || undefined,
-      isWritingSlowly: report.isWritingSlowly || undefined,
+      cannotCallLeader: followerHealth.cannotCallLeaderOf(term) || undefined,
+      isWritingSlowly: followerHealth.isWritingSlowly || undefined,
       isWatched: this.hasWatchers() || undefined,
       electionTimeoutMs: this.#node.raftOptions.electionTimeoutMs,
       roomBytes: isLowOnSpace ? availableBytes : undefined,
-      timeOfDayMs: this.#time.localWallClockMs,
+      timeOfDayMs: this.#wallClock.localWallClockMs,
     };
   }
 
-  #handleOutcome(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
+  #handleReplyOrLoss(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
     if (reply?.kind === "appendEntriesReply")
       this.#diskAdmission.recordFreeSpace(to, reply.roomBytes ?? Infinity);
     if (reply?.kind === "appendEntriesReply" || reply?.kind === "requestVoteReply")
-      this.#time.recordPeerTime(to, reply.timeOfDayMs);
+      this.#wallClock.recordPeerTime(to, reply.timeOfDayMs);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;
-    if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#leaderFitness.heartbeatAnswered(to, reply);
+    if (isHeartbeat && reply?.kind === "appendEntriesReply")
+      this.#leaderFitnessCheck.recordHeartbeatReply(to, reply);
     if (request.kind !== "appendEntries") this.#node.wake();
     this.#stepRaft(
       (raft) =>
-        reply === null ? raft.handleLost(to, request) : raft.handleReply(to, request, asCoreReply(reply)),
+        reply === null
+          ? raft.handleLostRequest(to, request)
+          : raft.handleReply(to, request, asCoreReply(reply)),
       isHeartbeat,
     );
   }

@@ -23,7 +23,7 @@ export interface NodeLimits {
 }
 
 /** Limits on the history that automatic compaction keeps (maintenance/compactor.ts). Slow readers may pin slightly more. */
-export interface HistoryOptions {
+export interface HistoryLimits {
   /** The number of key changes to keep. */
   readonly revisions: number;
   /** The disk space that old versions of keys may use. */
@@ -63,38 +63,38 @@ export interface FileRetentionOptions {
   /** The disk space that held files may use while the store is small. */
   readonly budgetBytes: number;
   /** How long replaced files are kept so that an external tool can finish copying a small store. 0 disables this. */
-  readonly copyMs: number;
+  readonly keepForCopyToolsMs: number;
 }
 
 /** Times the work of a node, for metrics only. */
 export interface NodeMeter {
-  applyStarted(): void;
-  /** Called when the command announced by `applyStarted` is done, possibly in a later turn. */
-  applied(command: Command, result: ApplyResult): void;
+  recordApplyStart(): void;
+  /** Called when the command announced by `recordApplyStart` is done, possibly in a later turn. */
+  recordApplyEnd(command: Command, result: ApplyResult): void;
   /** Called when a group of linearizable reads has received its read index. */
-  readConfirmed(durationMs: number): void;
-  readFailed(): void;
+  recordConfirmedRead(durationMs: number): void;
+  recordFailedRead(): void;
   /** Called after each step that frees compacted versions. */
-  compactionStepFinished(durationMs: number): void;
+  recordCompactionStep(durationMs: number): void;
   /** Called when no more compacted versions can be freed. */
-  compactionFinished(): void;
-  snapshotSaved(durationMs: number): void;
+  recordCompactionEnd(): void;
+  recordSnapshotSave(durationMs: number): void;
 }
 
 /** The settings and dependencies of a Node. */
-export interface NodeParts {
+export interface NodeDependencies {
   readonly raftOptions: RaftOptions;
   readonly tickMs: number;
   /** An id that is unique to each run of a member's process. Defaults to 0. */
   readonly runId?: number;
   readonly limits: NodeLimits;
   readonly snapshots: SnapshotOptions;
-  readonly history: HistoryOptions;
+  readonly history: HistoryLimits;
   /** The limits for held files. Defaults to DEFAULT_FILE_RETENTION. */
   readonly holds?: FileRetentionOptions;
   /** How often a leader compares the states of the members. 0 or absent: never. */
   readonly corruptCheckMs?: number;
-  /** Lets a simulated node act as another release. Defaults to SUPPORTED_VERSION. */
+  /** Lets a simulated node act as another release. Defaults to MAX_SUPPORTED_VERSION. */
   readonly supportedVersion?: () => number;
   readonly clock: Clock;
   /** Returns the wall-clock time in ms, used only to stamp revisions. Without it, revisions get no timestamps. */
@@ -144,7 +144,7 @@ export interface NodeObserver {
 }
 
 /** The settings and dependencies that all components of a Node share. */
-export interface NodeContext extends Omit<NodeParts, "recovered" | "onFailure"> {
+export interface NodeContext extends Omit<NodeDependencies, "recovered" | "onFailure"> {
   readonly raft: Raft;
   /** The incarnation recorded in this server's data directory. */
   readonly incarnation: number;

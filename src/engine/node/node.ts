@@ -15,37 +15,38 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Command } from "../kv/commands/command.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../raft/entry.ts";
-import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
+import type { ProposeResult, Raft } from "../raft/raft.ts";
+import type { RaftStatus } from "../raft/status.ts";
 import type { ReadRequester } from "../raft/reads.ts";
-import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { LogPosition } from "../raft/snapshot-position.ts";
 import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
-import { DiskStall } from "./checks/disk-stall.ts";
-import { HistoryGuard } from "./checks/history-guard.ts";
-import { LeaderFitness } from "./checks/leader-fitness.ts";
-import { LeaderWatch } from "./checks/leader-watch.ts";
-import { PeerReconnectWatch } from "./checks/peer-reconnect-watch.ts";
+import { DiskStallDetector } from "./checks/disk-stall.ts";
+import { LogDivergenceGuard } from "./checks/history-guard.ts";
+import { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
+import { LeaderCrashDetector } from "./checks/leader-watch.ts";
+import { PeerReconnectDetector } from "./checks/peer-reconnect-watch.ts";
 import { HousekeepingSchedule } from "./housekeeping-schedule.ts";
 import type { Batch } from "../raft/batch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
-import { LinearizableReads, type LeadershipConfirmation, type Readiness } from "./linearizable-reads.ts";
+import { LinearizableReads, type LeadershipConfirmation, type ReadReadiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
-import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
-import { notifyChanged, notifyReconfigured } from "./notifications.ts";
+import type { NodeContext, NodeObserver, NodeDependencies } from "./node-parts.ts";
+import { notifyIfAdminCommand, notifyReconfigured } from "./notifications.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
 import type {
   ConfigurationChangeOutcome,
   ProposalRefusal,
   CommandOutcome,
-  AcceptedOutcome,
+  AcceptedProposalOutcome,
 } from "./pending-proposals.ts";
-import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
+import { TIMEOUTS_PER_TRANSFER, PendingLeaderTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
-import { recoveredRaft, StartupReadBarrier } from "./startup-read-barrier.ts";
+import { createRaftFromStorage, StartupReadBarrier } from "./startup-read-barrier.ts";
 import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
-import { TimeOfDay } from "./checks/time-of-day.ts";
+import { ClusterWallClock } from "./checks/time-of-day.ts";
 import { VersionCheck } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
 import { DiskAdmission } from "./maintenance/disk-admission.ts";
@@ -53,29 +54,27 @@ import { encodeProposal } from "../kv/commands/proposal.ts";
 import { Maintenance } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
 
-/** A leadership transfer's deadline, in election timeouts: one for the transfer, and the rest for the election. */
-const TRANSFER_ELECTION_TIMEOUTS = 4;
 /** How long a leader that stops waits for its successor. */
-const SHUTDOWN_TRANSFER_MS = 500;
+const SHUTDOWN_TRANSFER_TIMEOUT_MS = 500;
 
 export class Node {
   readonly maintenance: Maintenance;
   readonly health: NodeHealth;
-  readonly feed: LogFeed;
-  readonly histories: HistoryGuard;
+  readonly logFeed: LogFeed;
+  readonly divergenceGuard: LogDivergenceGuard;
   readonly #context: NodeContext;
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
   readonly #ticker: Ticker;
-  readonly #housekeeping: HousekeepingSchedule;
-  readonly #leaderWatch: LeaderWatch;
+  readonly #housekeepingSchedule: HousekeepingSchedule;
+  readonly #crashDetector: LeaderCrashDetector;
   readonly #persister: Persister;
-  readonly #diskStall: DiskStall;
-  readonly time: TimeOfDay;
+  readonly #diskStallDetector: DiskStallDetector;
+  readonly wallClock: ClusterWallClock;
   readonly #proposer: Proposer;
   readonly #reads: LinearizableReads;
   readonly #readBarrier: StartupReadBarrier;
-  readonly #transfers: PendingTransfers;
+  readonly #leaderTransfers: PendingLeaderTransfers;
   readonly #messenger: Messenger;
   readonly #applier: Applier;
   readonly hasher: StateHasher;
@@ -86,50 +85,50 @@ export class Node {
   #state: "running" | "stopping" | "failed" = "running";
   #stopPromise: Promise<void> | null = null;
 
-  constructor({ recovered, onFailure, ...parts }: NodeParts) {
+  constructor({ recovered, onFailure, ...parts }: NodeDependencies) {
     const { limits, clock, tickMs, storage, machine, diskSpace } = parts;
-    this.#raft = recoveredRaft(parts.raftOptions, recovered);
+    this.#raft = createRaftFromStorage(parts.raftOptions, recovered);
     if (recovered.snapshot === null) machine.setInitialClusterVersion(recovered.identity.firstVersion);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
-    this.#housekeeping = new HousekeepingSchedule(tickMs, () => this.#ticker.reschedule());
+    this.#housekeepingSchedule = new HousekeepingSchedule(tickMs, () => this.#ticker.reschedule());
     const { incarnation = 0 } = recovered.identity;
     const wake = (): void => this.wake();
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
     const [requestTurn, fail] = [this.requestTurn.bind(this), this.#fail.bind(this)];
     const context = { ...parts, raft: this.#raft, incarnation, wake, requestTurn, fail };
-    this.histories = new HistoryGuard(context, execute);
-    this.#context = { ...context, transport: this.histories.transport };
+    this.divergenceGuard = new LogDivergenceGuard(context, execute);
+    this.#context = { ...context, transport: this.divergenceGuard.transport };
     const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
-    this.time = new TimeOfDay(this.#context);
-    const { time } = this;
-    this.#proposer = new Proposer(this.#context, admission, time);
+    this.wallClock = new ClusterWallClock(this.#context);
+    const { wallClock } = this;
+    this.#proposer = new Proposer(this.#context, admission, wallClock);
     this.#reads = new LinearizableReads({
       ...this.#context,
       // Block reads while an entry is partly applied: they could see a lease with only some of its keys.
       appliedIndex: () => (machine.isApplying ? 0 : machine.appliedIndex),
-      maxPending: limits.maxPendingReads,
+      maxPendingReads: limits.maxPendingReads,
     });
     this.#readBarrier = new StartupReadBarrier(this.#context, this.#reads, recovered);
-    this.#transfers = new PendingTransfers(this.#raft, clock);
-    const fitness = new LeaderFitness(this.#context);
-    this.#messenger = new Messenger(this.#context, fitness, admission, time, this.#stepRaft.bind(this));
-    this.#diskStall = new DiskStall(tickMs, (isStalled) => {
+    this.#leaderTransfers = new PendingLeaderTransfers(this.#raft, clock);
+    const fitness = new LeaderFitnessCheck(this.#context);
+    this.#messenger = new Messenger(this.#context, fitness, admission, wallClock, this.#stepRaft.bind(this));
+    this.#diskStallDetector = new DiskStallDetector(tickMs, (isStalled) => {
       this.#stepRaft((raft) => raft.setDiskStalled(isStalled));
       this.wake();
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
-    this.#leaderWatch = new LeaderWatch({ ...this.#context, catchUp: () => this.#catchUpTicks() });
-    const returnWatch = new PeerReconnectWatch(this.#context);
+    this.#crashDetector = new LeaderCrashDetector({ ...this.#context, catchUp: () => this.#catchUpTicks() });
+    const returnWatch = new PeerReconnectDetector(this.#context);
     this.#ticker = new Ticker(
       clock,
       tickMs,
       () => {
-        this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
+        this.#diskStallDetector.tick(this.#persister.isBusy && !diskSpace.isFull);
         this.#proposer.tick();
         this.health.tick();
         this.#tickCore();
-        this.#leaderWatch.tick();
+        this.#crashDetector.tick();
         returnWatch.tick();
         fitness.tick();
         this.maintenance.tick();
@@ -139,7 +138,7 @@ export class Node {
         this.#stepRaft((raft) => raft.handleProcessPause());
         // Tick at the normal rate after a process pause. An idle node sleeps through several ticks, and a pause
         // discards them, so a node that is paused often would lose most of its ticks.
-        this.#housekeeping.recordActivity();
+        this.#housekeepingSchedule.recordActivity();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),
     );
@@ -148,24 +147,24 @@ export class Node {
       (sequence) => this.#onPersisted(sequence),
       (error) => this.#fail(error),
     );
-    this.feed = new LogFeed(this.#context);
-    this.maintenance = new Maintenance(this.#context, this.#messenger, this.feed, this.#reads);
+    this.logFeed = new LogFeed(this.#context);
+    this.maintenance = new Maintenance(this.#context, this.#messenger, this.logFeed, this.#reads);
     this.health = new NodeHealth(this.#context, this.#proposer);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
     this.#versionCheck = new VersionCheck(this.#context, execute);
-    diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
+    diskSpace.watchFullness((isFull, why) => this.#onDiskFullChanged(isFull, why));
   }
 
   /** Applies the entries that the local files show to be committed. It works before `start`, and without peers. */
-  replay(): Promise<void> {
+  replayCommittedLog(): Promise<void> {
     this.wake();
-    return this.#readBarrier.replayed;
+    return this.#readBarrier.whenReplayed;
   }
 
   /** Whether the applied state is at least as new as every state that this server served before it restarted. */
-  get hasResumed(): boolean {
+  get hasCaughtUpAfterRestart(): boolean {
     return this.#readBarrier.hasCaughtUpAfterRestart;
   }
 
@@ -226,8 +225,8 @@ export class Node {
    * Resolves to "ready" when this server has applied every write that any member acknowledged before the call. A
    * following `get` is then linearizable, even on a follower (dissertation §6.4).
    */
-  read(): Promise<Readiness> {
-    return this.#reads.read();
+  awaitLinearizableRead(): Promise<ReadReadiness> {
+    return this.#reads.waitUntilReadable();
   }
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
@@ -235,7 +234,7 @@ export class Node {
     const proposal = encodeProposal(command, this.clusterVersion);
     if ("error" in proposal) return Promise.resolve(proposal);
     return new Promise((settle) => {
-      const proposed = this.propose(proposal.bytes, proposal.changesRights, settle);
+      const proposed = this.propose(proposal.bytes, proposal.changesAuth, settle);
       if (proposed.kind !== "accepted") settle(proposed);
     });
   }
@@ -244,15 +243,15 @@ export class Node {
   propose(
     command: Buffer,
     changesRights: boolean,
-    settle: (outcome: AcceptedOutcome) => void,
+    settle: (outcome: AcceptedProposalOutcome) => void,
   ): ProposeResult | ProposalRefusal {
     if (this.#state !== "running") return { kind: "stopping" };
     return this.#proposer.propose(command, changesRights, settle);
   }
 
   /** On a leader, an upper bound on the index of the last entry that changes users or roles. 0 on other servers. */
-  get rightsIndex(): LogIndex {
-    return this.#proposer.rightsIndex;
+  get lastAuthChangeIndex(): LogIndex {
+    return this.#proposer.lastAuthChangeIndex;
   }
 
   /** Confirms leadership with a majority. `asker` is the follower that forwarded the request, if any. */
@@ -260,13 +259,13 @@ export class Node {
     return this.#reads.confirmLeadership(asker);
   }
 
-  learnCommitted(position: SnapshotPosition): void {
+  learnCommitted(position: LogPosition): void {
     this.#stepRaft((raft) => raft.learnCommitted(position));
     this.wake();
   }
 
-  awaitedBy(follower: MemberId, index: LogIndex): void {
-    if (this.#raft.awaitedBy(follower, index)) this.requestTurn();
+  markAwaitedByFollower(follower: MemberId, index: LogIndex): void {
+    if (this.#raft.markAwaitedByFollower(follower, index)) this.requestTurn();
   }
 
   observe(observer: NodeObserver): void {
@@ -285,7 +284,7 @@ export class Node {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
     const { tickMs, raftOptions } = this.#context;
     const electionTimeoutMs = raftOptions.electionTimeoutMaxTicks * tickMs;
-    const outcome = this.#transfers.begin(to, TRANSFER_ELECTION_TIMEOUTS * electionTimeoutMs);
+    const outcome = this.#leaderTransfers.begin(to, TIMEOUTS_PER_TRANSFER * electionTimeoutMs);
     this.wake();
     return outcome;
   }
@@ -294,7 +293,7 @@ export class Node {
   handleRequest(request: PeerRequest): Promise<PeerReply> {
     if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
-    if (!this.#housekeeping.isIdle && !this.#ticker.isSleeping) return this.#dispatch(request);
+    if (!this.#housekeepingSchedule.isIdle && !this.#ticker.isSleeping) return this.#dispatch(request);
     this.#ticker.catchUp();
     const reply = this.#dispatch(request);
     this.#ticker.reschedule();
@@ -302,13 +301,13 @@ export class Node {
   }
 
   #dispatch(request: PeerRequest): Promise<PeerReply> {
-    const refusal = this.histories.rejectIfDiverged(request);
+    const refusal = this.divergenceGuard.rejectIfDiverged(request);
     if (refusal !== null) return refusal;
     if (request.kind === "snapshotChunk") return this.maintenance.snapshotReceiver.handle(request);
-    if (request.kind === "readIndex") return this.#reads.handle(request);
-    if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
+    if (request.kind === "readIndex") return this.#reads.handleReadIndex(request);
+    if (request.kind === "versions") return Promise.resolve(this.#versionCheck.buildVersionsReply());
     if (request.kind === "fetchValues") return Promise.resolve(this.maintenance.valueRepair.handle(request));
-    if (request.kind === "hashState") return Promise.resolve(this.hasher.handle(request));
+    if (request.kind === "hashState") return Promise.resolve(this.hasher.handleHashRequest(request));
     return this.#messenger.handle(request);
   }
 
@@ -322,12 +321,12 @@ export class Node {
     const hasEffects = this.#raft.tick();
     // A server that cannot campaign emits no Raft event when its leader times out, so trigger housekeeping here.
     if (hasEffects && this.#raft.leaderId === null) this.wake();
-    if (this.#housekeeping.tick() || hasEffects) this.requestTurn();
+    if (this.#housekeepingSchedule.tick() || hasEffects) this.requestTurn();
   }
 
   /** Returns how many ticks an idle node may sleep. A follower wakes early, so that a late timer starts no election. */
   #ticksToSleep(lateTicks: number): number {
-    if (!this.#housekeeping.isIdle) return 1;
+    if (!this.#housekeepingSchedule.isIdle) return 1;
     const leads = this.#raft.leaderId === this.#context.raftOptions.id;
     return this.#raft.skippableTicks + (leads ? 1 : -lateTicks);
   }
@@ -339,8 +338,8 @@ export class Node {
 
   /** Requests a turn with housekeeping. */
   wake(): void {
-    this.#housekeeping.isDue = true;
-    this.#housekeeping.recordActivity();
+    this.#housekeepingSchedule.isDue = true;
+    this.#housekeepingSchedule.recordActivity();
     this.requestTurn();
   }
 
@@ -354,8 +353,8 @@ export class Node {
   readonly #beginTurn = (): void => {
     if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
     this.#isTurnRequested = false;
-    const { isDue, ranLastTurn } = this.#housekeeping;
-    this.#housekeeping.isDue = this.#housekeeping.ranLastTurn = false;
+    const { isDue, ranLastTurn } = this.#housekeepingSchedule;
+    this.#housekeepingSchedule.isDue = this.#housekeepingSchedule.ranLastTurn = false;
     if (this.#state === "running" && (isDue || ranLastTurn)) this.maintenance.beforeTurn();
     if (this.#state === "running") this.#runTurn(isDue);
   };
@@ -367,91 +366,92 @@ export class Node {
     const status = this.#raft.status();
     if (!this.#messenger.updatePeers(status)) return;
     this.#messenger.send(batch);
-    if (batch.persist !== null) this.#persister.add(batch.persist);
-    if (batch.install !== null) this.#installSnapshot(batch.install);
-    const hasOutput = batch.persist !== null || batch.requests.length > 0;
-    const { isBehind } = this.maintenance.storeMaintenance;
+    if (batch.diskWrites !== null) this.#persister.add(batch.diskWrites);
+    if (batch.snapshotToInstall !== null) this.#installSnapshot(batch.snapshotToInstall);
+    const hasOutput = batch.diskWrites !== null || batch.requests.length > 0;
+    const mustPause = this.maintenance.storeMaintenance.mustPauseApplying;
     const hasApplied = this.#applier.apply(
       batch.committed,
       hasOutput && !this.#proposer.mustFailPending,
-      isBehind,
+      mustPause,
     );
     if (this.#state === "failed") return;
-    this.#raft.applied(this.appliedIndex);
+    this.#raft.reportApplied(this.appliedIndex);
     if (this.hasher.differsFromMajority())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
-    const hasChanged = hasApplied || batch.install !== null || batch.events.length + batch.reads.length > 0;
-    if (hasChanged || batch.persist !== null) this.#housekeeping.recordActivity();
+    const hasChanged =
+      hasApplied || batch.snapshotToInstall !== null || batch.events.length + batch.readOutcomes.length > 0;
+    if (hasChanged || batch.diskWrites !== null) this.#housekeepingSchedule.recordActivity();
     if (hasChanged || isHousekeepingDue) this.#runHousekeeping(batch, status, hasApplied);
     if (
       this.#raft.hasMoreCommitted ||
-      (this.#applier.hasMore && !isBehind && this.#context.machine.blockingDamagedValue === null)
+      (this.#applier.hasQueuedEntries && !mustPause && this.#context.machine.blockingDamagedValue === null)
     )
       this.wake();
   }
 
   #runHousekeeping(batch: Batch, status: RaftStatus, hasApplied: boolean): void {
-    this.#housekeeping.recordRun();
-    if (batch.install !== null || hasApplied) this.#context.onApplied?.();
-    if (hasApplied) this.feed.update();
+    this.#housekeepingSchedule.recordRun();
+    if (batch.snapshotToInstall !== null || hasApplied) this.#context.onApplied?.();
+    if (hasApplied) this.logFeed.publishAppliedEntries();
     for (const event of batch.events) this.#context.onEvent(event);
     if (this.#proposer.mustFailPending)
       this.#proposer.failPending("leadership was lost before it was committed");
-    this.#reads.settle(batch.reads, status);
-    this.#readBarrier.update(status);
-    this.#transfers.update(status);
+    this.#reads.settleReads(batch.readOutcomes, status);
+    this.#readBarrier.runHousekeeping(status);
+    this.#leaderTransfers.settleFinished(status);
     this.maintenance.afterTurn(status);
-    this.#versionCheck.update(status);
+    this.#versionCheck.pollIfDue(status);
     for (const observer of this.#observers) observer.afterTurn?.();
   }
 
-  #installSnapshot(position: SnapshotPosition): void {
-    const state = this.maintenance.snapshotReceiver.takeState(position);
-    this.maintenance.snapshotTaker.interrupt();
+  #installSnapshot(position: LogPosition): void {
+    const state = this.maintenance.snapshotReceiver.takeInstalledState(position);
+    this.maintenance.snapshotTaker.abandonSnapshot();
     this.hasher.cancel();
-    this.#applier.clear();
+    this.#applier.dropQueuedEntries();
     this.maintenance.storeMaintenance.retireCurrentStore();
     this.#context.machine.restore(state);
-    this.feed.installed();
+    this.logFeed.onSnapshotInstalled();
     this.maintenance.valueRepair.attachToStore();
   }
 
   /** Notifies all components of an applied entry. Returns false if no later entry may be applied. */
   #onEntryApplied(entry: Entry, applied: AppliedCommand | null): boolean {
     const { index, term, payload } = entry;
-    this.feed.applied(entry, applied?.command ?? null);
+    this.logFeed.onEntryApplied(entry, applied?.command ?? null);
     if (applied === null) {
-      this.#proposer.applied(index, term, null);
+      this.#proposer.settleApplied(index, term, null);
       if (payload.kind === "configuration") notifyReconfigured(this.#observers, entry, this.#raft);
     } else {
       const { command, result } = applied;
       if (command.routed !== null) for (const each of this.#observers) each.applied?.(command.routed, result);
-      this.#proposer.applied(index, term, result);
-      if (result.kind === "applied") notifyChanged(this.#observers, entry, command);
+      this.#proposer.settleApplied(index, term, result);
+      if (result.kind === "applied") notifyIfAdminCommand(this.#observers, entry, command);
       if (command.kind === "standby") this.maintenance.valueRepair.attachToStore();
       if (command.kind === "clusterInfo" && this.#versionCheck.stopIfUnsupported(this.clusterVersion))
         return false;
     }
-    this.maintenance.snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
-    this.hasher.applied(index);
+    this.maintenance.snapshotTaker.recordApplied(payload.kind === "command" ? payload.command.length : 0);
+    this.hasher.onEntryApplied(index);
     return true;
   }
 
   #onPersisted(sequence: number): void {
     this.#context.diskSpace.recordWriteSuccess();
-    this.#diskStall.written();
-    this.maintenance.snapshotTaker.persisted();
-    this.#stepRaft((raft) => raft.persisted(sequence));
-    this.#readBarrier.persisted();
+    this.#diskStallDetector.recordWriteSuccess();
+    this.maintenance.snapshotTaker.onPersisted();
+    this.#stepRaft((raft) => raft.reportPersisted(sequence));
+    this.#readBarrier.onLogPersisted();
   }
 
   /** Fails pending writes when the disk fills up, because space may never return. Reads continue. */
-  #diskChanged(isFull: boolean, why: string): void {
+  #onDiskFullChanged(isFull: boolean, why: string): void {
     this.#stepRaft((raft) => raft.setDiskFull(isFull));
     this.wake();
     if (isFull) {
       this.#proposer.failPending("the disk is full");
-      this.maintenance.snapshotTaker.diskFull();
+      this.maintenance.snapshotTaker.onDiskFull();
     }
     this.#context.onEvent(isFull ? { kind: "diskFull", why } : { kind: "diskHasSpace" });
   }
@@ -468,11 +468,11 @@ export class Node {
     const { transport, diskSpace } = this.#context;
     this.#state = state;
     this.#ticker.stop();
-    this.#leaderWatch.stop();
+    this.#crashDetector.stop();
     this.#corruptionCheck.stop();
     this.maintenance.valueRepair.stop();
     this.hasher.cancel();
-    this.feed.stop();
+    this.logFeed.stop();
     transport.close();
     diskSpace.close();
     Promise.all([this.maintenance.stop(), this.#messenger.stop()]).catch((error: unknown) =>
@@ -480,20 +480,20 @@ export class Node {
     );
     this.#proposer.failPending(why);
     this.#reads.stop();
-    this.#transfers.cancel();
+    this.#leaderTransfers.cancel();
     this.#readBarrier.halt();
     for (const observer of this.#observers) observer.halted?.();
   }
 
   async #stop(keepsValues: boolean, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
     if (this.#state === "running") {
-      const transferred = this.#transfers.begin(null, SHUTDOWN_TRANSFER_MS);
+      const transferred = this.#leaderTransfers.begin(null, SHUTDOWN_TRANSFER_TIMEOUT_MS);
       this.wake();
       await (drain === undefined ? transferred : transferred.then(drain));
     }
     // The disk may have failed in the meantime.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
-    await Promise.all([this.#persister.idle(), this.maintenance.stop(), this.#messenger.stop()]);
+    await Promise.all([this.#persister.waitUntilIdle(), this.maintenance.stop(), this.#messenger.stop()]);
     if (this.#state === "stopping") await this.#readBarrier.saveOnShutdown().catch(this.#context.fail);
     await this.#context.storage.close(keepsValues);
   }

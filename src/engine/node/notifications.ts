@@ -10,7 +10,11 @@ export function notifyReconfigured(observers: readonly NodeObserver[], entry: En
 }
 
 /** Reports changes of users, changes of cluster settings, and compactions. Other commands are ignored. */
-export function notifyChanged(observers: readonly NodeObserver[], entry: Entry, command: Command): void {
+export function notifyIfAdminCommand(
+  observers: readonly NodeObserver[],
+  entry: Entry,
+  command: Command,
+): void {
   if (command.kind !== "auth" && command.kind !== "clusterInfo" && command.kind !== "compact") return;
   for (const observer of observers) observer.changed?.(entry, command);
 }

@@ -6,9 +6,9 @@ import type { ProposeResult } from "../raft/raft.ts";
 import type { UnsupportedCommand } from "../kv/commands/proposal.ts";
 
 /** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
-export type CommandOutcome = AcceptedOutcome | ProposalRefusal | UnsupportedCommand;
+export type CommandOutcome = AcceptedProposalOutcome | ProposalRefusal | UnsupportedCommand;
 
-export type AcceptedOutcome =
+export type AcceptedProposalOutcome =
   /** The write is committed and applied on this server, possibly by an earlier attempt of the same request. */
   { readonly kind: "done"; readonly result: ApplyResult } | UnknownOutcome;
 
@@ -70,7 +70,7 @@ export class PendingProposals<R> {
   }
 
   /** The number of proposals that have ended with the outcome "unknown". */
-  get unknownCount(): number {
+  get unknownOutcomeCount(): number {
     return this.#unknownOutcomeCount;
   }
 
@@ -103,7 +103,7 @@ export class PendingProposals<R> {
   }
 
   /** Answers the proposal at an applied index, if there is one. */
-  applied(index: LogIndex, term: Term, result: R): void {
+  settleApplied(index: LogIndex, term: Term, result: R): void {
     const proposal = this.#pending[0];
     if (proposal?.index !== index) return;
     this.#pending.shift();

@@ -1,7 +1,11 @@
 import type { MemberId, Term } from "../raft/entry.ts";
-import type { Raft, RaftStatus } from "../raft/raft.ts";
+import type { Raft } from "../raft/raft.ts";
+import type { RaftStatus } from "../raft/status.ts";
 import type { TransferRefusal } from "../raft/transfer.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
+
+/** A leadership transfer's deadline, in election timeouts: one for the transfer, and the rest for the election. */
+export const TIMEOUTS_PER_TRANSFER = 4;
 
 /** The outcome of a leadership transfer (dissertation §3.10). */
 export type TransferOutcome =
@@ -15,7 +19,7 @@ export type TransferOutcome =
   /** This server is still the leader, or no new leader was known before the deadline. */
   | { readonly kind: "failed" };
 
-interface PendingTransfer {
+interface PendingLeaderTransfer {
   /** The term in which this server led. */
   readonly term: Term;
   readonly timer: Timer;
@@ -23,10 +27,10 @@ interface PendingTransfer {
 }
 
 /** Leadership transfers that this server has begun, until a new leader is known. */
-export class PendingTransfers {
+export class PendingLeaderTransfers {
   readonly #raft: Pick<Raft, "transferLeadership" | "status">;
   readonly #clock: Clock;
-  readonly #pending = new Set<PendingTransfer>();
+  readonly #pending = new Set<PendingLeaderTransfer>();
 
   constructor(raft: Pick<Raft, "transferLeadership" | "status">, clock: Clock) {
     this.#raft = raft;
@@ -40,13 +44,17 @@ export class PendingTransfers {
     const { currentTerm: term } = this.#raft.status();
     return new Promise((settle) => {
       const giveUp = (): void => this.#settle(transfer, { kind: "failed" });
-      const transfer: PendingTransfer = { term, settle, timer: this.#clock.setTimer(deadlineMs, giveUp) };
+      const transfer: PendingLeaderTransfer = {
+        term,
+        settle,
+        timer: this.#clock.setTimer(deadlineMs, giveUp),
+      };
       this.#pending.add(transfer);
     });
   }
 
   /** Resolves the transfers that have succeeded or failed. Called during housekeeping. */
-  update(status: RaftStatus): void {
+  settleFinished(status: RaftStatus): void {
     for (const transfer of this.#pending) {
       const outcome = transferOutcomeOrNull(transfer.term, status);
       if (outcome !== null) this.#settle(transfer, outcome);
@@ -57,7 +65,7 @@ export class PendingTransfers {
     for (const transfer of this.#pending) this.#settle(transfer, { kind: "failed" });
   }
 
-  #settle(transfer: PendingTransfer, outcome: TransferOutcome): void {
+  #settle(transfer: PendingLeaderTransfer, outcome: TransferOutcome): void {
     this.#pending.delete(transfer);
     transfer.timer.cancel();
     transfer.settle(outcome);

@@ -2,7 +2,7 @@ import type { Batch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { Storage } from "../storage/storage.ts";
 
-type WriteGroup = NonNullable<Batch["persist"]>;
+type WriteGroup = NonNullable<Batch["diskWrites"]>;
 
 /**
  * Writes the Raft core's batches of entries and hard state to storage, in order and one call at a time. Batches that
@@ -42,7 +42,7 @@ export class Persister {
   }
 
   /** Resolves when everything added so far is durable, or has failed. */
-  async idle(): Promise<void> {
+  async waitUntilIdle(): Promise<void> {
     while (this.#writeInFlight !== null) await this.#writeInFlight;
   }
 

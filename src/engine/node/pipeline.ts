@@ -14,7 +14,7 @@
  * The pipeline also limits the message size. A write is acknowledged only after its whole batch has arrived, so large
  * batches are used only on a link that has recently shown high bandwidth.
  */
-import { LARGE_BATCH_FACTOR } from "../raft/options.ts";
+import { HIGH_BANDWIDTH_BATCH_FACTOR } from "../raft/options.ts";
 import type { Clock } from "../../base/clock.ts";
 
 /** A peer counts as near if a round trip takes at most this long. Messages to near peers are batched instead of pipelined. */
@@ -26,30 +26,30 @@ const LOW_LATENCY_TTL_MS = 500;
  * The minimum interval between appends to a low-latency follower that is not needed for the quorum. If a needed
  * follower stalls, commits are delayed by up to this time.
  */
-const LAZY_APPEND_INTERVAL_MS = 5;
+const THROTTLED_APPEND_INTERVAL_MS = 5;
 
 /** A link that delivers a large batch within this time counts as high-bandwidth for the same duration. */
 const BANDWIDTH_WINDOW_MS = 250;
 
 const MESSAGES_PER_ROUND_TRIP = 100;
-const MIN_INTERVAL_MS = 1;
+const MIN_SEND_INTERVAL_MS = 1;
 
 /** Limits on the messages and bytes in flight to one peer. */
 export const MAX_PIPELINED_MESSAGES = 128;
 const MAX_PIPELINED_BYTES = 4 * 1024 * 1024;
 
-export class Pipeline {
+export class AppendPacer {
   readonly #clock: Pick<Clock, "nowMs" | "setTimer">;
   readonly #wake: () => void;
   readonly #lowLatencyThresholdMs: number;
   #messagesInFlight = 0;
   #bytesInFlight = 0;
   #lowLatencyUntilMs = -Infinity;
-  #intervalMs = MIN_INTERVAL_MS;
-  #sentAtMs = -Infinity;
+  #sendIntervalMs = MIN_SEND_INTERVAL_MS;
+  #lastSentAtMs = -Infinity;
   #throttledUntilMs = -Infinity;
-  #hasTimer = false;
-  readonly #largeBatchBytes: number;
+  #isWakeScheduled = false;
+  readonly #highBandwidthThresholdBytes: number;
   /** The bytes acknowledged since `#windowStartMs`. */
   #ackedBytesInWindow = 0;
   #windowStartMs = -Infinity;
@@ -65,7 +65,7 @@ export class Pipeline {
     roundTrips = 1,
     batchBytes = Infinity,
   ) {
-    this.#largeBatchBytes = LARGE_BATCH_FACTOR * batchBytes;
+    this.#highBandwidthThresholdBytes = HIGH_BANDWIDTH_BATCH_FACTOR * batchBytes;
     this.#clock = clock;
     this.#wake = wake;
     this.#lowLatencyThresholdMs = roundTrips * LOW_LATENCY_RTT_MS;
@@ -74,8 +74,8 @@ export class Pipeline {
   /** Records that a message was sent. Call the returned function once, when the reply arrives or the message is lost. */
   recordSend(bytes = 0): (isAnswered: boolean) => void {
     const sentAtMs = this.#clock.nowMs();
-    this.#sentAtMs = sentAtMs;
-    if (bytes > 0) this.#throttledUntilMs = sentAtMs + LAZY_APPEND_INTERVAL_MS;
+    this.#lastSentAtMs = sentAtMs;
+    if (bytes > 0) this.#throttledUntilMs = sentAtMs + THROTTLED_APPEND_INTERVAL_MS;
     this.#messagesInFlight += 1;
     this.#bytesInFlight += bytes;
     return (isAnswered) => {
@@ -86,11 +86,14 @@ export class Pipeline {
       this.#measureBandwidth(bytes, sentAtMs, nowMs);
       if (nowMs - sentAtMs <= this.#lowLatencyThresholdMs)
         this.#lowLatencyUntilMs = nowMs + LOW_LATENCY_TTL_MS;
-      this.#intervalMs = Math.max(MIN_INTERVAL_MS, Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP));
+      this.#sendIntervalMs = Math.max(
+        MIN_SEND_INTERVAL_MS,
+        Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP),
+      );
     };
   }
 
-  /** Whether the link has recently been fast enough for messages of LARGE_BATCH_FACTOR times the normal size. */
+  /** Whether the link has recently been fast enough for messages of HIGH_BANDWIDTH_BATCH_FACTOR times the normal size. */
   get hasHighBandwidth(): boolean {
     return this.#clock.nowMs() < this.#highBandwidthUntilMs;
   }
@@ -101,7 +104,7 @@ export class Pipeline {
     if (nowMs - this.#windowStartMs > BANDWIDTH_WINDOW_MS)
       [this.#ackedBytesInWindow, this.#windowStartMs] = [0, nowMs];
     this.#ackedBytesInWindow += bytes;
-    if (this.#ackedBytesInWindow >= this.#largeBatchBytes)
+    if (this.#ackedBytesInWindow >= this.#highBandwidthThresholdBytes)
       this.#highBandwidthUntilMs = nowMs + BANDWIDTH_WINDOW_MS;
   }
 
@@ -115,12 +118,12 @@ export class Pipeline {
       return false;
     const nowMs = this.#clock.nowMs();
     if (nowMs < this.#lowLatencyUntilMs) return false;
-    return !this.#scheduleWakeIfEarly(this.#sentAtMs + this.#intervalMs, nowMs);
+    return !this.#scheduleWakeIfEarly(this.#lastSentAtMs + this.#sendIntervalMs, nowMs);
   }
 
   /**
    * Returns whether non-urgent messages to this peer should wait. They wait if the peer has low latency and was sent
-   * data within LAZY_APPEND_INTERVAL_MS. `wake` is called when the wait ends.
+   * data within THROTTLED_APPEND_INTERVAL_MS. `wake` is called when the wait ends.
    */
   isThrottled(): boolean {
     const nowMs = this.#clock.nowMs();
@@ -129,13 +132,13 @@ export class Pipeline {
 
   #scheduleWakeIfEarly(dueMs: number, nowMs: number): boolean {
     if (nowMs >= dueMs) return false;
-    if (!this.#hasTimer) this.#clock.setTimer(dueMs - nowMs, this.#onTimer);
-    this.#hasTimer = true;
+    if (!this.#isWakeScheduled) this.#clock.setTimer(dueMs - nowMs, this.#onTimer);
+    this.#isWakeScheduled = true;
     return true;
   }
 
   readonly #onTimer = (): void => {
-    this.#hasTimer = false;
+    this.#isWakeScheduled = false;
     this.#wake();
   };
 }

@@ -5,13 +5,13 @@ import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { LogIndex, Term } from "../raft/entry.ts";
 import type { ProposeResult, Raft } from "../raft/raft.ts";
 import { LOG_ORIGIN } from "../raft/snapshot-position.ts";
-import type { TimeOfDay } from "./checks/time-of-day.ts";
+import type { ClusterWallClock } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import {
   PendingProposals,
   type ConfigurationChangeOutcome,
   type ProposalRefusal,
-  type AcceptedOutcome,
+  type AcceptedProposalOutcome,
 } from "./pending-proposals.ts";
 import type { DiskAdmission } from "./maintenance/disk-admission.ts";
 
@@ -22,45 +22,48 @@ export class Proposer {
   readonly #node: NodeContext;
   readonly #raft: Raft;
   readonly #diskAdmission: DiskAdmission;
-  readonly #time: TimeOfDay;
-  readonly #writes: PendingProposals<ApplyResult>;
+  readonly #wallClock: ClusterWallClock;
+  readonly #pendingWrites: PendingProposals<ApplyResult>;
   readonly #configurationChanges = new PendingProposals<null>(Infinity, Infinity);
   /** The last change of users or roles that this server has proposed. */
   #lastAuthChange = LOG_ORIGIN;
 
-  constructor(node: NodeContext, admission: DiskAdmission, time: TimeOfDay) {
-    this.#time = time;
+  constructor(node: NodeContext, admission: DiskAdmission, time: ClusterWallClock) {
+    this.#wallClock = time;
     this.#diskAdmission = admission;
     this.#node = node;
     this.#raft = node.raft;
-    this.#writes = new PendingProposals(node.limits.maxPendingProposals, node.limits.maxPendingBytes);
+    this.#pendingWrites = new PendingProposals(node.limits.maxPendingProposals, node.limits.maxPendingBytes);
   }
 
   /** Statistics about the pending client writes. */
-  get writes(): Pick<PendingProposals<ApplyResult>, "count" | "unknownCount" | "hasOverdue"> {
-    return this.#writes;
+  get pendingWriteStats(): Pick<
+    PendingProposals<ApplyResult>,
+    "count" | "unknownOutcomeCount" | "hasOverdue"
+  > {
+    return this.#pendingWrites;
   }
 
   propose(
     command: Buffer,
     changesRights: boolean,
-    settle: (outcome: AcceptedOutcome) => void,
+    settle: (outcome: AcceptedProposalOutcome) => void,
   ): ProposeResult | ProposalRefusal {
-    if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
-    const refusal = this.#diskAdmission.rejectionReason(command, this.#writes.bytes);
+    if (!this.#pendingWrites.hasCapacityFor(command.length)) return { kind: "overloaded" };
+    const refusal = this.#diskAdmission.rejectionReason(command, this.#pendingWrites.bytes);
     if (refusal !== null) return { kind: refusal };
-    const timeMs = this.#time.now();
+    const timeMs = this.#wallClock.now();
     const stamped = timeMs === null ? command : withTime(command, timeMs);
     const proposed = this.#raft.propose({ kind: "command", command: stamped });
     if (proposed.kind !== "accepted") return proposed;
     const { index, term } = proposed;
     if (changesRights) this.#lastAuthChange = proposed;
-    this.#writes.add({ index, term, bytes: command.length, settle });
+    this.#pendingWrites.add({ index, term, bytes: command.length, settle });
     this.#node.requestTurn();
     return proposed;
   }
 
-  get rightsIndex(): LogIndex {
+  get lastAuthChangeIndex(): LogIndex {
     const { noopIndex, currentTerm } = this.#raft.status();
     return noopIndex !== null && this.#lastAuthChange.term === currentTerm
       ? this.#lastAuthChange.index
@@ -83,22 +86,25 @@ export class Proposer {
   }
 
   tick(): void {
-    this.#writes.tick(COMMIT_TIMEOUT_MS / this.#node.tickMs);
+    this.#pendingWrites.tick(COMMIT_TIMEOUT_MS / this.#node.tickMs);
   }
 
   /** Answers the proposer of an applied entry. `result` is null for an entry without a command. */
-  applied(index: LogIndex, term: Term, result: ApplyResult | null): void {
-    if (result === null) this.#configurationChanges.applied(index, term, null);
-    else this.#writes.applied(index, term, result);
+  settleApplied(index: LogIndex, term: Term, result: ApplyResult | null): void {
+    if (result === null) this.#configurationChanges.settleApplied(index, term, null);
+    else this.#pendingWrites.settleApplied(index, term, result);
   }
 
   /** Whether pending proposals must be failed, because this server is no longer the leader. */
   get mustFailPending(): boolean {
-    return this.#writes.count + this.#configurationChanges.count > 0 && this.#raft.status().role !== "leader";
+    return (
+      this.#pendingWrites.count + this.#configurationChanges.count > 0 &&
+      this.#raft.status().role !== "leader"
+    );
   }
 
   failPending(why: string): void {
-    this.#writes.settleAllAsUnknown(why);
+    this.#pendingWrites.settleAllAsUnknown(why);
     this.#configurationChanges.settleAllAsUnknown(why);
   }
 }

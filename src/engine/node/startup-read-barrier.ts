@@ -13,7 +13,8 @@
 import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
-import { Raft, type RaftStatus } from "../raft/raft.ts";
+import { Raft } from "../raft/raft.ts";
+import type { RaftStatus } from "../raft/status.ts";
 import { LOG_ORIGIN } from "../raft/snapshot-position.ts";
 import type { RecoveredStorage } from "../storage/storage.ts";
 import type { Timer } from "../../base/clock.ts";
@@ -28,17 +29,17 @@ const COMMIT_SAVE_INTERVAL_MS = 100;
 /** One in this many saves of the commit index also fsyncs the on-disk record of the log's last entry. */
 const COMMIT_SAVES_PER_FSYNC = 10;
 /** The delay between two requests for a read index. */
-const RETRY_MS = 50;
+const READ_INDEX_RETRY_MS = 50;
 
 export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
   /** An upper bound on the log index that clients may have read before the restart, or Infinity if the files give none. */
-  readonly #persistedMaxServedIndex: LogIndex;
+  readonly #maxServedIndexFromDisk: LogIndex;
   readonly #commitIndexAtStart: LogIndex;
-  readonly #replayed = Promise.withResolvers<void>();
+  readonly #replayDone = Promise.withResolvers<void>();
   #isReplaying = true;
-  #nextRequestMs = -Infinity;
+  #nextReadIndexAtMs = -Infinity;
   #savedCommitIndex: LogIndex;
   /** The timer for the next save of the commit index. It stays set until that write has finished. */
   #commitSaveTimer: Timer | null = null;
@@ -52,8 +53,8 @@ export class StartupReadBarrier {
     this.#reads = reads;
     this.#commitIndexAtStart = status.commitIndex;
     this.#savedCommitIndex = status.commitIndex;
-    if (committed?.coversServed === true) this.#persistedMaxServedIndex = committed.index;
-    else this.#persistedMaxServedIndex = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
+    if (committed?.coversServed === true) this.#maxServedIndexFromDisk = committed.index;
+    else this.#maxServedIndexFromDisk = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
   }
 
   /** Whether this server has caught up with everything it may have served before. It never reverts to false. */
@@ -62,12 +63,12 @@ export class StartupReadBarrier {
   }
 
   /** Resolves when everything is applied that was known to be committed at the start, or when the node halts. */
-  get replayed(): Promise<void> {
-    return this.#replayed.promise;
+  get whenReplayed(): Promise<void> {
+    return this.#replayDone.promise;
   }
 
   /** Tracks the log replay, and schedules read index requests and saves of the commit index. Called during housekeeping. */
-  update(status: RaftStatus): void {
+  runHousekeeping(status: RaftStatus): void {
     const { machine } = this.#context;
     // End the wait for the replay early if a damaged value blocks it. The member must go on to open its ports, because
     // members repair such values from each other.
@@ -76,10 +77,10 @@ export class StartupReadBarrier {
       (machine.appliedIndex >= this.#commitIndexAtStart || machine.blockingDamagedValue !== null)
     ) {
       this.#isReplaying = false;
-      this.#replayed.resolve();
+      this.#replayDone.resolve();
     }
     if (
-      this.#persistedMaxServedIndex === Infinity &&
+      this.#maxServedIndexFromDisk === Infinity &&
       !this.hasCaughtUpAfterRestart &&
       status.leaderId !== null
     )
@@ -88,14 +89,14 @@ export class StartupReadBarrier {
   }
 
   /** Called when more of the log is durable. */
-  persisted(): void {
+  onLogPersisted(): void {
     if (this.#commitSaveTimer === null) this.#scheduleCommitSave(this.#context.raft.status());
   }
 
   halt(): void {
     this.#isHalted = true;
     this.#commitSaveTimer?.cancel();
-    this.#replayed.resolve();
+    this.#replayDone.resolve();
   }
 
   /** Saves the commit index at a clean stop, after applying has ended and the log is written. */
@@ -114,14 +115,16 @@ export class StartupReadBarrier {
   }
 
   get #maxServedIndex(): LogIndex {
-    return Math.min(this.#persistedMaxServedIndex, this.#reads.lowestReadIndex);
+    return Math.min(this.#maxServedIndexFromDisk, this.#reads.lowestReadIndex);
   }
 
   #requestReadIndex(): void {
     const { clock } = this.#context;
-    if (clock.nowMs() < this.#nextRequestMs) return;
-    this.#nextRequestMs = Infinity;
-    void this.#reads.read().then(() => (this.#nextRequestMs = clock.nowMs() + RETRY_MS));
+    if (clock.nowMs() < this.#nextReadIndexAtMs) return;
+    this.#nextReadIndexAtMs = Infinity;
+    void this.#reads
+      .waitUntilReadable()
+      .then(() => (this.#nextReadIndexAtMs = clock.nowMs() + READ_INDEX_RETRY_MS));
   }
 
   #scheduleCommitSave(status: RaftStatus): void {
@@ -147,7 +150,7 @@ export class StartupReadBarrier {
   async #saveCommitIndex(index: LogIndex, coversServed: boolean, syncs: boolean = true): Promise<void> {
     const term = this.#context.raft.termAt(index);
     // The term is null while a leader's snapshot is replacing the log.
-    if (term !== null) await this.#context.storage.saveCommitted({ index, term }, coversServed, syncs);
+    if (term !== null) await this.#context.storage.saveCommitIndex({ index, term }, coversServed, syncs);
   }
 }
 
@@ -161,7 +164,7 @@ function isOnlyVoter({ id, abstains, configuration, configurationIndex, commitIn
 }
 
 /** Creates the Raft core from the state recovered from disk. */
-export function recoveredRaft(options: RaftOptions, recovered: RecoveredStorage): Raft {
+export function createRaftFromStorage(options: RaftOptions, recovered: RecoveredStorage): Raft {
   const { identity, hardState, log, snapshot } = recovered;
   return new Raft(options, {
     hardState,

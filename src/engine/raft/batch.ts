@@ -1,9 +1,9 @@
 /**
  * The effects that the core asks of the driver, one batch per turn. Raft is only safe if the driver keeps this order:
  *
- *   1. Send `requests` and `replies` at once, in parallel with step 2. Nothing in them claims that `persist` is
+ *   1. Send `requests` and `replies` at once, in parallel with step 2. Nothing in them claims that `diskWrites` is
  *      durable.
- *   2. Make `persist` durable, complete and in order, then call Raft.persisted(sequence). The votes and append replies
+ *   2. Make `diskWrites` durable, complete and in order, then call Raft.persisted(sequence). The votes and append replies
  *      that had to wait for it come in a later batch.
  *   3. Replace the state with `install`, if set, then apply `committed`. These entries are durable on a majority of the
  *      servers, but perhaps not yet on this one. Report the progress with Raft.applied.
@@ -12,7 +12,7 @@ import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import type { RaftEvent } from "./event.ts";
 import type { HardState } from "./hard-state.ts";
 import type { Reply, Request } from "./message.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 
 /** A change to the log on disk. */
 export type LogWrite =
@@ -24,9 +24,9 @@ export type LogWrite =
    * Switches to a snapshot that this server has taken. The entries up to `through` may then be deleted. `through` never
    * exceeds the snapshot's index.
    */
-  | { readonly kind: "compact"; readonly snapshot: SnapshotPosition; readonly through: LogIndex }
+  | { readonly kind: "compact"; readonly snapshot: LogPosition; readonly through: LogIndex }
   /** Makes a snapshot from the leader the current one, and then empties the log. The next entry follows the snapshot's index. */
-  | { readonly kind: "install"; readonly snapshot: SnapshotPosition };
+  | { readonly kind: "install"; readonly snapshot: LogPosition };
 
 /** What has to become durable, in this order: the hard state, then each change of the log. */
 export interface PendingDiskWrites {
@@ -52,7 +52,7 @@ export interface OutgoingReply {
 export type ReadId = number;
 
 export interface ReadIndexOutcome {
-  readonly read: ReadId;
+  readonly readId: ReadId;
   /**
    * The log index that a server must apply before it answers the read (dissertation §6.4). Null if the leader could not
    * confirm its leadership.
@@ -73,12 +73,12 @@ export interface LogFetch extends EntryLimits {
   /** The follower that needs the entries, or null if this server needs them to replay its own log. */
   readonly follower: MemberId | null;
   /** The size limit of each AppendEntries that will carry the fetched entries. */
-  readonly messageBytes: number;
+  readonly maxMessageBytes: number;
 }
 
 export interface FetchedEntries {
-  readonly previous: SnapshotPosition;
-  /** One or more consecutive entries that follow `previous`. */
+  readonly previousPosition: LogPosition;
+  /** One or more consecutive entries that follow `previousPosition`. */
   readonly entries: readonly Entry[];
 }
 
@@ -86,18 +86,18 @@ export interface Batch {
   readonly requests: readonly OutgoingRequest[];
   readonly replies: readonly OutgoingReply[];
   /** What must be written to disk, or null if there is nothing. */
-  readonly persist: (PendingDiskWrites & { readonly sequence: number }) | null;
+  readonly diskWrites: (PendingDiskWrites & { readonly sequence: number }) | null;
   /** The position of a received snapshot that the driver must now load into the state machine, or null. */
-  readonly install: SnapshotPosition | null;
+  readonly snapshotToInstall: LogPosition | null;
   /** The outcomes of calls of Raft.read, one for each. */
-  readonly reads: readonly ReadIndexOutcome[];
+  readonly readOutcomes: readonly ReadIndexOutcome[];
   /** The newly committed entries, contiguous with those of earlier batches. */
   readonly committed: readonly Entry[];
   /**
    * Ranges of log entries that the driver must read from disk. It passes the result of each read to Raft.fetched, at
    * any later time.
    */
-  readonly fetches: readonly LogFetch[];
+  readonly logFetches: readonly LogFetch[];
   /** Events for logs and traces, oldest first. */
   readonly events: readonly RaftEvent[];
 }

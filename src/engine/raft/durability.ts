@@ -2,11 +2,11 @@ import { assert } from "../../base/assert.ts";
 import type { LogWrite, PendingDiskWrites } from "./batch.ts";
 import type { Entry, LogIndex } from "./entry.ts";
 import type { HardState } from "./hard-state.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 
 /** The last log index that will be durable once the batch of disk writes numbered `sequence` is synced. */
 interface UnsyncedLogEnd {
-  readonly sequence: number;
+  readonly writeSequence: number;
   lastIndex: LogIndex;
 }
 
@@ -15,16 +15,16 @@ interface UnsyncedLogEnd {
  * `takePendingWrites` gives each batch a sequence number and hands it to the driver. Batches become durable in sequence
  * order.
  */
-export class Durability {
+export class DurabilityTracker {
   /** The writes collected for the next group commit. */
-  #hardState: HardState | null = null;
-  #writes: LogWrite[] = [];
-  /** The entries of the last append in `#writes`. Consecutive appends are merged into this array. */
+  #pendingHardState: HardState | null = null;
+  #pendingWrites: LogWrite[] = [];
+  /** The entries of the last append in `#pendingWrites`. Consecutive appends are merged into this array. */
   #pendingAppendEntries: Entry[] = [];
-  #lastSubmittedSequence = 0;
-  #persistedSequence = 0;
+  #submittedWriteSequence = 0;
+  #persistedWriteSequence = 0;
   /** The sequence number of the batch of disk writes that contains the latest hard state. */
-  #hardStateSequence = 0;
+  #hardStateWriteSequence = 0;
   #durableIndex: LogIndex;
   /** The last log index of each batch of appends that is not synced yet, oldest first. */
   #unsyncedLogEnds: UnsyncedLogEnd[] = [];
@@ -40,50 +40,51 @@ export class Durability {
   }
 
   get hardStateIsDurable(): boolean {
-    return this.isPersisted(this.#hardStateSequence);
+    return this.isPersisted(this.#hardStateWriteSequence);
   }
 
   saveHardState(hardState: HardState): void {
-    this.#hardState = hardState;
-    this.#hardStateSequence = this.#nextSequence;
+    this.#pendingHardState = hardState;
+    this.#hardStateWriteSequence = this.#nextWriteSequence;
   }
 
   append(entries: readonly Entry[]): void {
-    if (this.#writes.at(-1)?.kind === "append")
+    if (this.#pendingWrites.at(-1)?.kind === "append")
       for (const entry of entries) this.#pendingAppendEntries.push(entry);
-    else this.#writes.push({ kind: "append", entries: (this.#pendingAppendEntries = entries.slice()) });
+    else
+      this.#pendingWrites.push({ kind: "append", entries: (this.#pendingAppendEntries = entries.slice()) });
     this.#recordLogEnd(entries.at(-1)?.index ?? 0);
   }
 
   truncate(from: LogIndex): void {
-    this.#writes.push({ kind: "truncate", from });
+    this.#pendingWrites.push({ kind: "truncate", from });
     this.#invalidateDurabilityFrom(from);
   }
 
-  compact(snapshot: SnapshotPosition, through: LogIndex): void {
-    this.#writes.push({ kind: "compact", snapshot, through });
+  compact(snapshot: LogPosition, through: LogIndex): void {
+    this.#pendingWrites.push({ kind: "compact", snapshot, through });
   }
 
   /**
    * Replaces the log by a snapshot. Entries up to `commitIndex` are part of the snapshot, so they stay durable while it
    * is installed. Later entries may differ from it.
    */
-  install(snapshot: SnapshotPosition, commitIndex: LogIndex): void {
-    this.#writes.push({ kind: "install", snapshot });
+  installSnapshot(snapshot: LogPosition, commitIndex: LogIndex): void {
+    this.#pendingWrites.push({ kind: "install", snapshot });
     this.#invalidateDurabilityFrom(commitIndex + 1);
     this.#recordLogEnd(snapshot.index);
   }
 
   /** The sequence number of the pending batch of writes, which the driver has not taken yet. */
-  get #nextSequence(): number {
-    return this.#lastSubmittedSequence + 1;
+  get #nextWriteSequence(): number {
+    return this.#submittedWriteSequence + 1;
   }
 
   /** Records that the log will be durable up to `lastIndex` once the pending batch of writes is synced. */
   #recordLogEnd(lastIndex: LogIndex): void {
     const mark = this.#unsyncedLogEnds.at(-1);
-    if (mark?.sequence === this.#nextSequence) mark.lastIndex = lastIndex;
-    else this.#unsyncedLogEnds.push({ sequence: this.#nextSequence, lastIndex });
+    if (mark?.writeSequence === this.#nextWriteSequence) mark.lastIndex = lastIndex;
+    else this.#unsyncedLogEnds.push({ writeSequence: this.#nextWriteSequence, lastIndex });
   }
 
   /**
@@ -101,40 +102,42 @@ export class Durability {
    * `index` to be durable.
    */
   writeSequenceCovering(index: LogIndex): number {
-    if (index <= this.#durableIndex) return this.#hardStateSequence;
+    if (index <= this.#durableIndex) return this.#hardStateWriteSequence;
     const mark = this.#unsyncedLogEnds.find(({ lastIndex }) => lastIndex >= index);
     assert(mark !== undefined, `entry ${index} was never written`);
-    return Math.max(this.#hardStateSequence, mark.sequence);
+    return Math.max(this.#hardStateWriteSequence, mark.writeSequence);
   }
 
   isPersisted(sequence: number): boolean {
-    return sequence <= this.#persistedSequence;
+    return sequence <= this.#persistedWriteSequence;
   }
 
   /** If the only pending disk write is an append, the index of its first entry. Otherwise null. */
   get firstPendingAppendIndex(): LogIndex | null {
     const isOnlyAppend =
-      this.#hardState === null && this.#writes.length === 1 && this.#writes[0]?.kind === "append";
+      this.#pendingHardState === null &&
+      this.#pendingWrites.length === 1 &&
+      this.#pendingWrites[0]?.kind === "append";
     return isOnlyAppend ? (this.#pendingAppendEntries[0]?.index ?? null) : null;
   }
 
   /** Returns the disk writes collected since the last call, or null if there are none. */
   takePendingWrites(): (PendingDiskWrites & { readonly sequence: number }) | null {
-    const hardState = this.#hardState;
-    const writes = this.#writes;
+    const hardState = this.#pendingHardState;
+    const writes = this.#pendingWrites;
     if (hardState === null && writes.length === 0) return null;
-    this.#hardState = null;
-    this.#writes = [];
-    this.#lastSubmittedSequence += 1;
-    return { sequence: this.#lastSubmittedSequence, hardState, writes };
+    this.#pendingHardState = null;
+    this.#pendingWrites = [];
+    this.#submittedWriteSequence += 1;
+    return { sequence: this.#submittedWriteSequence, hardState, writes };
   }
 
   /** Records that all batches of disk writes up to number `sequence` are durable. */
-  persisted(sequence: number): void {
-    assert(sequence <= this.#lastSubmittedSequence, `group ${sequence} was never taken`);
-    assert(sequence > this.#persistedSequence, `group ${sequence} was persisted before`);
-    this.#persistedSequence = sequence;
-    while (this.#unsyncedLogEnds[0] !== undefined && this.#unsyncedLogEnds[0].sequence <= sequence) {
+  markPersisted(sequence: number): void {
+    assert(sequence <= this.#submittedWriteSequence, `group ${sequence} was never taken`);
+    assert(sequence > this.#persistedWriteSequence, `group ${sequence} was persisted before`);
+    this.#persistedWriteSequence = sequence;
+    while (this.#unsyncedLogEnds[0] !== undefined && this.#unsyncedLogEnds[0].writeSequence <= sequence) {
       this.#durableIndex = Math.max(this.#durableIndex, this.#unsyncedLogEnds[0].lastIndex);
       this.#unsyncedLogEnds.shift();
     }

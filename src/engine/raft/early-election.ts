@@ -14,7 +14,10 @@ import type { RequestVote } from "./message.ts";
 import type { RaftState } from "./state.ts";
 
 export function beginEarlyElection(state: RaftState): void {
-  state.earlyElection = { endTick: state.nowTick + state.options.electionTimeoutMaxTicks, retryTick: 0 };
+  state.earlyElection = {
+    endTick: state.nowTick + state.options.electionTimeoutMaxTicks,
+    preVoteRetryTick: 0,
+  };
   delayRetryForRival(state);
 }
 
@@ -24,7 +27,7 @@ export function beginEarlyElection(state: RaftState): void {
  */
 export function delayRetryForRival(state: RaftState): void {
   if (state.earlyElection === null) return;
-  state.earlyElection.retryTick = state.nowTick + 2 * state.options.heartbeatTicks;
+  state.earlyElection.preVoteRetryTick = state.nowTick + 2 * state.options.heartbeatTicks;
 }
 
 /**
@@ -32,13 +35,13 @@ export function delayRetryForRival(state: RaftState): void {
  * not help.
  */
 export function suspendElectionRetry(state: RaftState): void {
-  if (state.earlyElection !== null) state.earlyElection.retryTick = Infinity;
+  if (state.earlyElection !== null) state.earlyElection.preVoteRetryTick = Infinity;
 }
 
 /** Lets a candidate that was denied a vote try again soon, because the votes may be split. */
 export function suspectSplitVote({ earlyElection, nowTick, options }: RaftState): void {
   if (earlyElection === null) return;
-  earlyElection.retryTick = Math.min(earlyElection.retryTick, nowTick + options.heartbeatTicks);
+  earlyElection.preVoteRetryTick = Math.min(earlyElection.preVoteRetryTick, nowTick + options.heartbeatTicks);
 }
 
 /**

@@ -65,7 +65,7 @@ function tickEarlyElection(state: RaftState): boolean {
     requestVotes(state, state.currentTerm + 1, true);
     return true;
   }
-  if (state.nowTick < earlyElection.retryTick) return false;
+  if (state.nowTick < earlyElection.preVoteRetryTick) return false;
   campaign(state);
   return true;
 }
@@ -97,9 +97,9 @@ function forgetLeader(state: RaftState): void {
 
 function becomePreCandidate(state: RaftState): void {
   state.resetElectionTimer();
-  state.role = { kind: "preCandidate", granted: new Set([state.id]) };
+  state.role = { kind: "preCandidate", grantedBy: new Set([state.id]) };
   state.events.push({ kind: "becamePreCandidate", term: state.currentTerm });
-  if (hasMajority(state.configurations.voters, state.role.granted)) becomeCandidate(state);
+  if (hasMajority(state.configurations.voters, state.role.grantedBy)) becomeCandidate(state);
   else requestVotes(state, state.currentTerm + 1, true);
 }
 
@@ -108,18 +108,18 @@ function becomeCandidate(state: RaftState): void {
   state.vote(state.id);
   state.resetElectionTimer();
   suspendElectionRetry(state);
-  state.role = { kind: "candidate", hasRequestedVotes: false, granted: new Set() };
+  state.role = { kind: "candidate", hasRequestedVotes: false, grantedBy: new Set() };
   state.events.push({ kind: "becameCandidate", term: state.currentTerm });
 }
 
 /** Requests votes once a candidate's term and vote are durable. Called whenever something has become durable. */
-export function announceCandidacy(state: RaftState): void {
+export function requestVotesIfDurable(state: RaftState): void {
   const { role } = state;
   if (role.kind !== "candidate" || role.hasRequestedVotes || !state.durability.hardStateIsDurable) return;
   role.hasRequestedVotes = true;
   state.resetElectionTimer();
-  role.granted.add(state.id);
-  if (hasMajority(state.configurations.voters, role.granted)) becomeLeader(state);
+  role.grantedBy.add(state.id);
+  if (hasMajority(state.configurations.voters, role.grantedBy)) becomeLeader(state);
   else requestVotes(state, state.currentTerm, false);
 }
 
@@ -148,7 +148,7 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
       preemptRival(state);
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
-    state.replies.push({ rpc, reply });
+    state.outgoingReplies.push({ rpc, reply });
     if (state.earlyElection !== null) resolveRivalPreVote(state, request, reply.voteGranted);
     return;
   }
@@ -169,8 +169,8 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
  */
 function preemptRival(state: RaftState): void {
   if (hasLiveLeader(state)) return;
-  if (state.earlyElection !== null || state.preemptedInTerm === state.currentTerm) return;
-  state.preemptedInTerm = state.currentTerm;
+  if (state.earlyElection !== null || state.lastRivalPreemptionTerm === state.currentTerm) return;
+  state.lastRivalPreemptionTerm = state.currentTerm;
   beginEarlyElection(state);
   if (state.role.kind === "candidate") suspendElectionRetry(state);
   else campaign(state);
@@ -233,11 +233,11 @@ export function handleRequestVoteReply(
   const { role } = state;
   if (reply.voteGranted && reply.term === request.term) {
     if (request.preVote && role.kind === "preCandidate" && request.term === state.currentTerm + 1) {
-      role.granted.add(from);
-      if (hasMajority(state.configurations.voters, role.granted)) becomeCandidate(state);
+      role.grantedBy.add(from);
+      if (hasMajority(state.configurations.voters, role.grantedBy)) becomeCandidate(state);
     } else if (!request.preVote && role.kind === "candidate" && request.term === state.currentTerm) {
-      role.granted.add(from);
-      if (hasMajority(state.configurations.voters, role.granted)) becomeLeader(state);
+      role.grantedBy.add(from);
+      if (hasMajority(state.configurations.voters, role.grantedBy)) becomeLeader(state);
     }
   } else if (reply.term > state.currentTerm) {
     state.stepDown(reply.term, "higherTerm");

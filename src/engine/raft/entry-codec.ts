@@ -5,7 +5,7 @@
 import { unreachable } from "../../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type MessageWriter } from "../../base/protobuf/message-writer.ts";
-import { requireUnsignedInteger, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import { type Configuration, incarnationField } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
 import { sliceOrCopy } from "../../base/slice-or-copy.ts";
@@ -19,10 +19,10 @@ const MEMBERS_FIELD = 19;
 const KIND_NOOP = 1;
 const KIND_CONFIGURATION = 2;
 
-const MEMBER_ID = 1;
-const MEMBER_ADDRESS = 2;
-const MEMBER_VOTER = 3;
-const MEMBER_INCARNATION = 4;
+const MEMBER_ID_FIELD = 1;
+const MEMBER_ADDRESS_FIELD = 2;
+const MEMBER_VOTER_FIELD = 3;
+const MEMBER_INCARNATION_FIELD = 4;
 
 /** A host name has at most 253 characters. */
 const MAX_ADDRESS_LENGTH = 300;
@@ -30,8 +30,8 @@ const MAX_ADDRESS_LENGTH = 300;
 const ADDRESS_PATTERN = /^[\x21-\x7e]*$/;
 
 export function writeEntry(writer: MessageWriter, { term, payload }: Entry): void {
-  writer.bytes(payloadFields(payload));
-  writer.field(TERM_FIELD, term);
+  writer.writeBytes(payloadFields(payload));
+  writer.writeField(TERM_FIELD, term);
 }
 
 function payloadFields(payload: Payload): Buffer {
@@ -55,20 +55,20 @@ function payloadFields(payload: Payload): Buffer {
  * memory with the cursor's buffer. Throws RaftKvError "invalidArgument" if the entry is malformed.
  */
 export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
-  const { bytes, at: start, end } = cursor;
+  const { bytes, offset: start, end } = cursor;
   let term = 0;
   let kind = 0;
   let commandStart = start;
   let members: Member[] | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(TERM_FIELD)) {
-      const isFirst = cursor.at === start + 1;
-      term = cursor.integer();
+      const isFirst = cursor.offset === start + 1;
+      term = cursor.readInteger();
       // If the term is the first field, exclude it from the command's bytes. Otherwise it stays, and the command
       // decoder ignores it.
-      if (isFirst) commandStart = cursor.at;
-    } else if (tag === integerTag(KIND_FIELD)) kind = cursor.integer();
-    else if (tag === bytesTag(MEMBERS_FIELD)) (members ??= []).push(decodeMember(cursor.view()));
+      if (isFirst) commandStart = cursor.offset;
+    } else if (tag === integerTag(KIND_FIELD)) kind = cursor.readInteger();
+    else if (tag === bytesTag(MEMBERS_FIELD)) (members ??= []).push(decodeMember(cursor.readBytes()));
     else cursor.skip(tag & 7);
   }
   requireUnsignedInteger("entry term", term);
@@ -85,10 +85,10 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
 
 function encodeMember({ id, address, voter, incarnation = 0 }: Member): Buffer {
   return encodeMessage([
-    [MEMBER_ID, id],
-    [MEMBER_ADDRESS, address],
-    [MEMBER_VOTER, voter ? 1 : 0],
-    [MEMBER_INCARNATION, incarnation],
+    [MEMBER_ID_FIELD, id],
+    [MEMBER_ADDRESS_FIELD, address],
+    [MEMBER_VOTER_FIELD, voter ? 1 : 0],
+    [MEMBER_INCARNATION_FIELD, incarnation],
   ]);
 }
 
@@ -99,25 +99,25 @@ function decodeMember(bytes: Buffer): Member {
   let incarnation = 0;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(MEMBER_ID)) id = cursor.integer();
-    else if (tag === bytesTag(MEMBER_ADDRESS)) address = cursor.text();
-    else if (tag === integerTag(MEMBER_VOTER)) voter = cursor.integer() !== 0;
-    else if (tag === integerTag(MEMBER_INCARNATION))
-      incarnation = requireUnsignedInteger("incarnation", cursor.integer());
+    if (tag === integerTag(MEMBER_ID_FIELD)) id = cursor.readInteger();
+    else if (tag === bytesTag(MEMBER_ADDRESS_FIELD)) address = cursor.readText();
+    else if (tag === integerTag(MEMBER_VOTER_FIELD)) voter = cursor.readInteger() !== 0;
+    else if (tag === integerTag(MEMBER_INCARNATION_FIELD))
+      incarnation = requireUnsignedInteger("incarnation", cursor.readInteger());
     else cursor.skip(tag & 7);
   }
   return { id, address, voter, ...incarnationField(incarnation) };
 }
 
 function validateConfiguration(configuration: Configuration): Configuration {
-  if (!configuration.some(({ voter }) => voter)) throw invalid("a configuration has no voters");
+  if (!configuration.some(({ voter }) => voter)) throw invalidArgumentError("a configuration has no voters");
   for (const [position, { id, address }] of configuration.entries()) {
     requireUnsignedInteger("member id", id);
     const before = configuration[position - 1];
     if (before !== undefined && before.id >= id)
-      throw invalid("the ids in a configuration are not ascending");
+      throw invalidArgumentError("the ids in a configuration are not ascending");
     if (address.length > MAX_ADDRESS_LENGTH || !ADDRESS_PATTERN.test(address)) {
-      throw invalid(`member ${id} has an invalid address`);
+      throw invalidArgumentError(`member ${id} has an invalid address`);
     }
   }
   return configuration;

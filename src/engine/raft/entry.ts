@@ -36,7 +36,7 @@ export interface Entry {
 }
 
 /** The approximate encoded size of one member: its id, voter flag and address. */
-const MEMBER_BYTES = 64;
+const APPROX_ENCODED_MEMBER_BYTES = 64;
 
 /** Approximate size of what surrounds a command: terms, ids and framing. */
 const ENTRY_OVERHEAD_BYTES = 32;
@@ -51,7 +51,7 @@ function payloadByteLength(payload: Payload): number {
     case "noop":
       return 0;
     case "configuration":
-      return payload.configuration.length * MEMBER_BYTES;
+      return payload.configuration.length * APPROX_ENCODED_MEMBER_BYTES;
     case "command":
       return payload.command.length;
     default:

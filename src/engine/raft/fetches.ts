@@ -15,14 +15,14 @@
 import type { LogFetch } from "./batch.ts";
 import { sliceEntriesWithinLimits, type Entry, type LogIndex, type MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
-import { replicatedIndex } from "./reachability.ts";
+import { minFollowerMatchIndex } from "./reachability.ts";
 import type { RaftState } from "./state.ts";
 
 /**
  * The fraction of the log cache (`windowBytes`) that is never evicted, so that a new leader can serve slightly lagging
  * followers without disk reads.
  */
-const MIN_CACHED_FRACTION = 1 / 16;
+const UNEVICTABLE_CACHE_FRACTION = 1 / 16;
 
 /** Bounds the memory of one fetch. */
 const MAX_FETCH_BYTES = 4 * 1024 * 1024;
@@ -32,10 +32,10 @@ export function evictCachedEntries(state: RaftState): void {
   const { log, role, options, appliedIndex, durability } = state;
   if (options.windowBytes === undefined) return;
   log.markEvictable(Math.min(appliedIndex, durability.durableIndex));
-  const tailBytes = MIN_CACHED_FRACTION * options.windowBytes;
+  const tailBytes = UNEVICTABLE_CACHE_FRACTION * options.windowBytes;
   // Evict in bulk, once the cache has twice its minimum size, because each eviction shifts the whole array.
   if (log.evictableBytes <= 2 * tailBytes) return;
-  log.evictFromCache(role.kind === "leader" ? replicatedIndex(state, role) : Infinity, tailBytes);
+  log.evictFromCache(role.kind === "leader" ? minFollowerMatchIndex(state, role) : Infinity, tailBytes);
   if (log.evictableBytes > options.windowBytes) log.evictFromCache(Infinity, options.windowBytes - tailBytes);
 }
 
@@ -55,26 +55,26 @@ export function fetchEntriesForFollower(
 ): void {
   if (progress.pendingFetch !== null || progress.hasMissedRequest) return;
   const { log, options } = state;
-  const messages = progress.state === "probe" ? 1 : options.maxInflight - progress.inflight;
+  const messages = progress.state === "probe" ? 1 : options.maxInflight - progress.inflightCount;
   progress.pendingFetch = {
     follower,
     from: progress.nextIndex,
     through: log.firstCachedIndex - 1,
     maxEntries: options.maxBatchEntries,
     maxBytes: Math.max(messageBytes, Math.min(messages * messageBytes, MAX_FETCH_BYTES)),
-    messageBytes,
+    maxMessageBytes: messageBytes,
   };
-  state.fetches.push(progress.pendingFetch);
+  state.logFetches.push(progress.pendingFetch);
 }
 
 /** Replays committed entries from disk after a restart. To bound memory, each batch is fetched after the last one is applied. */
 export class LogReplay {
-  #pending: LogFetch | null = null;
+  #pendingFetch: LogFetch | null = null;
   #entries: readonly Entry[] = [];
 
   /** Returns whether `take` would return entries or start a disk read. */
   canAdvance({ appliedIndex }: RaftState, from: LogIndex): boolean {
-    return this.#pending === null && (this.#entries.length > 0 || appliedIndex + 1 >= from);
+    return this.#pendingFetch === null && (this.#entries.length > 0 || appliedIndex + 1 >= from);
   }
 
   /**
@@ -86,15 +86,15 @@ export class LogReplay {
     if (entries.length === 0 && this.canAdvance(state, from)) {
       const { maxCommittedPerBatch: maxEntries, maxBatchBytes: maxBytes } = state.options;
       const through = state.log.firstCachedIndex - 1;
-      this.#pending = { follower: null, from, through, maxEntries, maxBytes, messageBytes: maxBytes };
-      state.fetches.push(this.#pending);
+      this.#pendingFetch = { follower: null, from, through, maxEntries, maxBytes, maxMessageBytes: maxBytes };
+      state.logFetches.push(this.#pendingFetch);
     }
     this.#entries = [];
     return entries;
   }
 
-  fetched({ maxEntries, maxBytes }: LogFetch, entries: readonly Entry[]): void {
-    this.#pending = null;
+  handleFetched({ maxEntries, maxBytes }: LogFetch, entries: readonly Entry[]): void {
+    this.#pendingFetch = null;
     this.#entries = sliceEntriesWithinLimits(entries, 0, maxEntries, maxBytes);
   }
 }

@@ -2,17 +2,17 @@
 import type { RpcId } from "./batch.ts";
 import type { LogIndex, Term } from "./entry.ts";
 import type { AppendEntries, Conflict, InstallSnapshot } from "./message.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 import type { RaftState } from "./state.ts";
 
 export function handleAppendEntries(state: RaftState, rpc: RpcId, request: AppendEntries): void {
   const previous = { index: request.prevLogIndex, term: request.prevLogTerm };
   if (!acceptLeader(state, request, [previous, ...request.entries])) {
-    refuse(state, rpc, null);
+    refuseAppendEntries(state, rpc, null);
     return;
   }
   if (!state.log.matches(previous)) {
-    refuse(state, rpc, conflictAt(state, previous.index));
+    refuseAppendEntries(state, rpc, conflictAt(state, previous.index));
     return;
   }
   storeEntries(state, request);
@@ -37,20 +37,20 @@ export function handleAppendEntries(state: RaftState, rpc: RpcId, request: Appen
 export function acceptLeader(
   state: RaftState,
   request: AppendEntries | InstallSnapshot,
-  positions: readonly SnapshotPosition[],
+  positions: readonly LogPosition[],
 ): boolean {
   const { term, leaderId } = request;
   const why =
     describeInvalidTerms(term, positions) ??
-    checkTerm(state, term) ??
+    adoptTermOrGetRefusal(state, term) ??
     describeCommittedConflict(state, positions);
-  if (why === null) follow(state, request);
+  if (why === null) followLeader(state, request);
   else if (why !== "stale") state.events.push({ kind: "refused", leaderId, term, why });
   return why === null;
 }
 
 /** Returns an error message if the entries' terms decrease or exceed the leader's term. Otherwise returns null. */
-function describeInvalidTerms(leaderTerm: Term, positions: readonly SnapshotPosition[]): string | null {
+function describeInvalidTerms(leaderTerm: Term, positions: readonly LogPosition[]): string | null {
   let previous = 1;
   for (const { index, term } of positions) {
     if (index > 0 && term < previous) return `entry ${index} has term ${term}, below ${previous}`;
@@ -65,7 +65,7 @@ function describeInvalidTerms(leaderTerm: Term, positions: readonly SnapshotPosi
  * Checks the term of a leader's request, and steps down if it is higher than the current term. Returns the reason to
  * refuse the request, or null.
  */
-function checkTerm(state: RaftState, term: Term): string | null {
+function adoptTermOrGetRefusal(state: RaftState, term: Term): string | null {
   if (term < state.currentTerm) return "stale";
   if (term > state.currentTerm) state.stepDown(term, "higherTerm");
   if (term > state.currentTerm) return `term ${term} is far ahead of ${state.currentTerm}`;
@@ -76,7 +76,7 @@ function checkTerm(state: RaftState, term: Term): string | null {
  * Describes how the sender's log conflicts with committed entries, or returns null. By Leader Completeness, a valid
  * leader's log never conflicts with them.
  */
-function describeCommittedConflict(state: RaftState, positions: readonly SnapshotPosition[]): string | null {
+function describeCommittedConflict(state: RaftState, positions: readonly LogPosition[]): string | null {
   const { commitIndex, log } = state;
   const wrong = positions.find((position) => position.index <= commitIndex && !log.matches(position));
   if (wrong !== undefined) return `committed entry ${wrong.index} does not have term ${wrong.term}`;
@@ -87,7 +87,7 @@ function describeCommittedConflict(state: RaftState, positions: readonly Snapsho
     : `entry ${below.index} has term ${below.term}, and committed entry ${commitIndex} has ${committedTerm}`;
 }
 
-function follow(state: RaftState, { term, leaderId }: AppendEntries | InstallSnapshot): void {
+function followLeader(state: RaftState, { term, leaderId }: AppendEntries | InstallSnapshot): void {
   if (state.role.kind !== "follower") state.stepDown(term, "otherLeader");
   if (state.leaderId !== leaderId) {
     state.role = { kind: "follower", leaderId };
@@ -116,7 +116,7 @@ function conflictAt(state: RaftState, index: LogIndex): Conflict {
   return { index: state.log.firstIndexOfTerm(term), term };
 }
 
-function refuse(state: RaftState, rpc: RpcId, conflict: Conflict | null): void {
+function refuseAppendEntries(state: RaftState, rpc: RpcId, conflict: Conflict | null): void {
   const { currentTerm: term, diskFull } = state;
   state.replyWhenDurable(rpc, { kind: "appendEntriesReply", term, success: false, conflict, diskFull });
 }

@@ -1,5 +1,5 @@
 import type { LogIndex, MemberId, Term } from "./entry.ts";
-import { type SnapshotPosition, isLessUpToDate } from "./snapshot-position.ts";
+import { type LogPosition, isLessUpToDate } from "./snapshot-position.ts";
 
 /**
  * Raft's persistent state (figure 2) except for the log. It is durable before any message that depends on it leaves.
@@ -16,7 +16,7 @@ export interface HardState {
    * It is set when a server restarts with an empty disk. The server may have helped to commit entries that it no longer
    * has, so its vote could elect a leader that lacks them.
    */
-  readonly abstainsUntil: SnapshotPosition | null;
+  readonly abstainsUntil: LogPosition | null;
   /**
    * Set if the server has lost the tail of its log, but not its votes. `abstainsUntil` is then the position at which
    * the log used to end. The server does not campaign, and votes only for candidates whose logs are at least that up to
@@ -54,13 +54,13 @@ export function hardStateAfterDiskLoss(highestTerm: Term, id: MemberId): HardSta
 }
 
 /** Returns the hard state of a member that rejoins with a new data directory. `entry` is the committed entry that admitted it. */
-export function hardStateAfterRejoin(entry: SnapshotPosition, id: MemberId): HardState {
+export function hardStateAfterRejoin(entry: LogPosition, id: MemberId): HardState {
   return { currentTerm: entry.term, votedFor: id, abstainsUntil: entry };
 }
 
 /** Returns the state of a server that has lost the end of its log. `end` is its last acknowledged entry. */
-export function hardStateAfterLostLogTail(before: HardState, end: SnapshotPosition): HardState {
-  return isCaughtUpToVote(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
+export function hardStateAfterLostLogTail(before: HardState, end: LogPosition): HardState {
+  return mayStopAbstaining(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
 }
 
 /**
@@ -73,9 +73,9 @@ export function hardStateAfterLostVotes(before: HardState, term: Term, id: Membe
 }
 
 /** Returns whether a new or recovering server has caught up enough to vote and campaign, if its log ends at `end`. */
-export function isCaughtUpToVote(
+export function mayStopAbstaining(
   { abstainsUntil, hasLostEnd }: Pick<HardState, "abstainsUntil" | "hasLostEnd">,
-  end: SnapshotPosition,
+  end: LogPosition,
 ): boolean {
   if (abstainsUntil === null) return true;
   if (hasLostEnd === true) return !isLessUpToDate(end, abstainsUntil);

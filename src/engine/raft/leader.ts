@@ -8,10 +8,10 @@ import { sliceEntriesWithinLimits, type LogIndex, type MemberId } from "./entry.
 import { fetchEntriesForFollower } from "./fetches.ts";
 import type { FollowerLinkState } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
-import { LARGE_BATCH_FACTOR } from "./options.ts";
+import { HIGH_BANDWIDTH_BATCH_FACTOR } from "./options.ts";
 import { Progress } from "./progress.ts";
-import { majority, reachedByMajority } from "./quorum.ts";
-import { quickestVoters, reachesMajority } from "./reachability.ts";
+import { majority, valueReachedByMajority } from "./quorum.ts";
+import { votersFastestFirst, isMajorityReachable } from "./reachability.ts";
 import { ReadRounds } from "./read-rounds.ts";
 import type { LeaderRole } from "./role.ts";
 import { needsSnapshot, recordMatch, sendSnapshot } from "./snapshots.ts";
@@ -27,7 +27,7 @@ export function becomeLeader(state: RaftState): void {
     noopIndex: nextIndex,
     progress: new Map(state.peers.map((peer) => [peer, new Progress(nextIndex, state.nowTick)])),
     heartbeatElapsedTicks: 0,
-    reads: new ReadRounds(),
+    readRounds: new ReadRounds(),
     transfer: null,
   };
   state.earlyElection = null;
@@ -38,7 +38,7 @@ export function becomeLeader(state: RaftState): void {
 export function tickLeader(state: RaftState, leader: LeaderRole): void {
   // Step down if no majority is reachable, so that a partitioned leader does not keep its clients waiting (dissertation
   // §6.2).
-  if (!reachesMajority(state, leader)) {
+  if (!isMajorityReachable(state, leader)) {
     state.stepDown(state.currentTerm, "noQuorum");
     return;
   }
@@ -52,16 +52,17 @@ export function tickLeader(state: RaftState, leader: LeaderRole): void {
 
 /** Returns whether every follower has the whole log and knows that it is committed, and no read or transfer is pending. */
 export function isLeaderIdle({ log, commitIndex }: RaftState, leader: LeaderRole): boolean {
-  if (leader.transfer !== null || leader.reads.isAwaitingReplies || leader.reads.needsNewRound) return false;
-  for (const { state, matchIndex, sentCommit } of leader.progress.values())
-    if (state !== "replicate" || matchIndex < log.lastIndex || sentCommit < log.lastIndex) return false;
+  if (leader.transfer !== null || leader.readRounds.isAwaitingReplies || leader.readRounds.needsNewRound)
+    return false;
+  for (const { state, matchIndex, sentCommitIndex } of leader.progress.values())
+    if (state !== "replicate" || matchIndex < log.lastIndex || sentCommitIndex < log.lastIndex) return false;
   return commitIndex === log.lastIndex;
 }
 
 /** Sends a heartbeat to every follower. */
 export function sendHeartbeats(state: RaftState, leader: LeaderRole): void {
   leader.heartbeatElapsedTicks = 0;
-  leader.reads.begin();
+  leader.readRounds.beginRound();
   if (leader.transfer !== null) leader.transfer.isTimeoutNowDue = true;
   for (const [peer, progress] of leader.progress) {
     progress.lastHeartbeat = buildHeartbeat(state, leader, progress);
@@ -73,15 +74,18 @@ export function sendHeartbeats(state: RaftState, leader: LeaderRole): void {
  * Returns the followers that get a heartbeat to confirm leadership for reads: the fastest ones that form a majority
  * with this leader.
  */
-export function readRoundVoters(state: RaftState, leader: LeaderRole): ReturnType<typeof quickestVoters> {
+export function votersForReadRound(
+  state: RaftState,
+  leader: LeaderRole,
+): ReturnType<typeof votersFastestFirst> {
   const { voters } = state.configurations;
   const count = majority(voters.length) - Number(voters.includes(state.id));
-  return quickestVoters(state, leader).slice(0, count);
+  return votersFastestFirst(state, leader).slice(0, count);
 }
 
 /** Sends heartbeats to just enough voters to confirm leadership for the pending reads. */
-export function sendReadRound(state: RaftState, leader: LeaderRole): void {
-  for (const [voter, progress] of readRoundVoters(state, leader)) {
+export function sendReadHeartbeats(state: RaftState, leader: LeaderRole): void {
+  for (const [voter, progress] of votersForReadRound(state, leader)) {
     sendAppendEntries(state, voter, progress, buildHeartbeat(state, leader, progress));
   }
 }
@@ -115,7 +119,7 @@ function buildAppendEntries(
     prevLogTerm: defined(state.log.termAt(prevLogIndex), `a leader has no entry ${prevLogIndex}`),
     entries: maxEntries === 0 ? [] : state.log.slice(prevLogIndex + 1, maxEntries, maxBytes),
     leaderCommit: state.commitIndex,
-    round: leader.reads.latestRound,
+    round: leader.readRounds.latestRound,
   };
 }
 
@@ -125,7 +129,10 @@ function sendAppendEntries(
   progress: Progress,
   request: AppendEntries,
 ): void {
-  progress.sentCommit = Math.max(progress.sentCommit, Math.min(request.leaderCommit, lastIndexOf(request)));
+  progress.sentCommitIndex = Math.max(
+    progress.sentCommitIndex,
+    Math.min(request.leaderCommit, lastIndexOf(request)),
+  );
   state.send(peer, request);
 }
 
@@ -143,7 +150,7 @@ function lastIndexOf(request: AppendEntries): LogIndex {
 export function replicate(
   state: RaftState,
   leader: LeaderRole,
-  { followersToPipeline, highBandwidth, isThrottled }: FollowerLinkState,
+  { followersToPipeline, highBandwidthFollowers, isThrottled }: FollowerLinkState,
 ): void {
   const { maxBatchEntries, maxBatchBytes, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
@@ -156,7 +163,9 @@ export function replicate(
         sendSnapshot(state, peer, progress);
         break;
       }
-      const maxBytes = highBandwidth.includes(peer) ? LARGE_BATCH_FACTOR * maxBatchBytes : maxBatchBytes;
+      const maxBytes = highBandwidthFollowers.includes(peer)
+        ? HIGH_BANDWIDTH_BATCH_FACTOR * maxBatchBytes
+        : maxBatchBytes;
       if (progress.nextIndex < state.log.firstCachedIndex) {
         fetchEntriesForFollower(state, peer, progress, maxBytes);
         break;
@@ -166,7 +175,7 @@ export function replicate(
       const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
       const request = buildAppendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
       const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
-      if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull && !isDue) break;
+      if (pipelinesOnlyFullBatches && progress.inflightCount > 0 && !isFull && !isDue) break;
       if (
         pipelinesOnlyFullBatches &&
         !isFull &&
@@ -176,19 +185,19 @@ export function replicate(
         resting.push(peer);
         break;
       }
-      progress.sent(request);
+      progress.recordSent(request);
       sendAppendEntries(state, peer, progress, request);
       isDue = false;
     }
     // Send an idle follower the new commit index. Unless it has watches, do so at most once per tick: the next entries
     // usually carry the index, and a message after every write would double the traffic.
-    const isIdle = !progress.paused && (progress.inflight === 0 || isDue);
+    const isIdle = !progress.paused && (progress.inflightCount === 0 || isDue);
     const isTold = progress.clientAwaitedIndex === state.commitIndex;
     const isWanted = (progress.hasWatchers && !isTold) || progress.commitSentTick < state.nowTick;
     if (
       isIdle &&
       isWanted &&
-      progress.sentCommit < Math.min(state.commitIndex, heartbeatPrevLogIndex(state, progress))
+      progress.sentCommitIndex < Math.min(state.commitIndex, heartbeatPrevLogIndex(state, progress))
     ) {
       progress.commitSentTick = state.nowTick;
       sendAppendEntries(state, peer, progress, buildHeartbeat(state, leader, progress));
@@ -210,25 +219,25 @@ export function sendFetchedEntries(
   progress.pendingFetch = null;
   if (progress.nextIndex !== wanted.from || !progress.canSend(Infinity)) return;
   if (fetched === null) {
-    progress.needsSnapshotAt = wanted.from;
+    progress.replicationFailedAtIndex = wanted.from;
     progress.paused = !needsSnapshot(state, progress);
     return;
   }
-  const { maxEntries, maxBytes, messageBytes } = wanted;
+  const { maxEntries, maxBytes, maxMessageBytes } = wanted;
   const all = sliceEntriesWithinLimits(fetched.entries, 0, maxEntries, maxBytes);
   for (let at = 0; at === 0 || (at < all.length && progress.canSend(state.options.maxInflight));) {
-    const previous = all[at - 1] ?? fetched.previous;
+    const previous = all[at - 1] ?? fetched.previousPosition;
     const request: AppendEntries = {
       kind: "appendEntries",
       term: state.currentTerm,
       leaderId: state.id,
       prevLogIndex: previous.index,
       prevLogTerm: previous.term,
-      entries: sliceEntriesWithinLimits(all, at, maxEntries, messageBytes),
+      entries: sliceEntriesWithinLimits(all, at, maxEntries, maxMessageBytes),
       leaderCommit: state.commitIndex,
-      round: role.reads.latestRound,
+      round: role.readRounds.latestRound,
     };
-    progress.sent(request);
+    progress.recordSent(request);
     sendAppendEntries(state, peer, progress, request);
     at += request.entries.length;
   }
@@ -265,14 +274,14 @@ function canDelayReplication(
  * sent to another voter, so an earlier fsync gains nothing. Postponing lets more entries share one fsync, which then
  * runs in parallel with the voter's fsync.
  */
-export function mayDelayWrite(state: RaftState, leader: LeaderRole): boolean {
+export function mayDelayDiskWrite(state: RaftState, leader: LeaderRole): boolean {
   const first = state.durability.firstPendingAppendIndex;
   if (first === null || state.options.pipelinesOnlyFullBatches !== true) return false;
   let isAwaited = false;
-  for (const [peer, { state: kind, nextIndex, inflight }] of leader.progress) {
+  for (const [peer, { state: kind, nextIndex, inflightCount }] of leader.progress) {
     if (!state.configurations.voters.includes(peer)) continue;
     if (kind === "replicate" && nextIndex > first) return false;
-    isAwaited ||= kind === "replicate" && inflight > 0;
+    isAwaited ||= kind === "replicate" && inflightCount > 0;
   }
   return isAwaited;
 }
@@ -285,18 +294,18 @@ export function handleAppendEntriesReply(
 ): void {
   const progress = state.progressUnlessDeposed(from, request.term, reply.term);
   if (progress === null || request.leaderCommit < progress.commitIndexWhenAdded) return;
-  const finished = progress.finish(request);
+  const finished = progress.finishAppend(request);
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
   progress.hasMissedRequest = false;
-  if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
+  if (state.role.kind === "leader") state.role.readRounds.recordReply(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
   progress.hasWatchers = reply.isWatched === true;
   progress.electionTimeoutMs = reply.electionTimeoutMs;
   // Resume replication, unless the follower's disk is full or it may have rejected a snapshot. In those cases it stays
   // paused until the next heartbeat.
   if (progress.hasDiskSpace && progress.nextIndex > state.log.base.index) progress.paused = false;
-  const firstLost = reply.success ? null : progress.firstLostEntry(request, reply);
+  const firstLost = reply.success ? null : progress.firstLostAckedIndex(request, reply);
   if (firstLost !== null) {
     progress.rollBackMatchIndex(firstLost - 1);
     state.events.push({ kind: "followerLostEntries", followerId: from, matchIndex: firstLost - 1 });
@@ -314,7 +323,7 @@ export function handleAppendEntriesReply(
     // entries, so send a snapshot.
     const { matchIndex } = progress;
     if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
-      progress.needsSnapshotAt = progress.nextIndex;
+      progress.replicationFailedAtIndex = progress.nextIndex;
   }
 }
 
@@ -322,7 +331,7 @@ export function handleAppendEntriesReply(
 export function handleAppendEntriesLost(state: RaftState, to: MemberId, request: AppendEntries): void {
   const progress = state.progressOf(to, request.term);
   if (progress === null) return;
-  const finished = progress.finish(request);
+  const finished = progress.finishAppend(request);
   if (finished === "other" || (finished === "inflight" && lastIndexOf(request) <= progress.matchIndex))
     return;
   // Resend from the start of the lost request. Earlier requests may still have arrived.
@@ -357,7 +366,7 @@ function nextIndexAfterRefusal(
 export function advanceCommitIndex(state: RaftState): void {
   if (state.role.kind !== "leader" || state.commitIndex === state.log.lastIndex) return;
   const { progress } = state.role;
-  const reached = reachedByMajority(state.configurations.voters, (voter) =>
+  const reached = valueReachedByMajority(state.configurations.voters, (voter) =>
     voter === state.id ? state.durability.durableIndex : (progress.get(voter)?.matchIndex ?? 0),
   );
   if (reached > state.commitIndex && state.log.termAt(reached) === state.currentTerm) state.commitTo(reached);

@@ -5,7 +5,7 @@ export interface FollowerLinkState {
   /** Followers with high latency that should get another message now, even beyond the in-flight limit. */
   readonly followersToPipeline: readonly MemberId[];
   /** Followers on high-bandwidth links, which get larger batches. */
-  readonly highBandwidth: readonly MemberId[];
+  readonly highBandwidthFollowers: readonly MemberId[];
   /**
    * Returns whether the link to a follower is throttled, so that non-urgent entries should wait and form a larger
    * batch. The driver schedules a turn for when the wait ends.
@@ -13,8 +13,8 @@ export interface FollowerLinkState {
   readonly isThrottled: (follower: MemberId) => boolean;
 }
 
-export const DEFAULT_LINKS: FollowerLinkState = {
+export const DEFAULT_LINK_STATE: FollowerLinkState = {
   followersToPipeline: [],
-  highBandwidth: [],
+  highBandwidthFollowers: [],
   isThrottled: () => false,
 };

@@ -1,7 +1,7 @@
 import { assert, AssertionError } from "../../base/assert.ts";
 import { entryByteLength, sliceEntriesWithinLimits, type Entry, type LogIndex, type Term } from "./entry.ts";
 import { termsOf, type SavedLog } from "./persistent-state.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 import { TermRuns } from "./term-runs.ts";
 
 /** The memory overhead of an entry, excluding its command. */
@@ -32,7 +32,7 @@ export class Log {
   }
 
   /** The position of the last compacted entry, or LOG_ORIGIN if nothing has been compacted. */
-  get base(): SnapshotPosition {
+  get base(): LogPosition {
     return this.#terms.base;
   }
 
@@ -68,7 +68,7 @@ export class Log {
    * Returns whether this log has an entry with the given index and term. Compacted entries before `base` always count
    * as matching: they are committed, so every leader has the same ones.
    */
-  matches({ index, term }: SnapshotPosition): boolean {
+  matches({ index, term }: LogPosition): boolean {
     const knownTerm = this.termAt(index);
     return knownTerm === term || (knownTerm === null && index < this.base.index);
   }
@@ -132,7 +132,7 @@ export class Log {
   }
 
   /** Discards all entries and continues after `base`. */
-  reset(base: SnapshotPosition): void {
+  reset(base: LogPosition): void {
     this.#terms = new TermRuns(base);
     this.#cachedEntries = [];
     this.#lastEvictableIndex = base.index;

@@ -22,7 +22,7 @@ import {
 import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { Progress } from "./progress.ts";
 import { hasMajority } from "./quorum.ts";
-import { isMajorityCaughtUp, isReachable, reachesMajority } from "./reachability.ts";
+import { isMajorityCaughtUp, isReachable, isMajorityReachable } from "./reachability.ts";
 import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
@@ -45,7 +45,7 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   if (why !== null) return { kind: "refused", why };
   const configuration = applyChange(state.configurations.latest, change, state.log.lastIndex + 1);
   const voters = votersOf(configuration);
-  if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
+  if (!isMajorityReachable(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
   if (
     (change.kind === "move" || change.kind === "reincarnate") &&
     !hasQuorumWithout(state, leader, change.id)
@@ -54,7 +54,7 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   if (!isMajorityCaughtUp(state, leader, voters)) return { kind: "refused", why: "notReady" };
   state.append({ kind: "configuration", configuration });
   if (change.kind === "reincarnate") leader.progress.delete(change.id);
-  trackMembers(state, leader);
+  syncProgressWithMembers(state, leader);
   return { kind: "accepted", index: state.log.lastIndex, term: state.currentTerm };
 }
 
@@ -115,7 +115,7 @@ function reasonToRefuseChange(
 /** Returns whether a follower responds and would keep up as a voter (catch-up.ts). */
 function isCaughtUp(state: RaftState, progress: Progress | undefined): boolean {
   if (progress === undefined || !isReachable(state, progress)) return false;
-  return progress.catchUp.areRoundsShorterThan(state.options.electionTimeoutMinTicks, state.nowTick);
+  return progress.catchUpTracker.areRoundsShorterThan(state.options.electionTimeoutMinTicks, state.nowTick);
 }
 
 function applyChange(
@@ -146,7 +146,7 @@ function applyChange(
 }
 
 /** Keeps one Progress for every other member. A new member counts as unreachable until it replies. */
-function trackMembers(state: RaftState, { progress }: LeaderRole): void {
+function syncProgressWithMembers(state: RaftState, { progress }: LeaderRole): void {
   const { peers } = state;
   for (const peer of progress.keys()) if (!peers.includes(peer)) progress.delete(peer);
   for (const peer of peers) {

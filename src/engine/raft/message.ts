@@ -3,7 +3,7 @@
  * answers, so replies repeat nothing from their request.
  */
 import type { Configuration } from "./configuration.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 import type { Entry, LogIndex, MemberId, Term } from "./entry.ts";
 
 /** The entries of one term in a log. */
@@ -120,7 +120,7 @@ export interface InstallSnapshot {
   readonly kind: "installSnapshot";
   readonly term: Term;
   readonly leaderId: MemberId;
-  readonly snapshot: SnapshotPosition;
+  readonly snapshot: LogPosition;
   /** The cluster's configuration at the snapshot's index. It is transmitted as part of the snapshot's data. */
   readonly configuration: Configuration;
 }

@@ -16,7 +16,7 @@ export interface RaftOptions {
   /** The maximum number of entries in one AppendEntries. */
   readonly maxBatchEntries: number;
   /**
-   * The byte limit of one AppendEntries (see also LARGE_BATCH_FACTOR). A larger entry is sent alone. The same limit
+   * The byte limit of one AppendEntries (see also HIGH_BANDWIDTH_BATCH_FACTOR). A larger entry is sent alone. The same limit
    * caps the entries applied per turn, because a single entry may hold thousands of writes.
    */
   readonly maxBatchBytes: number;
@@ -51,4 +51,4 @@ export function checkOptions(options: RaftOptions): void {
 }
 
 /** On a high-bandwidth link, a batch may be this many times `maxBatchBytes`. */
-export const LARGE_BATCH_FACTOR = 4;
+export const HIGH_BANDWIDTH_BATCH_FACTOR = 4;

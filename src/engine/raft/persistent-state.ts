@@ -1,13 +1,13 @@
 import type { Configuration } from "./configuration.ts";
 import type { Entry, LogIndex } from "./entry.ts";
 import type { HardState } from "./hard-state.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 import { TermRuns } from "./term-runs.ts";
 
 /** The log as recovered at startup. It reaches at least up to the snapshot. */
 export interface SavedLog {
   /** The position just before the log's first entry. It is never later than the snapshot's position. */
-  readonly base: SnapshotPosition;
+  readonly base: LogPosition;
   /** The terms and configurations of the older, committed entries that are not loaded into memory. */
   readonly older?: { readonly terms: TermRuns; readonly configurations: readonly Entry[] };
   /** The entries loaded into memory, up to the end of the log. */
@@ -19,7 +19,7 @@ export interface PersistentState {
   readonly hardState: HardState;
   readonly log: SavedLog;
   /** The position of the newest snapshot, or LOG_ORIGIN if there is none. */
-  readonly snapshot: SnapshotPosition;
+  readonly snapshot: LogPosition;
   /** The configuration in the snapshot. Without a snapshot, the one that the server was created with. */
   readonly configuration: Configuration;
   /**

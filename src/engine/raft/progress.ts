@@ -1,7 +1,7 @@
 import { assert } from "../../base/assert.ts";
 import { remove } from "../../base/remove.ts";
 import type { LogFetch } from "./batch.ts";
-import { CatchUp } from "./catch-up.ts";
+import { CatchUpTracker } from "./catch-up.ts";
 import type { LogIndex } from "./entry.ts";
 import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./message.ts";
 
@@ -26,21 +26,21 @@ export class Progress {
   /** Outstanding AppendEntries with entries. */
   readonly #inflight: AppendEntries[] = [];
   /** The outstanding AppendEntries of state `probe`, or null. */
-  probe: AppendEntries | null = null;
+  inflightProbe: AppendEntries | null = null;
   lastHeartbeat: AppendEntries | null = null;
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
-  #snapshot: InstallSnapshot | null = null;
+  #inflightSnapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
   pendingFetch: LogFetch | null = null;
   /** A log index from which replication has failed, or 0. While `nextIndex` equals this index, the follower needs a snapshot. */
-  needsSnapshotAt: LogIndex = 0;
+  replicationFailedAtIndex: LogIndex = 0;
   /**
    * Whether replication to this follower is paused until the next heartbeat, so that a follower that is down or refuses
    * everything costs little.
    */
   paused = false;
   /** The highest commit index that the follower can derive from the requests sent to it so far. */
-  sentCommit: LogIndex = 0;
+  sentCommitIndex: LogIndex = 0;
   /** When the follower was last sent a message only to report the commit index. */
   commitSentTick = -Infinity;
   /** When the follower last replied. Starts at the beginning of the term, or at -Infinity for a newly added member. */
@@ -64,7 +64,7 @@ export class Progress {
    * that replied first.
    */
   heartbeatAckOrder = 0;
-  readonly catchUp: CatchUp;
+  readonly catchUpTracker: CatchUpTracker;
   /** Whether the follower had free disk space when it last replied; false before the first reply. */
   hasDiskSpace = false;
   /** Whether the follower's last reply said that it has watches. */
@@ -78,41 +78,41 @@ export class Progress {
     this.nextIndex = nextIndex;
     this.lastContactTick = nowTick;
     this.createdAtTick = nowTick;
-    this.catchUp = new CatchUp(nextIndex - 1, nowTick);
+    this.catchUpTracker = new CatchUpTracker(nextIndex - 1, nowTick);
   }
 
   /** How many AppendEntries with entries are outstanding. */
-  get inflight(): number {
+  get inflightCount(): number {
     return this.#inflight.length;
   }
 
   /** The last entry that the follower holds durably, or will hold after the outstanding snapshot. */
   get matchOrSnapshotIndex(): LogIndex {
-    return Math.max(this.matchIndex, this.#snapshot?.snapshot.index ?? 0);
+    return Math.max(this.matchIndex, this.#inflightSnapshot?.snapshot.index ?? 0);
   }
 
   /** Returns whether another AppendEntries may be sent now. Heartbeats are not subject to this check. */
   canSend(maxInflight: number): boolean {
     if (this.paused || this.state === "snapshot") return false;
-    return this.state === "probe" ? this.probe === null : this.inflight < maxInflight;
+    return this.state === "probe" ? this.inflightProbe === null : this.inflightCount < maxInflight;
   }
 
-  sent(request: AppendEntries): void {
+  recordSent(request: AppendEntries): void {
     if (request.entries.length > 0) this.#inflight.push(request);
-    if (this.state === "probe") this.probe = request;
+    if (this.state === "probe") this.inflightProbe = request;
     else this.nextIndex = request.prevLogIndex + request.entries.length + 1;
   }
 
-  sentSnapshot(request: InstallSnapshot): void {
-    this.#enter("snapshot");
-    this.#snapshot = request;
-    this.needsSnapshotAt = 0;
+  recordSnapshotSent(request: InstallSnapshot): void {
+    this.#enterState("snapshot");
+    this.#inflightSnapshot = request;
+    this.replicationFailedAtIndex = 0;
   }
 
   /** Records that a snapshot was answered or lost. Returns false if it was no longer outstanding. */
   finishSnapshot(request: InstallSnapshot): boolean {
-    if (this.#snapshot !== request) return false;
-    this.#enter("probe");
+    if (this.#inflightSnapshot !== request) return false;
+    this.#enterState("probe");
     return true;
   }
 
@@ -123,11 +123,11 @@ export class Progress {
    *   - "inflight": any other outstanding request with entries.
    *   - "other": a heartbeat, a request that had already finished, or one that a snapshot has superseded.
    */
-  finish(request: AppendEntries): "probe" | "inflight" | "other" {
+  finishAppend(request: AppendEntries): "probe" | "inflight" | "other" {
     const wasInflight = remove(this.#inflight, request);
     if (this.state === "snapshot") return "other";
-    if (this.probe !== request) return wasInflight ? "inflight" : "other";
-    this.probe = null;
+    if (this.inflightProbe !== request) return wasInflight ? "inflight" : "other";
+    this.inflightProbe = null;
     return "probe";
   }
 
@@ -136,20 +136,20 @@ export class Progress {
    * the first lost index, or null. Only a rejection of the latest heartbeat is proof, because an older request may
    * predate the acknowledgement.
    */
-  firstLostEntry(request: AppendEntries, { conflict }: AppendEntriesReply): LogIndex | null {
+  firstLostAckedIndex(request: AppendEntries, { conflict }: AppendEntriesReply): LogIndex | null {
     if (request !== this.lastHeartbeat || conflict === null) return null;
     return conflict.index <= this.matchIndex ? conflict.index : null;
   }
 
   /** Records that the follower durably holds the log up to `index`. */
-  matched(index: LogIndex): void {
+  recordMatch(index: LogIndex): void {
     this.matchIndex = Math.max(this.matchIndex, index);
     this.nextIndex = Math.max(this.nextIndex, this.matchIndex + 1);
     if (this.state === "snapshot") return;
     // Keep probing if `index` does not reach the entries of the outstanding probe. That happens when a heartbeat is
     // answered first.
-    const isBeforeProbe = this.probe !== null && index <= this.probe.prevLogIndex;
-    if (!isBeforeProbe && this.matchIndex + 1 === this.nextIndex) this.#enter("replicate");
+    const isBeforeProbe = this.inflightProbe !== null && index <= this.inflightProbe.prevLogIndex;
+    if (!isBeforeProbe && this.matchIndex + 1 === this.nextIndex) this.#enterState("replicate");
   }
 
   /**
@@ -160,7 +160,7 @@ export class Progress {
     const previous = this.nextIndex;
     this.nextIndex = Math.max(nextIndex, this.matchIndex + 1);
     if (this.nextIndex === previous) this.paused = true;
-    this.#enter("probe");
+    this.#enterState("probe");
   }
 
   /** Records that the follower has lost acknowledged entries, and holds the log only up to `matchIndex`. */
@@ -168,12 +168,12 @@ export class Progress {
     assert(matchIndex < this.matchIndex, "entries are lost only where they matched");
     this.matchIndex = matchIndex;
     this.nextIndex = matchIndex + 1;
-    this.#enter("probe");
+    this.#enterState("probe");
   }
 
-  #enter(state: "probe" | "replicate" | "snapshot"): void {
+  #enterState(state: "probe" | "replicate" | "snapshot"): void {
     this.state = state;
-    this.probe = null;
-    this.#snapshot = null;
+    this.inflightProbe = null;
+    this.#inflightSnapshot = null;
   }
 }

@@ -13,7 +13,10 @@ export function hasMajority(voters: readonly MemberId[], servers: ReadonlySet<Me
 }
 
 /** Returns the largest value that a majority of `voters` has reached. */
-export function reachedByMajority(voters: readonly MemberId[], valueOf: (voter: MemberId) => number): number {
+export function valueReachedByMajority(
+  voters: readonly MemberId[],
+  valueOf: (voter: MemberId) => number,
+): number {
   const values = voters.map(valueOf);
   const needed = majority(voters.length);
   let reached = -Infinity;

@@ -27,7 +27,7 @@ import { assert, unreachable } from "../../base/assert.ts";
 import type { Batch, LogFetch, FetchedEntries, ReadId, RpcId } from "./batch.ts";
 import type { Configuration, ConfigurationChange } from "./configuration.ts";
 import {
-  announceCandidacy,
+  requestVotesIfDurable,
   handleLeaderGone,
   handlePeerReconnected,
   handleRequestVote,
@@ -43,21 +43,27 @@ import {
   handleAppendEntriesLost,
   handleAppendEntriesReply,
   isLeaderIdle,
-  mayDelayWrite,
+  mayDelayDiskWrite,
   replicate,
   sendFetchedEntries,
   sendHeartbeats,
   tickLeader,
 } from "./leader.ts";
-import { DEFAULT_LINKS, type FollowerLinkState } from "./links.ts";
+import { DEFAULT_LINK_STATE, type FollowerLinkState } from "./links.ts";
 import { changeConfiguration, type ChangeResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
-import { replicatedIndex, rankedTransferTargets } from "./reachability.ts";
-import { requestRead, readIndexFor, type ReadRequester, type ReadResult, serveReads } from "./reads.ts";
-import type { LeaderRole, Role } from "./role.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import { minFollowerMatchIndex, rankedTransferTargets } from "./reachability.ts";
+import {
+  requestRead,
+  readIndexWithoutHeartbeat,
+  type ReadRequester,
+  type ReadRequestResult,
+  advanceReadRounds,
+} from "./reads.ts";
+import type { LeaderRole } from "./role.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 import {
   compactRaftLog,
   handleInstallSnapshot,
@@ -65,6 +71,7 @@ import {
   handleInstallSnapshotReply,
 } from "./snapshots.ts";
 import { RaftState } from "./state.ts";
+import type { RaftStatus } from "./status.ts";
 import {
   continueTransfer,
   resignLeadership,
@@ -87,49 +94,14 @@ export type ProposeResult =
   /** This server is transferring leadership to `to`. Nothing was appended. */
   | { readonly kind: "transferring"; readonly to: MemberId };
 
-/** A server's state at one moment. */
-export interface RaftStatus {
-  readonly id: MemberId;
-  readonly role: Role["kind"];
-  readonly currentTerm: Term;
-  readonly votedFor: MemberId | null;
-  readonly leaderId: MemberId | null;
-  readonly commitIndex: LogIndex;
-  /** The first entry that the log still holds. Earlier ones were discarded, because the snapshot replaces them. */
-  readonly firstLogIndex: LogIndex;
-  /** The first log index that is cached in memory. Earlier entries are applied, except during startup replay. */
-  readonly firstCachedIndex: LogIndex;
-  readonly lastLogIndex: LogIndex;
-  /** The highest log index that is durable on this server. */
-  readonly durableIndex: LogIndex;
-  /**
-   * On a leader, the index of its no-op, otherwise null. A leader that has applied it has the latest committed state.
-   */
-  readonly noopIndex: LogIndex | null;
-  /** The position of the newest snapshot; 0 if there is none. */
-  readonly snapshotIndex: LogIndex;
-  readonly diskFull: boolean;
-  readonly diskStalled: boolean;
-  /** Whether this server has lost data or is new, and stays out of elections until it has caught up. */
-  readonly abstains: boolean;
-  /** Whether this server has just given up leadership, and may not campaign yet. */
-  readonly hasRecentlyResigned: boolean;
-  /** The latest configuration in the log, committed or not. Empty: the server waits to be added to a cluster. */
-  readonly configuration: Configuration;
-  /** The log index of the latest configuration, or 0 for the server's initial configuration. */
-  readonly configurationIndex: LogIndex;
-  /** The server to which this leader is transferring leadership, or null. */
-  readonly transferTo: MemberId | null;
-}
-
 export class Raft {
   readonly #state: RaftState;
   /** The highest committed index that has been handed to the driver for applying, as an entry or within a snapshot. */
   #lastDeliveredIndex: LogIndex;
   /** An entry that the leader has reported as committed, but that has not reached this log yet. */
-  #pendingCommit: SnapshotPosition | null = null;
+  #commitAheadOfLog: LogPosition | null = null;
   readonly #replay = new LogReplay();
-  readonly #disk = { isFull: false, isStalled: false };
+  readonly #diskState = { isFull: false, isStalled: false };
 
   /** Starts a server with what it recovered from disk. Its state machine must hold the state of the snapshot. */
   constructor(options: RaftOptions, recovered: PersistentState) {
@@ -168,12 +140,12 @@ export class Raft {
   }
 
   /** Reports that server `id`, the leader of `term`, appears to have crashed. A false report is harmless. */
-  leaderGone(id: MemberId, term: Term): void {
+  handleLeaderGone(id: MemberId, term: Term): void {
     handleLeaderGone(this.#state, id, term);
   }
 
   /** Reports that another member has become reachable. Without a leader, this server campaigns at once. */
-  peerReconnected(): void {
+  handlePeerReconnected(): void {
     handlePeerReconnected(this.#state);
   }
 
@@ -234,7 +206,7 @@ export class Raft {
   }
 
   /** Reports that `request` will get no reply. For every request the driver calls either this or handleReply. */
-  handleLost(to: MemberId, request: Request): void {
+  handleLostRequest(to: MemberId, request: Request): void {
     const progress = "term" in request ? this.#state.progressOf(to, request.term) : null;
     if (progress !== null) progress.hasMissedRequest = true;
     if (request.kind === "appendEntries") handleAppendEntriesLost(this.#state, to, request);
@@ -245,7 +217,7 @@ export class Raft {
   propose(command: Payload & { readonly kind: "command" }): ProposeResult {
     const state = this.#state;
     if (state.role.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
-    if (this.#disk.isStalled) return { kind: "diskStalled" };
+    if (this.#diskState.isStalled) return { kind: "diskStalled" };
     if (state.diskFull) return { kind: "diskFull" };
     if (state.role.transfer !== null) return { kind: "transferring", to: state.role.transfer.to };
     state.append(command);
@@ -261,13 +233,13 @@ export class Raft {
    * Requests the index that a server must have applied to answer a linearizable read (reads.ts). The outcome comes in
    * `reads` of the next batch or a later one.
    */
-  read(id: ReadId): ReadResult {
+  requestReadIndex(id: ReadId): ReadRequestResult {
     return requestRead(this.#state, id);
   }
 
   /** Returns a read index for a follower if no heartbeats are needed to confirm it, else null. */
-  readIndexFor(asker: ReadRequester): LogIndex | null {
-    return readIndexFor(this.#state, asker);
+  readIndexWithoutHeartbeat(asker: ReadRequester): LogIndex | null {
+    return readIndexWithoutHeartbeat(this.#state, asker);
   }
 
   /** Transfers leadership to `to`, or to the best-ranked follower if `to` is null (transfer.ts). */
@@ -281,7 +253,7 @@ export class Raft {
   }
 
   /** On a leader, the reachable voters that have free disk space and are not being sent a snapshot. */
-  get successors(): readonly { readonly id: MemberId; readonly matchIndex: LogIndex }[] {
+  get transferTargets(): readonly { readonly id: MemberId; readonly matchIndex: LogIndex }[] {
     const { role } = this.#state;
     if (role.kind !== "leader") return [];
     return rankedTransferTargets(this.#state, role)
@@ -290,18 +262,18 @@ export class Raft {
   }
 
   /** Records a commit that the leader reported outside AppendEntries. It takes effect once the log has the entry. */
-  learnCommitted(position: SnapshotPosition): void {
+  learnCommitted(position: LogPosition): void {
     const state = this.#state;
     if (position.index <= state.commitIndex || state.role.kind === "leader") return;
     if (state.log.termAt(position.index) === position.term) state.commitTo(position.index);
-    else if (position.index > (this.#pendingCommit?.index ?? 0)) this.#pendingCommit = position;
+    else if (position.index > (this.#commitAheadOfLog?.index ?? 0)) this.#commitAheadOfLog = position;
   }
 
   /**
    * Records that a follower's clients are waiting for the entry at `index`, so that its replication is not delayed. The
    * caller's reply tells the follower about the commit. Returns true if the entry has yet to be sent.
    */
-  awaitedBy(follower: MemberId, index: LogIndex): boolean {
+  markAwaitedByFollower(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
     if (progress === null) return false;
     progress.clientAwaitedIndex = Math.max(progress.clientAwaitedIndex, index);
@@ -309,15 +281,15 @@ export class Raft {
   }
 
   /** Reports that all writes up to `sequence` are durable. */
-  persisted(sequence: number): void {
-    this.#state.durability.persisted(sequence);
+  reportPersisted(sequence: number): void {
+    this.#state.durability.markPersisted(sequence);
     this.#state.releaseReplies();
-    announceCandidacy(this.#state);
+    requestVotesIfDurable(this.#state);
     advanceCommitIndex(this.#state);
   }
 
   /** Reports that the state machine has applied the log up to `index`. */
-  applied(index: LogIndex): void {
+  reportApplied(index: LogIndex): void {
     this.#state.appliedIndex = index;
   }
 
@@ -325,9 +297,9 @@ export class Raft {
    * Delivers the entries read from disk for `wanted`, which must be the object from the batch. `fetched` is null if the
    * read failed. Returns false if that failure is fatal, because this server must still apply the entries.
    */
-  fetched(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
+  handleFetched(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
     if (wanted.follower !== null) sendFetchedEntries(this.#state, wanted.follower, wanted, fetched);
-    else if (fetched !== null) this.#replay.fetched(wanted, fetched.entries);
+    else if (fetched !== null) this.#replay.handleFetched(wanted, fetched.entries);
     // The failed read is harmless if a leader's snapshot has replaced these entries in the meantime.
     else return wanted.from <= this.#state.log.base.index;
     return true;
@@ -340,7 +312,7 @@ export class Raft {
    * Returns false if the current snapshot is at least as new; the driver must then delete the file. `mayRepeat` allows
    * replacing a snapshot at the same index.
    */
-  compact(snapshot: SnapshotPosition, through: LogIndex, mayRepeat = false): boolean {
+  compact(snapshot: LogPosition, through: LogIndex, mayRepeat = false): boolean {
     assert(
       snapshot.index <= this.#lastDeliveredIndex,
       `a snapshot at ${snapshot.index}, which has not been applied`,
@@ -352,9 +324,9 @@ export class Raft {
    * On a leader, the last entry that all reachable followers hold, or will hold after the snapshot that they are being sent.
    * Infinity if there are none.
    */
-  get replicatedIndex(): LogIndex {
+  get minFollowerMatchIndex(): LogIndex {
     const { role } = this.#state;
-    return role.kind === "leader" ? replicatedIndex(this.#state, role) : Infinity;
+    return role.kind === "leader" ? minFollowerMatchIndex(this.#state, role) : Infinity;
   }
 
   /** On a leader, each follower's matchIndex (0 if unknown), or the index of the snapshot being sent to it. */
@@ -369,43 +341,52 @@ export class Raft {
    * write, and takes no part in elections. A leader transfers leadership to a follower that has space.
    */
   setDiskFull(full: boolean): void {
-    this.#disk.isFull = full;
-    this.#diskChanged();
+    this.#diskState.isFull = full;
+    this.#onDiskStateChanged();
   }
 
   /** Reports whether a disk write hangs. The core treats a stalled disk like a full one, because nothing can be persisted. */
   setDiskStalled(stalled: boolean): void {
-    this.#disk.isStalled = stalled;
-    this.#diskChanged();
+    this.#diskState.isStalled = stalled;
+    this.#onDiskStateChanged();
   }
 
-  #diskChanged(): void {
-    this.#state.diskFull = this.#disk.isFull || this.#disk.isStalled;
+  #onDiskStateChanged(): void {
+    this.#state.diskFull = this.#diskState.isFull || this.#diskState.isStalled;
     this.#state.releaseReplies();
   }
 
   /** Returns the effects of all inputs since the last call. */
-  takeBatch(links: FollowerLinkState = DEFAULT_LINKS): Batch {
+  takeBatch(links: FollowerLinkState = DEFAULT_LINK_STATE): Batch {
     const state = this.#state;
     evictCachedEntries(state);
     if (state.role.kind === "leader") runLeaderTurn(state, state.role, links);
-    const announced = this.#pendingCommit;
-    this.#pendingCommit = null;
+    const announced = this.#commitAheadOfLog;
+    this.#commitAheadOfLog = null;
     if (announced !== null) this.learnCommitted(announced);
-    state.endAbstention();
-    const { requests, replies, reads, events, snapshotToInstall: install } = state;
-    state.requests = [];
-    state.replies = [];
-    state.reads = [];
+    state.endAbstentionIfCaughtUp();
+    const { outgoingRequests, outgoingReplies, readOutcomes, events, snapshotToInstall: install } = state;
+    state.outgoingRequests = [];
+    state.outgoingReplies = [];
+    state.readOutcomes = [];
     state.events = [];
     state.snapshotToInstall = null;
     if (install !== null) this.#lastDeliveredIndex = install.index;
-    const isDelayed = state.role.kind === "leader" && mayDelayWrite(state, state.role);
+    const isDelayed = state.role.kind === "leader" && mayDelayDiskWrite(state, state.role);
     const persist = isDelayed ? null : state.durability.takePendingWrites();
     const committed = this.#takeCommitted();
-    const { fetches } = state;
-    state.fetches = [];
-    return { requests, replies, events, persist, install, reads, fetches, committed };
+    const { logFetches } = state;
+    state.logFetches = [];
+    return {
+      requests: outgoingRequests,
+      replies: outgoingReplies,
+      events,
+      diskWrites: persist,
+      snapshotToInstall: install,
+      readOutcomes: readOutcomes,
+      logFetches,
+      committed,
+    };
   }
 
   #takeCommitted(): readonly Entry[] {
@@ -477,8 +458,8 @@ export class Raft {
       durableIndex: durability.durableIndex,
       noopIndex: role.kind === "leader" ? role.noopIndex : null,
       snapshotIndex: snapshot.index,
-      diskFull: this.#disk.isFull,
-      diskStalled: this.#disk.isStalled,
+      diskFull: this.#diskState.isFull,
+      diskStalled: this.#diskState.isStalled,
       abstains,
       hasRecentlyResigned: this.#state.hasRecentlyResigned,
       configuration: configurations.latest,
@@ -490,7 +471,7 @@ export class Raft {
 
 /** Runs a leader's per-turn work: reads, replication and leadership transfer. */
 function runLeaderTurn(state: RaftState, leader: LeaderRole, links: FollowerLinkState): void {
-  serveReads(state, leader, links.followersToPipeline);
+  advanceReadRounds(state, leader, links.followersToPipeline);
   replicate(state, leader, links);
   continueTransfer(state, leader);
 }

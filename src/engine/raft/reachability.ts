@@ -17,7 +17,7 @@ function reachableFollowers(state: RaftState, leader: LeaderRole): readonly Reac
 }
 
 /** Returns whether the leader and the reachable followers include a majority of `voters`. */
-export function reachesMajority(
+export function isMajorityReachable(
   state: RaftState,
   leader: LeaderRole,
   voters: readonly MemberId[] = state.configurations.voters,
@@ -33,7 +33,7 @@ export function reachesMajority(
  * Returns the last entry that all reachable followers hold durably, or will hold after the snapshot that they are being sent;
  * Infinity if there are none. Followers whose next entry was discarded do not count.
  */
-export function replicatedIndex(state: RaftState, leader: LeaderRole): LogIndex {
+export function minFollowerMatchIndex(state: RaftState, leader: LeaderRole): LogIndex {
   const promised = reachableFollowers(state, leader).map(
     ([, { matchOrSnapshotIndex }]) => matchOrSnapshotIndex,
   );
@@ -56,7 +56,7 @@ export function isMajorityCaughtUp(
 }
 
 /** Returns the reachable voters, fastest first: by the latest heartbeat round that they acknowledged, then by order of reply. */
-export function quickestVoters(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
+export function votersFastestFirst(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   return reachableFollowers(state, leader)
     .filter(([id]) => voters.includes(id))

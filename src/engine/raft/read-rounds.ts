@@ -3,7 +3,7 @@ import type { LogIndex } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 
 interface PendingRead {
-  readonly read: ReadId;
+  readonly readId: ReadId;
   readonly readIndex: LogIndex;
   /** The first heartbeat round that begins after the read arrived. A majority must acknowledge this round or a later one. */
   readonly round: number;
@@ -23,7 +23,7 @@ export class ReadRounds {
   #replyCount = 0;
 
   add(read: ReadId, readIndex: LogIndex): void {
-    this.#pending.push({ read, readIndex, round: this.latestRound + 1 });
+    this.#pending.push({ readId: read, readIndex, round: this.latestRound + 1 });
   }
 
   /** Whether reads have arrived since the last heartbeat round began, and so need another one. */
@@ -38,12 +38,12 @@ export class ReadRounds {
     return first !== undefined && first.round <= this.latestRound;
   }
 
-  begin(): void {
+  beginRound(): void {
     this.latestRound += 1;
   }
 
   /** Records that a follower replied to a request that carried `round`. */
-  replied(progress: Progress, round: number): void {
+  recordReply(progress: Progress, round: number): void {
     if (round <= progress.ackedHeartbeatRound) return;
     this.#replyCount += 1;
     progress.ackedHeartbeatRound = round;
@@ -54,11 +54,11 @@ export class ReadRounds {
   confirm(round: number): readonly ReadIndexOutcome[] {
     const firstLeft = this.#pending.findIndex((pending) => pending.round > round);
     const done = this.#pending.splice(0, firstLeft < 0 ? this.#pending.length : firstLeft);
-    return done.map(({ read, readIndex }) => ({ read, readIndex }));
+    return done.map(({ readId, readIndex }) => ({ readId: readId, readIndex }));
   }
 
   /** Removes and returns all reads. Leadership is lost, so none of them can be confirmed. */
   abandon(): readonly ReadIndexOutcome[] {
-    return this.#pending.splice(0).map(({ read }) => ({ read, readIndex: null }));
+    return this.#pending.splice(0).map(({ readId }) => ({ readId: readId, readIndex: null }));
   }
 }

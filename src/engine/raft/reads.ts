@@ -17,18 +17,18 @@
  */
 import type { ReadId } from "./batch.ts";
 import type { LogIndex, MemberId, Term } from "./entry.ts";
-import { readRoundVoters, sendReadRound } from "./leader.ts";
-import { hasMajority, reachedByMajority } from "./quorum.ts";
+import { votersForReadRound, sendReadHeartbeats } from "./leader.ts";
+import { hasMajority, valueReachedByMajority } from "./quorum.ts";
 import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
-export type ReadResult =
+export type ReadRequestResult =
   { readonly kind: "accepted" } | { readonly kind: "notLeader"; readonly leaderId: MemberId | null };
 
-export function requestRead(state: RaftState, id: ReadId): ReadResult {
+export function requestRead(state: RaftState, id: ReadId): ReadRequestResult {
   const { role } = state;
   if (role.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
-  role.reads.add(id, readIndexOf(state, role));
+  role.readRounds.add(id, currentReadIndex(state, role));
   return { kind: "accepted" };
 }
 
@@ -39,14 +39,14 @@ export interface ReadRequester {
 }
 
 /** Returns a read index without a heartbeat round if `asker` and this leader form a majority in one term. Otherwise null. */
-export function readIndexFor(state: RaftState, asker: ReadRequester): LogIndex | null {
+export function readIndexWithoutHeartbeat(state: RaftState, asker: ReadRequester): LogIndex | null {
   const { role } = state;
   if (role.kind !== "leader" || asker.term !== state.currentTerm) return null;
   const isConfirmed = hasMajority(state.configurations.voters, new Set([state.id, asker.id]));
-  return isConfirmed ? readIndexOf(state, role) : null;
+  return isConfirmed ? currentReadIndex(state, role) : null;
 }
 
-function readIndexOf(state: RaftState, leader: LeaderRole): LogIndex {
+function currentReadIndex(state: RaftState, leader: LeaderRole): LogIndex {
   return Math.max(state.commitIndex, leader.noopIndex);
 }
 
@@ -54,21 +54,21 @@ function readIndexOf(state: RaftState, leader: LeaderRole): LogIndex {
  * Releases the reads for which a majority has confirmed leadership, and sends heartbeats for any newer reads. Called
  * once per turn.
  */
-export function serveReads(state: RaftState, leader: LeaderRole, due: readonly MemberId[]): void {
+export function advanceReadRounds(state: RaftState, leader: LeaderRole, due: readonly MemberId[]): void {
   confirmReads(state, leader);
-  if (!leader.reads.needsNewRound) return;
-  const isDue = due.length > 0 && readRoundVoters(state, leader).some(([voter]) => due.includes(voter));
-  if (leader.reads.isAwaitingReplies && !isDue) return;
-  leader.reads.begin();
-  sendReadRound(state, leader);
+  if (!leader.readRounds.needsNewRound) return;
+  const isDue = due.length > 0 && votersForReadRound(state, leader).some(([voter]) => due.includes(voter));
+  if (leader.readRounds.isAwaitingReplies && !isDue) return;
+  leader.readRounds.beginRound();
+  sendReadHeartbeats(state, leader);
   // A leader that is the only voter has confirmed the round already.
   confirmReads(state, leader);
 }
 
-function confirmReads(state: RaftState, { reads, progress }: LeaderRole): void {
-  if (!reads.isAwaitingReplies) return;
-  const confirmed = reachedByMajority(state.configurations.voters, (voter) =>
-    voter === state.id ? reads.latestRound : (progress.get(voter)?.ackedHeartbeatRound ?? 0),
+function confirmReads(state: RaftState, { readRounds, progress }: LeaderRole): void {
+  if (!readRounds.isAwaitingReplies) return;
+  const confirmed = valueReachedByMajority(state.configurations.voters, (voter) =>
+    voter === state.id ? readRounds.latestRound : (progress.get(voter)?.ackedHeartbeatRound ?? 0),
   );
-  state.reads.push(...reads.confirm(confirmed));
+  state.readOutcomes.push(...readRounds.confirm(confirmed));
 }

@@ -15,7 +15,7 @@ export interface FollowerRole {
  */
 export interface PreCandidateRole {
   readonly kind: "preCandidate";
-  readonly granted: Set<MemberId>;
+  readonly grantedBy: Set<MemberId>;
 }
 
 /** A server that campaigns in the current term. */
@@ -23,7 +23,7 @@ export interface CandidateRole {
   readonly kind: "candidate";
   /** Whether the candidate has asked for votes. It does so once its term and its own vote are durable. */
   hasRequestedVotes: boolean;
-  readonly granted: Set<MemberId>;
+  readonly grantedBy: Set<MemberId>;
 }
 
 export interface LeaderRole {
@@ -35,19 +35,19 @@ export interface LeaderRole {
   /** The replication progress of every other member, voter or not. */
   readonly progress: Map<MemberId, Progress>;
   heartbeatElapsedTicks: number;
-  readonly reads: ReadRounds;
+  readonly readRounds: ReadRounds;
   /** The leadership transfer in progress, or null. */
-  transfer: Transfer | null;
+  transfer: LeaderTransfer | null;
 }
 
 /** A leadership transfer (transfer.ts). */
-export interface Transfer {
+export interface LeaderTransfer {
   readonly to: MemberId;
   /** Whether the caller has chosen `to`. Otherwise any successor will do. */
   readonly isTargetExplicit: boolean;
   readonly startTick: number;
   /** The last TimeoutNow that `to` was sent; null before the first one. */
-  request: TimeoutNow | null;
+  lastTimeoutNow: TimeoutNow | null;
   /** Whether TimeoutNow is to be sent, for the first time or again. */
   isTimeoutNowDue: boolean;
 }

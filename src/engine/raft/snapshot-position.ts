@@ -1,7 +1,7 @@
 import type { LogIndex, Term } from "./entry.ts";
 
 /** The last entry that a snapshot replaces (Raft §7). The snapshot holds the state after this entry. */
-export interface SnapshotPosition {
+export interface LogPosition {
   /** lastIncludedIndex of Raft figure 13. */
   readonly index: LogIndex;
   /** lastIncludedTerm of Raft figure 13. */
@@ -9,9 +9,9 @@ export interface SnapshotPosition {
 }
 
 /** The position before the first entry, where every server starts with an empty state. */
-export const LOG_ORIGIN: SnapshotPosition = { index: 0, term: 0 };
+export const LOG_ORIGIN: LogPosition = { index: 0, term: 0 };
 
 /** Returns whether a log that ends at `end` is less up to date than one that ends at `other` (Raft §5.4.1). */
-export function isLessUpToDate(end: SnapshotPosition, other: SnapshotPosition): boolean {
+export function isLessUpToDate(end: LogPosition, other: LogPosition): boolean {
   return (end.term - other.term || end.index - other.index) < 0;
 }

@@ -16,13 +16,13 @@ import type { LogIndex, MemberId } from "./entry.ts";
 import { acceptLeader } from "./follower.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "./message.ts";
 import type { Progress } from "./progress.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 import type { RaftState } from "./state.ts";
 
 /** Records a local snapshot, and discards the log up to `through`. Returns false if the snapshot is outdated. */
 export function compactRaftLog(
   state: RaftState,
-  snapshot: SnapshotPosition,
+  snapshot: LogPosition,
   through: LogIndex,
   mayRepeat: boolean,
 ): boolean {
@@ -41,8 +41,8 @@ export function compactRaftLog(
  * always gets a snapshot, so that it does not replay every past write.
  */
 export function needsSnapshot({ log, snapshot, options }: RaftState, progress: Progress): boolean {
-  const { nextIndex, needsSnapshotAt } = progress;
-  if (nextIndex === needsSnapshotAt) return nextIndex <= snapshot.index;
+  const { nextIndex, replicationFailedAtIndex } = progress;
+  if (nextIndex === replicationFailedAtIndex) return nextIndex <= snapshot.index;
   return nextIndex <= log.base.index && (nextIndex === 1 || options.windowBytes === undefined);
 }
 
@@ -50,7 +50,7 @@ export function sendSnapshot(state: RaftState, to: MemberId, progress: Progress)
   const { currentTerm: term, id: leaderId, snapshot } = state;
   const configuration = state.configurations.at(snapshot.index);
   const request: InstallSnapshot = { kind: "installSnapshot", term, leaderId, snapshot, configuration };
-  progress.sentSnapshot(request);
+  progress.recordSnapshotSent(request);
   state.send(to, request);
 }
 
@@ -64,7 +64,7 @@ export function handleInstallSnapshot(state: RaftState, rpc: RpcId, request: Ins
   }
   if (snapshot.index > state.commitIndex) {
     if (state.log.matches(snapshot)) state.commitTo(snapshot.index);
-    else state.install(snapshot, request.configuration);
+    else state.installSnapshot(snapshot, request.configuration);
   }
   state.replyWhenDurable(rpc, reply, snapshot.index);
 }
@@ -88,8 +88,8 @@ export function handleInstallSnapshotReply(
 
 /** Records that a follower durably holds the log up to `index`. */
 export function recordMatch(state: RaftState, progress: Progress, index: LogIndex): void {
-  progress.matched(index);
-  progress.catchUp.advance(progress.matchIndex, state.log.lastIndex, state.nowTick);
+  progress.recordMatch(index);
+  progress.catchUpTracker.advance(progress.matchIndex, state.log.lastIndex, state.nowTick);
 }
 
 /** Handles an InstallSnapshot that failed or timed out. */

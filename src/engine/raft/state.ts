@@ -2,7 +2,7 @@ import { assert, unreachable } from "../../base/assert.ts";
 import type { LogFetch, OutgoingReply, OutgoingRequest, ReadIndexOutcome, RpcId } from "./batch.ts";
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
-import { Durability } from "./durability.ts";
+import { DurabilityTracker } from "./durability.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
 import type { RaftEvent, StepDownReason } from "./event.ts";
 import { Log } from "./log.ts";
@@ -11,13 +11,13 @@ import type { RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
 import type { Progress } from "./progress.ts";
 import type { Role } from "./role.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
-import { isCaughtUpToVote, type HardState } from "./hard-state.ts";
+import type { LogPosition } from "./snapshot-position.ts";
+import { mayStopAbstaining, type HardState } from "./hard-state.ts";
 
 export interface EarlyElection {
   readonly endTick: number;
   /** The tick at which to request pre-votes again. It is Infinity while this server is a candidate that waits for votes. */
-  retryTick: number;
+  preVoteRetryTick: number;
 }
 
 /**
@@ -27,9 +27,9 @@ export interface EarlyElection {
  */
 const MAX_TERM_INCREASE = 2 ** 31;
 
-/** A reply that is held back until the batch of disk writes numbered `afterSequence` is durable. */
+/** A reply that is held back until the batch of disk writes numbered `awaitedWriteSequence` is durable. */
 interface PendingReply extends OutgoingReply {
-  readonly afterSequence: number;
+  readonly awaitedWriteSequence: number;
 }
 
 /**
@@ -40,13 +40,13 @@ interface PendingReply extends OutgoingReply {
 export class RaftState {
   readonly options: RaftOptions;
   readonly log: Log;
-  readonly durability: Durability;
+  readonly durability: DurabilityTracker;
   readonly configurations: ConfigurationHistory;
 
   #currentTerm: Term;
   #votedFor: MemberId | null;
   #abstention: Pick<HardState, "abstainsUntil" | "hasLostEnd">;
-  #snapshot: SnapshotPosition;
+  #snapshot: LogPosition;
   #commitIndex: LogIndex;
   #electionTimeoutTicks = 0;
 
@@ -62,26 +62,26 @@ export class RaftState {
    */
   earlyElection: EarlyElection | null = null;
   /** The last term in which this server campaigned to preempt a rival with a longer election timeout. */
-  preemptedInTerm: Term | null = null;
+  lastRivalPreemptionTerm: Term | null = null;
   /** Whether the disk is full or stalled, so that nothing can be persisted. */
   diskFull = false;
   /** After giving up leadership, this server does not campaign before this tick. */
   earliestCampaignTick = 0;
 
   /** The contents of the next batch (batch.ts). */
-  requests: OutgoingRequest[] = [];
-  replies: OutgoingReply[] = [];
-  reads: ReadIndexOutcome[] = [];
-  fetches: LogFetch[] = [];
+  outgoingRequests: OutgoingRequest[] = [];
+  outgoingReplies: OutgoingReply[] = [];
+  readOutcomes: ReadIndexOutcome[] = [];
+  logFetches: LogFetch[] = [];
   events: RaftEvent[] = [];
-  snapshotToInstall: SnapshotPosition | null = null;
+  snapshotToInstall: LogPosition | null = null;
   #pendingReplies: PendingReply[] = [];
 
   constructor(options: RaftOptions, recovered: PersistentState) {
     const { hardState, log, snapshot } = recovered;
     this.options = options;
     this.log = new Log(log);
-    this.durability = new Durability(this.log.lastIndex);
+    this.durability = new DurabilityTracker(this.log.lastIndex);
     this.configurations = new ConfigurationHistory(recovered);
     const { currentTerm, votedFor, ...abstention } = hardState;
     this.#currentTerm = currentTerm;
@@ -125,7 +125,7 @@ export class RaftState {
     return this.#commitIndex;
   }
   /** The position of the newest snapshot, or LOG_ORIGIN. It always lies between the log's base and commitIndex. */
-  get snapshot(): SnapshotPosition {
+  get snapshot(): LogPosition {
     return this.#snapshot;
   }
   /** Whether this server takes no part in elections, because it has not caught up yet (HardState.abstainsUntil). */
@@ -185,15 +185,15 @@ export class RaftState {
    * Returns whether this server must deny its vote because it has lost data. The candidate, whose log ends at `end`,
    * might lack an entry that this server acknowledged before the loss.
    */
-  mustWithholdVoteFor(end: SnapshotPosition): boolean {
-    return this.#abstention.hasLostEnd === true ? !isCaughtUpToVote(this.#abstention, end) : this.abstains;
+  mustWithholdVoteFor(end: LogPosition): boolean {
+    return this.#abstention.hasLostEnd === true ? !mayStopAbstaining(this.#abstention, end) : this.abstains;
   }
 
   /** Takes part in elections again once the durable log is long enough (HardState.abstainsUntil). */
-  endAbstention(): void {
+  endAbstentionIfCaughtUp(): void {
     if (!this.abstains) return;
     const { durableIndex: index } = this.durability;
-    if (!isCaughtUpToVote(this.#abstention, { index, term: this.log.termAt(index) ?? 0 })) return;
+    if (!mayStopAbstaining(this.#abstention, { index, term: this.log.termAt(index) ?? 0 })) return;
     this.#abstention = { abstainsUntil: null };
     this.#saveHardState();
     this.events.push({ kind: "votesAgain", term: this.#currentTerm });
@@ -220,7 +220,7 @@ export class RaftState {
     // leader.
     if (this.role.kind === "leader") {
       this.resetElectionTimer();
-      this.reads.push(...this.role.reads.abandon());
+      this.readOutcomes.push(...this.role.readRounds.abandon());
     }
     this.role = { kind: "follower", leaderId: null };
     this.events.push({ kind: "becameFollower", term: this.#currentTerm, reason });
@@ -259,7 +259,7 @@ export class RaftState {
   }
 
   /** Records a newer snapshot of this server's own state, and discards entries up to `through`. */
-  compact(snapshot: SnapshotPosition, through: LogIndex): void {
+  compact(snapshot: LogPosition, through: LogIndex): void {
     this.#snapshot = snapshot;
     this.log.compact(through);
     this.durability.compact(snapshot, through);
@@ -268,13 +268,13 @@ export class RaftState {
   }
 
   /** Replaces the state and the whole log by a leader's snapshot. */
-  install(snapshot: SnapshotPosition, configuration: Configuration): void {
+  installSnapshot(snapshot: LogPosition, configuration: Configuration): void {
     assert(
       snapshot.index > this.#commitIndex,
       `snapshot ${snapshot.index} is not after commit index ${this.#commitIndex}`,
     );
     assert(this.role.kind === "follower", `a ${this.role.kind} installs nothing`);
-    this.durability.install(snapshot, this.#commitIndex);
+    this.durability.installSnapshot(snapshot, this.#commitIndex);
     this.log.reset(snapshot);
     this.#snapshot = snapshot;
     this.#commitIndex = snapshot.index;
@@ -291,12 +291,12 @@ export class RaftState {
   }
 
   send(to: MemberId, request: Request): void {
-    this.requests.push({ to, request });
+    this.outgoingRequests.push({ to, request });
   }
 
   /** Sends the reply once the term, the vote and the log up to `logIndex` are durable. */
   replyWhenDurable(rpc: RpcId, reply: Reply, logIndex: LogIndex = 0): void {
-    this.#replyOrWait({ rpc, reply, afterSequence: this.durability.writeSequenceCovering(logIndex) });
+    this.#replyOrWait({ rpc, reply, awaitedWriteSequence: this.durability.writeSequenceCovering(logIndex) });
   }
 
   /** Sends the pending replies that need not wait any longer. */
@@ -315,10 +315,10 @@ export class RaftState {
    *     pile up.
    */
   #replyOrWait(pending: PendingReply): void {
-    const { rpc, reply, afterSequence } = pending;
+    const { rpc, reply, awaitedWriteSequence } = pending;
     if (reply.term !== this.#currentTerm) this.replyWhenDurable(rpc, this.#rejectionReply(reply));
-    else if (this.durability.isPersisted(afterSequence)) this.replies.push({ rpc, reply });
-    else if (this.diskFull) this.replies.push({ rpc, reply: this.#rejectionReply(reply) });
+    else if (this.durability.isPersisted(awaitedWriteSequence)) this.outgoingReplies.push({ rpc, reply });
+    else if (this.diskFull) this.outgoingReplies.push({ rpc, reply: this.#rejectionReply(reply) });
     else this.#pendingReplies.push(pending);
   }
 

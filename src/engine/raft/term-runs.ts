@@ -1,24 +1,24 @@
 import { assert, AssertionError, defined } from "../../base/assert.ts";
 import { binarySearchFirst } from "../../base/bisect.ts";
 import type { LogIndex, Term } from "./entry.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import type { LogPosition } from "./snapshot-position.ts";
 
 /** The terms of successive entries. It stores only where each term begins, so its size does not grow with the entries. */
 export class TermRuns {
-  #base: SnapshotPosition;
+  #base: LogPosition;
   #lastIndex: LogIndex;
   #lastTerm: Term;
   /** The position at which each term begins, in ascending order. The term of `#base` is not listed. */
-  #termStarts: SnapshotPosition[] = [];
+  #termStarts: LogPosition[] = [];
 
   /** `base` is the position just before the first entry. */
-  constructor(base: SnapshotPosition) {
+  constructor(base: LogPosition) {
     this.#base = base;
     this.#lastIndex = base.index;
     this.#lastTerm = base.term;
   }
 
-  get base(): SnapshotPosition {
+  get base(): LogPosition {
     return this.#base;
   }
 

@@ -14,7 +14,7 @@ import { memberOf } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";
 import type { TimeoutNow, TimeoutNowReply } from "./message.ts";
 import { isReachable, othersHaveDiskSpace, rankedTransferTargets } from "./reachability.ts";
-import type { LeaderRole, Transfer } from "./role.ts";
+import type { LeaderRole, LeaderTransfer } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 /** Why a transfer was refused. */
@@ -51,20 +51,20 @@ export function transferLeadership(state: RaftState, to: MemberId | null): Trans
     to: successor,
     isTargetExplicit: to !== null,
     startTick: state.nowTick,
-    request: null,
+    lastTimeoutNow: null,
     isTimeoutNowDue: true,
   };
   return { kind: "accepted", to: successor };
 }
 
 /** How long a leader that resigns refrains from campaigning: enough for a failed transfer and two elections. */
-const RESIGN_ELECTION_TIMEOUTS = 3;
+const RESIGN_COOLDOWN_ELECTION_TIMEOUTS = 3;
 
 /** Transfers leadership or steps down, and keeps this server from campaigning for a while. */
 export function resignLeadership(state: RaftState, how: "transfer" | "stepDown"): void {
   if (state.role.kind !== "leader") return;
   state.earliestCampaignTick =
-    state.nowTick + RESIGN_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
+    state.nowTick + RESIGN_COOLDOWN_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
   const isTransferring = how === "transfer" && transferLeadership(state, null).kind === "accepted";
   if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
@@ -86,7 +86,7 @@ export function continueTransfer(state: RaftState, leader: LeaderRole): void {
     state.stepDown(state.currentTerm, "removed");
   }
   if (leader.transfer === null) return;
-  const transfer = (leader.transfer = withLiveSuccessor(state, leader, leader.transfer));
+  const transfer = (leader.transfer = withResponsiveTarget(state, leader, leader.transfer));
   const { lastIndex } = state.log;
   const isReady =
     state.commitIndex === lastIndex && leader.progress.get(transfer.to)?.matchIndex === lastIndex;
@@ -99,11 +99,17 @@ export function continueTransfer(state: RaftState, leader: LeaderRole): void {
  * Switches to another successor if the automatically chosen one missed a request. Otherwise writes would stall until
  * the timeout.
  */
-function withLiveSuccessor(state: RaftState, leader: LeaderRole, transfer: Transfer): Transfer {
+function withResponsiveTarget(
+  state: RaftState,
+  leader: LeaderRole,
+  transfer: LeaderTransfer,
+): LeaderTransfer {
   if (transfer.isTargetExplicit || leader.progress.get(transfer.to)?.hasMissedRequest !== true)
     return transfer;
   const live = rankedTransferTargets(state, leader).find(([, { hasMissedRequest }]) => !hasMissedRequest);
-  return live === undefined ? transfer : { ...transfer, to: live[0], request: null, isTimeoutNowDue: true };
+  return live === undefined
+    ? transfer
+    : { ...transfer, to: live[0], lastTimeoutNow: null, isTimeoutNowDue: true };
 }
 
 /** Returns whether a committed change has removed this server from the cluster. */
@@ -111,11 +117,11 @@ function isRemoved({ configurations, commitIndex, isVoter }: RaftState): boolean
   return !isVoter && configurations.latestIndex <= commitIndex;
 }
 
-function sendTimeoutNow(state: RaftState, transfer: Transfer): void {
+function sendTimeoutNow(state: RaftState, transfer: LeaderTransfer): void {
   const { currentTerm: term, id: leaderId } = state;
   const request: TimeoutNow = { kind: "timeoutNow", term, leaderId };
-  if (transfer.request === null) state.events.push({ kind: "transferStarted", term, to: transfer.to });
-  transfer.request = request;
+  if (transfer.lastTimeoutNow === null) state.events.push({ kind: "transferStarted", term, to: transfer.to });
+  transfer.lastTimeoutNow = request;
   transfer.isTimeoutNowDue = false;
   state.send(transfer.to, request);
 }
@@ -139,14 +145,14 @@ export function handleTimeoutNowReply(
   const progress = state.progressUnlessDeposed(from, request.term, reply.term);
   const { role } = state;
   if (progress === null || role.kind !== "leader" || reply.success) return;
-  if (role.transfer?.request === request) abortTransfer(state, role, role.transfer);
+  if (role.transfer?.lastTimeoutNow === request) abortTransfer(state, role, role.transfer);
 }
 
 /**
  * Aborts a leadership transfer. The leader steps down anyway if it was removed, has resigned, or has a full disk while
  * a majority has space.
  */
-function abortTransfer(state: RaftState, leader: LeaderRole, { to }: Transfer): void {
+function abortTransfer(state: RaftState, leader: LeaderRole, { to }: LeaderTransfer): void {
   leader.transfer = null;
   state.events.push({ kind: "transferFailed", term: state.currentTerm, to });
   if (isRemoved(state)) state.stepDown(state.currentTerm, "removed");

@@ -16,16 +16,16 @@ import { saveDamagedCopyUnsynced } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";
 import { ChecksumVerifier } from "./values/segment-reading.ts";
-import { readsWithoutDamage } from "./read-outcome.ts";
+import { canReadIntact } from "./read-outcome.ts";
 import { unusableFileError, corruptFileError } from "./refusal.ts";
 import type { EndMark } from "./log/end-mark.ts";
 
 /** Chunks are small because decoding the log blocks client requests, and is far slower than a checksum. */
 const CHUNK_BYTES = 128 * 1024;
-const CHUNK_ENTRIES = 512;
+const MAX_ENTRIES_PER_CHUNK = 512;
 
 interface DamagedFile {
-  readonly what: "checkpoint" | "log" | "state";
+  readonly kind: "checkpoint" | "log" | "state";
   readonly path: string;
 }
 
@@ -37,13 +37,13 @@ export interface RewritableFile {
   readonly rewrite: () => Promise<boolean>;
 }
 
-interface Damage extends DamagedFile {
+interface FileAwaitingRepair extends DamagedFile {
   /** Returns the index up to which the log must be compacted, so that the damaged file is no longer used. */
   readonly requiredCompactionIndex: () => LogIndex;
   readonly isReplaced: () => boolean;
 }
 
-export interface ScrubbedFiles {
+export interface ScrubberDependencies {
   readonly fs: FileSystem;
   readonly directory: string;
   readonly stateFile: StateFile;
@@ -56,15 +56,15 @@ export interface ScrubbedFiles {
 export class FileScrubber {
   /** Called once for each damaged file, after a copy of the file has been set aside. */
   onDamage: (file: DamagedFile) => void = () => {};
-  readonly #files: ScrubbedFiles;
+  readonly #dependencies: ScrubberDependencies;
   readonly #rewritableFiles: RewritableFile[] = [];
-  #damagedFiles: readonly Damage[] = [];
+  #damagedFiles: readonly FileAwaitingRepair[] = [];
   /** The damaged files of which a copy is being set aside, by path. */
-  readonly #pendingCopies = new Map<string, Promise<void>>();
+  readonly #damagedCopiesBeingSaved = new Map<string, Promise<void>>();
   #currentScan: AsyncGenerator<void> | null = null;
 
-  constructor(files: ScrubbedFiles) {
-    this.#files = files;
+  constructor(files: ScrubberDependencies) {
+    this.#dependencies = files;
     files.log.onDamage = (logFile) => this.#reportLogDamage(logFile);
   }
 
@@ -73,10 +73,10 @@ export class FileScrubber {
   }
 
   get isCheckpointDamaged(): boolean {
-    return this.#damagedFiles.some(({ what, isReplaced }) => what === "checkpoint" && !isReplaced());
+    return this.#damagedFiles.some(({ kind, isReplaced }) => kind === "checkpoint" && !isReplaced());
   }
 
-  add(file: RewritableFile): void {
+  addRewritableFile(file: RewritableFile): void {
     this.#rewritableFiles.push(file);
   }
 
@@ -84,7 +84,7 @@ export class FileScrubber {
    * Checks the next chunk, and resolves to whether the scan of all files is complete. Rejects with RaftKvError
    * "diskFull" if there is no free file descriptor. Calls must not overlap.
    */
-  async step(): Promise<boolean> {
+  async checkNextChunk(): Promise<boolean> {
     const pass = this.#currentScan ?? this.#checkAll();
     this.#currentScan = null;
     if ((await pass.next()).done !== true) this.#currentScan = pass;
@@ -113,40 +113,40 @@ export class FileScrubber {
 
   /** Records that a checkpoint is damaged. Public, because other readers of the file can find damage too. */
   reportCheckpointDamage(path: string): Promise<void> {
-    const isReplaced = (): boolean => this.#files.checkpoint()?.path !== path;
-    return this.#reportDamage({ what: "checkpoint", path, requiredCompactionIndex: () => 0, isReplaced });
+    const isReplaced = (): boolean => this.#dependencies.checkpoint()?.path !== path;
+    return this.#reportDamage({ kind: "checkpoint", path, requiredCompactionIndex: () => 0, isReplaced });
   }
 
   #reportLogDamage(logFile: LogFile): Promise<void> {
-    const { directory, log } = this.#files;
+    const { directory, log } = this.#dependencies;
     return this.#reportDamage({
-      what: "log",
+      kind: "log",
       path: `${directory}/${logFile.name}`,
       requiredCompactionIndex: () => logFile.terms.lastIndex,
       isReplaced: () => !log.logFiles.includes(logFile),
     });
   }
 
-  async #reportDamage(damage: Damage): Promise<void> {
+  async #reportDamage(damage: FileAwaitingRepair): Promise<void> {
     const { path, isReplaced } = damage;
-    if (this.#pendingCopies.has(path)) return this.#pendingCopies.get(path);
+    if (this.#damagedCopiesBeingSaved.has(path)) return this.#damagedCopiesBeingSaved.get(path);
     if (isReplaced() || this.#damagedFiles.some((each) => each.path === path && !each.isReplaced())) return;
     const reporting = this.#saveDamagedCopy(damage);
-    this.#pendingCopies.set(path, reporting);
+    this.#damagedCopiesBeingSaved.set(path, reporting);
     await reporting;
     this.#damagedFiles = [...this.#damagedFiles, damage];
-    this.#pendingCopies.delete(path);
+    this.#damagedCopiesBeingSaved.delete(path);
   }
 
-  async #saveDamagedCopy(damage: Damage): Promise<void> {
-    await saveDamagedCopyUnsynced(this.#files.fs, this.#files.directory, damage.path);
+  async #saveDamagedCopy(damage: FileAwaitingRepair): Promise<void> {
+    await saveDamagedCopyUnsynced(this.#dependencies.fs, this.#dependencies.directory, damage.path);
     this.onDamage(damage);
   }
 
   /** Checks every file once, and pauses after about every `CHUNK_BYTES`. */
   async *#checkAll(): AsyncGenerator<void> {
     await this.#checkStateFile();
-    this.#files.endMark.refresh();
+    this.#dependencies.endMark.rewrite();
     for (const file of this.#rewritableFiles) await this.#checkRewritableFile(file);
     let unpausedBytes = 0;
     for (const chunks of [this.#checkCheckpoint(), this.#checkLog()]) {
@@ -159,9 +159,9 @@ export class FileScrubber {
   }
 
   async #checkStateFile(): Promise<void> {
-    const { fs, stateFile } = this.#files;
+    const { fs, stateFile } = this.#dependencies;
     const { path, current } = stateFile;
-    const isIntact = await readsWithoutDamage(async () => {
+    const isIntact = await canReadIntact(async () => {
       const bytes = await fs.readFile(path);
       if (bytes === null || stateFile.isSaving || stateFile.current !== current) return;
       const found = decodeStateFile(path, bytes);
@@ -172,65 +172,74 @@ export class FileScrubber {
     });
     const isReplaced = (): boolean => stateFile.current !== current;
     if (!isIntact)
-      await this.#reportDamage({ what: "state", path, requiredCompactionIndex: () => 0, isReplaced });
+      await this.#reportDamage({ kind: "state", path, requiredCompactionIndex: () => 0, isReplaced });
   }
 
   async #checkRewritableFile({ path, isDamaged, rewrite }: RewritableFile): Promise<void> {
     if (!(await isDamaged())) return;
-    const damage: Damage = { what: "state", path, requiredCompactionIndex: () => 0, isReplaced: () => true };
+    const damage: FileAwaitingRepair = {
+      kind: "state",
+      path,
+      requiredCompactionIndex: () => 0,
+      isReplaced: () => true,
+    };
     await this.#saveDamagedCopy(damage);
     if (await rewrite()) this.#damagedFiles = [...this.#damagedFiles, damage];
   }
 
   /** Verifies the checkpoint's checksum. Yields the size of each chunk read. */
   async *#checkCheckpoint(): AsyncGenerator<number> {
-    const checkpoint = this.#files.checkpoint();
+    const checkpoint = this.#dependencies.checkpoint();
     if (checkpoint === null) return;
-    const { path, sum } = checkpoint;
-    for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
+    const { path, sizeAndChecksum } = checkpoint;
+    for (const check = new ChecksumVerifier(path, sizeAndChecksum); check.remainingBytes > 0;) {
       const length = Math.min(CHUNK_BYTES, check.remainingBytes);
-      const { size } = check;
-      const isIntact = await this.#checkRange(path, size, length, (bytes) => {
+      const { consumedBytes } = check;
+      const isIntact = await this.#isRangeIntact(path, consumedBytes, length, (bytes) => {
         check.add(bytes);
         return true;
       });
       if (!isIntact) return await this.reportCheckpointDamage(path);
-      if (check.size === size) return;
+      if (check.consumedBytes === consumedBytes) return;
       yield length;
     }
   }
 
   /** Reads all log files, and yields the size of each chunk. The log itself reports unreadable entries. */
   async *#checkLog(): AsyncGenerator<number> {
-    const { directory, log } = this.#files;
+    const { directory, log } = this.#dependencies;
     const { logFiles, lastIndex } = log;
     for (const logFile of logFiles) {
-      const { name, firstIndex, offsets } = logFile;
-      if (!(await this.#checkRange(`${directory}/${name}`, 0, MAX_LOG_HEADER_BYTES, hasIntactHeader)))
+      const { name, firstIndex, entryOffsets } = logFile;
+      if (!(await this.#isRangeIntact(`${directory}/${name}`, 0, MAX_LOG_HEADER_BYTES, hasIntactHeader)))
         await log.markDamaged(logFile);
       for (let from = firstIndex; log.logFiles.includes(logFile);) {
         const through = Math.min(lastIndex, logFile.terms.lastIndex, log.writtenIndex);
         if (from > through) break;
-        const read = await log.read(from, { through, maxEntries: CHUNK_ENTRIES, maxBytes: CHUNK_BYTES });
+        const read = await log.read(from, {
+          through,
+          maxEntries: MAX_ENTRIES_PER_CHUNK,
+          maxBytes: CHUNK_BYTES,
+        });
         if (read === null) break;
-        const start = offsets[from - firstIndex] ?? 0;
+        const start = entryOffsets[from - firstIndex] ?? 0;
         from += read.entries.length;
-        const bytes = (offsets[from - firstIndex] ?? offsets.at(-1) ?? 0) - start;
-        yield read.entries.length === CHUNK_ENTRIES ? CHUNK_BYTES : bytes;
+        const bytes = (entryOffsets[from - firstIndex] ?? entryOffsets.at(-1) ?? 0) - start;
+        yield read.entries.length === MAX_ENTRIES_PER_CHUNK ? CHUNK_BYTES : bytes;
       }
     }
   }
 
   /** Resolves to whether a range of a file is readable and passes `test`. A missing file passes. */
-  async #checkRange(
+  async #isRangeIntact(
     path: string,
     offset: number,
     length: number,
     test: (bytes: Uint8Array) => boolean,
   ): Promise<boolean> {
     let hasPassed = true;
-    const isRead = await readsWithoutDamage(async () => {
-      const file = await this.#files.fs.openRead(path);
+    const isRead = await canReadIntact(async () => {
+      const file = await this.#dependencies.fs.openRead(path);
       if (file !== null) hasPassed = test(await file.read(offset, length).finally(() => file.close()));
     });
     return isRead && hasPassed;

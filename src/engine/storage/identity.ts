@@ -1,7 +1,7 @@
 /** Which member of which cluster a data directory belongs to. */
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../raft/entry.ts";
-import type { LongIds } from "./member-ids.ts";
+import type { InheritedEtcdIds } from "./member-ids.ts";
 
 /** Identifies the cluster and member that own a server's files. Only a rejoin or --force-new-cluster changes it. */
 export interface ServerIdentity {
@@ -26,7 +26,7 @@ export interface ServerIdentity {
    */
   readonly yieldsToClaims?: true;
   /** How members get their long, etcd-style ids (member-ids.ts). Absent if the cluster uses small ids. */
-  readonly longIds?: LongIds;
+  readonly longIds?: InheritedEtcdIds;
   /**
    * The cluster version before the first log entry, which is the same at all members. Absent means 1. A snapshot's
    * version takes precedence.

@@ -16,7 +16,7 @@ import type { MemberId } from "../raft/entry.ts";
  * The 64-bit ids that a cluster has inherited from its predecessor, in hexadecimal as etcdctl prints them. All other
  * ids are computed by hashing. Every member stores the same values.
  */
-export interface LongIds {
+export interface InheritedEtcdIds {
   /** The inherited etcd cluster id; "" if it is derived from `clusterId`. */
   readonly keptCluster: string;
   /** The member ids that were inherited from etcd, or from before --force-new-cluster. */
@@ -26,30 +26,32 @@ export interface LongIds {
 export interface ClusterIds {
   readonly clusterId: string;
   /** The settings for 64-bit, etcd-style member ids. If absent or null, a member's id in etcd's API is its server id plus one. */
-  readonly longIds?: LongIds | null | undefined;
+  readonly longIds?: InheritedEtcdIds | null | undefined;
 }
 
-export const NEW_LONG_IDS: LongIds = { keptCluster: "", keptMembers: [] };
+export const NO_INHERITED_ETCD_IDS: InheritedEtcdIds = { keptCluster: "", keptMembers: [] };
 
 /**
  * Set in every hashed member id, so that the id has all 16 hexadecimal digits. It then cannot equal a `legacyMemberId`,
  * or be a substring of another id.
  */
-const LONG_ID_BIT = 1n << 60n;
+const HASHED_MEMBER_ID_BIT = 1n << 60n;
 
 export function legacyMemberId(id: MemberId): bigint {
   return BigInt(id + 1);
 }
 
-export function memberIdOf({ clusterId, longIds }: ClusterIds, id: MemberId): bigint {
+export function etcdMemberIdOf({ clusterId, longIds }: ClusterIds, id: MemberId): bigint {
   if (!longIds) return legacyMemberId(id);
   const kept = longIds.keptMembers.find((member) => member.id === id);
-  return kept === undefined ? hash64(`${clusterId} member ${id}`) | LONG_ID_BIT : BigInt(`0x${kept.etcdId}`);
+  return kept === undefined
+    ? hash64(`${clusterId} member ${id}`) | HASHED_MEMBER_ID_BIT
+    : BigInt(`0x${kept.etcdId}`);
 }
 
 /** Returns a member's id as etcdctl and etcd's metrics print it. */
-export function hexIdOf(cluster: ClusterIds, id: MemberId): string {
-  return memberIdOf(cluster, id).toString(16);
+export function hexMemberIdOf(cluster: ClusterIds, id: MemberId): string {
+  return etcdMemberIdOf(cluster, id).toString(16);
 }
 
 /**
@@ -62,7 +64,7 @@ export function serverIdOf(
   memberId: bigint,
 ): MemberId | null {
   return (
-    servers.find((id) => memberIdOf(cluster, id) === memberId) ??
+    servers.find((id) => etcdMemberIdOf(cluster, id) === memberId) ??
     servers.find((id) => legacyMemberId(id) === memberId) ??
     null
   );
@@ -74,7 +76,9 @@ export function etcdClusterIdOf({ clusterId, longIds }: ClusterIds): bigint {
 }
 
 /** Returns the `longIds` field, if any, to spread into the identity of a joining server. */
-export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): { readonly longIds?: LongIds } {
+export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): {
+  readonly longIds?: InheritedEtcdIds;
+} {
   return longIds ? { longIds } : {};
 }
 
@@ -82,8 +86,8 @@ export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): { readon
 export function idsAfterForcedCluster(
   former: ClusterIds,
   survivor: MemberId,
-): { readonly longIds?: LongIds } {
-  const keptMembers = [{ id: survivor, etcdId: hexIdOf(former, survivor) }];
+): { readonly longIds?: InheritedEtcdIds } {
+  const keptMembers = [{ id: survivor, etcdId: hexMemberIdOf(former, survivor) }];
   return former.longIds ? { longIds: { keptCluster: "", keptMembers } } : {};
 }
 

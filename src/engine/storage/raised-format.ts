@@ -6,23 +6,23 @@
  * raised
  * before the entry with the new version is appended, and lowered again if a leader replaces that entry.
  */
-import { FIRST_VERSION, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION, MAX_SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import { decodeCommand, mayChangeClusterInfo } from "../kv/commands/command-codec.ts";
 import type { Entry, LogIndex } from "../raft/entry.ts";
-import { BASE_FILE_FORMAT } from "./server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT } from "./server-files.ts";
 
 /** The log indexes at which the cluster version was raised, one for each version above the first. */
 export type VersionRaiseIndexes = readonly LogIndex[];
 
 export function fileFormatForVersion(version: number): number {
-  return BASE_FILE_FORMAT + version - FIRST_VERSION;
+  return CLUSTER_V1_FILE_FORMAT + version - FIRST_CLUSTER_VERSION;
 }
 
-export const NEWEST_FORMAT = fileFormatForVersion(SUPPORTED_VERSION);
+export const NEWEST_FILE_FORMAT = fileFormatForVersion(MAX_SUPPORTED_VERSION);
 
 /** Returns the cluster version after the entry at `index`. */
 export function clusterVersionAt(raisedAt: VersionRaiseIndexes = [], index: LogIndex = Infinity): number {
-  return FIRST_VERSION + raisedAt.filter((at) => at <= index).length;
+  return FIRST_CLUSTER_VERSION + raisedAt.filter((at) => at <= index).length;
 }
 
 /**
@@ -34,7 +34,7 @@ export function withVersionRaise(
   index: LogIndex,
   before?: VersionRaiseIndexes,
 ): VersionRaiseIndexes | undefined {
-  const steps = Math.min(version, SUPPORTED_VERSION) - clusterVersionAt(before);
+  const steps = Math.min(version, MAX_SUPPORTED_VERSION) - clusterVersionAt(before);
   return steps > 0 ? [...(before ?? []), ...Array<LogIndex>(steps).fill(index)] : before;
 }
 
@@ -42,7 +42,7 @@ export function withVersionRaise(
  * Returns `raisedAt` as it will be after `entries` are written to the log. The entries may raise the cluster version,
  * or overwrite an entry that raised it. Returns the same array if nothing changes.
  */
-export function versionRaisesAfter(
+export function versionRaisesAfterAppend(
   raisedAt: VersionRaiseIndexes | undefined,
   entries: readonly Entry[],
 ): VersionRaiseIndexes | undefined {
@@ -52,7 +52,7 @@ export function versionRaisesAfter(
     const kept = after.filter((at) => at < first);
     after = kept.length === 0 ? undefined : kept;
   }
-  if (clusterVersionAt(after) >= SUPPORTED_VERSION) return after;
+  if (clusterVersionAt(after) >= MAX_SUPPORTED_VERSION) return after;
   for (const { index, payload } of entries) {
     if (payload.kind !== "command" || !mayChangeClusterInfo(payload.command)) continue;
     const command = decodeCommand(payload.command);

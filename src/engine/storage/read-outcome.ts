@@ -48,7 +48,7 @@ export function nullIfUnreadable(error: unknown): null {
 }
 
 /** Runs `read`, and resolves to false if the file is damaged or unreadable. Rejects for any other error. */
-export async function readsWithoutDamage(read: () => Promise<unknown>): Promise<boolean> {
+export async function canReadIntact(read: () => Promise<unknown>): Promise<boolean> {
   const outcome = await tryRead(read);
   if (outcome.kind !== "intact" && !isDamagedOrUnreadable(outcome.error)) throw outcome.error;
   return outcome.kind === "intact";

@@ -53,7 +53,7 @@ export class NoFilesError extends RaftKvError {
  * This member is no longer part of the cluster, because another member was started with --force-new-cluster.
  * server/lifecycle/next-step.ts appends advice for the operator to the message.
  */
-export class LeftBehindError extends RaftKvError {
+export class LeftOutOfForcedClusterError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
   }
@@ -71,11 +71,11 @@ export class NewerFormatError extends RaftKvError {
 
 /** Returns the error for a file that has format `found`, when this release reads format `known`. */
 export function wrongFormatError(path: string, found: number, known: number): RaftKvError {
-  const what = describeFormat(found, known);
+  const what = describeFormatMismatch(found, known);
   return found > known ? new NewerFormatError(`${path}: ${what}`) : unusableFileError(path, what);
 }
 
-export function describeFormat(found: number, known: number): string {
+export function describeFormatMismatch(found: number, known: number): string {
   const advice = found > known ? ". A newer raftkv wrote it: use that version or a later one" : "";
   return `has format ${found}; this version of raftkv reads format ${known}${advice}`;
 }

@@ -4,16 +4,16 @@ import type { EntryLimits, FetchedEntries, LogWrite, PendingDiskWrites } from ".
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import { type SnapshotPosition, isLessUpToDate } from "../raft/snapshot-position.ts";
-import type { CommitFiles } from "./log/commit-files.ts";
+import { type LogPosition, isLessUpToDate } from "../raft/snapshot-position.ts";
+import type { CommitIndexFiles } from "./log/commit-files.ts";
 import { FileScrubber } from "./file-scrubber.ts";
 import type { SyncReferencedFiles } from "./fs/durable-files.ts";
 import type { FileSystem, FileLock } from "./fs/file-system.ts";
-import { versionRaisesAfter, withVersionRaise, clusterVersionAt } from "./raised-format.ts";
+import { versionRaisesAfterAppend, withVersionRaise, clusterVersionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
 import { openFilePart } from "./values/segment-reading.ts";
 import type { DiskLog } from "./log/disk-log.ts";
-import { preparedSnapshotName, receivedSnapshotName, snapshotName } from "./server-files.ts";
+import { draftSnapshotName, incomingSnapshotName, snapshotName } from "./server-files.ts";
 import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
 import {
   snapshotInfoOf,
@@ -29,18 +29,18 @@ import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../kv/store/value-segment.ts";
 import type { EndMark } from "./log/end-mark.ts";
-import type { SpareCopies } from "./rebuild/spare-copies.ts";
-import type { ValueIdentity, CopyLookup } from "../kv/damaged-values.ts";
+import type { SpareCopyFinder } from "./rebuild/spare-copies.ts";
+import type { ValueIdentity, CopyLookupResult } from "../kv/damaged-values.ts";
 import { renameOver } from "./fs/removal.ts";
 import { ReadBackVerifier } from "./retention/read-back.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
 
-const WRITES_PER_EXISTENCE_CHECK = 16;
+const PERSISTS_PER_FILE_CHECK = 16;
 
 /** A complete snapshot. */
 interface Snapshot {
   readonly info: SnapshotInfo;
-  readonly file: SizeAndChecksum;
+  readonly fileSizeAndChecksum: SizeAndChecksum;
   /** The snapshot's segments; null if the keys are in the snapshot file itself. */
   readonly segments: readonly SegmentInfo[] | null;
   readonly segmentNumbers: readonly number[];
@@ -52,7 +52,7 @@ interface FinishedSnapshot extends Snapshot {
   readonly release: () => Promise<void>;
 }
 
-export interface StorageParts {
+export interface StorageDependencies {
   readonly fs: FileSystem;
   /** The file system for writes that wait while the disk is full (retrying-file-system.ts). */
   readonly retryingFs: FileSystem;
@@ -62,8 +62,8 @@ export interface StorageParts {
   readonly stateFile: StateFile;
   readonly log: DiskLog;
   readonly endMark: EndMark;
-  readonly spareCopies: SpareCopies;
-  readonly commitFiles: CommitFiles;
+  readonly spareCopyFinder: SpareCopyFinder;
+  readonly commitIndexFiles: CommitIndexFiles;
   /** The snapshot in use. */
   readonly snapshot: SnapshotContent | null;
   readonly valueFiles: ValueFiles;
@@ -77,7 +77,7 @@ export interface StorageParts {
  */
 export class RunningStorage implements Storage {
   readonly fileScrubber: FileScrubber;
-  readonly #dependencies: Omit<StorageParts, "snapshot">;
+  readonly #dependencies: Omit<StorageDependencies, "snapshot">;
   readonly #segmentScrubber: Scrubber;
   readonly #readBackVerifier: ReadBackVerifier;
   #snapshot: (Snapshot & { readonly name: string }) | null;
@@ -89,10 +89,10 @@ export class RunningStorage implements Storage {
   #persistCount = 0;
   #closePromise: Promise<void> | null = null;
 
-  constructor({ snapshot, ...parts }: StorageParts) {
+  constructor({ snapshot, ...parts }: StorageDependencies) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
     this.#dependencies = parts;
-    const onError = (path: string, error: unknown): boolean => parts.valueFiles.reportDamage(path, error);
+    const onError = (path: string, error: unknown): boolean => parts.valueFiles.tryHandleDamage(path, error);
     this.#segmentScrubber = new Scrubber(parts.fs, onError);
     this.#readBackVerifier = new ReadBackVerifier(parts.fs, onError);
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
@@ -100,9 +100,12 @@ export class RunningStorage implements Storage {
       ...parts,
       fs: parts.fsWithoutReserve,
       checkpoint: () =>
-        this.#snapshot && { path: `${parts.directory}/${this.#snapshot.name}`, sum: this.#snapshot.file },
+        this.#snapshot && {
+          path: `${parts.directory}/${this.#snapshot.name}`,
+          sizeAndChecksum: this.#snapshot.fileSizeAndChecksum,
+        },
     });
-    this.fileScrubber.add(parts.commitFiles.hintFile);
+    this.fileScrubber.addRewritableFile(parts.commitIndexFiles.commitHintFile);
   }
 
   get snapshotInfo(): SnapshotInfo | null {
@@ -111,7 +114,9 @@ export class RunningStorage implements Storage {
 
   get snapshotFile(): Storage["snapshotFile"] {
     const snapshot = this.#snapshot;
-    return snapshot === null ? null : { size: snapshot.file.size, hasKeys: snapshot.segments === null };
+    return snapshot === null
+      ? null
+      : { size: snapshot.fileSizeAndChecksum.size, hasKeys: snapshot.segments === null };
   }
 
   get logBytes(): number {
@@ -122,8 +127,8 @@ export class RunningStorage implements Storage {
     return this.#dependencies.replacedFiles;
   }
 
-  firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex {
-    return this.#dependencies.log.firstIndexWithin(index, maxBytes);
+  firstIndexWithinBytes(index: LogIndex, maxBytes: number): LogIndex {
+    return this.#dependencies.log.firstIndexWithinBytes(index, maxBytes);
   }
 
   readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
@@ -138,26 +143,26 @@ export class RunningStorage implements Storage {
     return this.#dependencies.valueFiles.writeBack(minBytes);
   }
 
-  lookUpSpareCopy(name: ValueIdentity): CopyLookup {
-    return this.#dependencies.spareCopies.lookUp(name);
+  lookUpCopyOfDamagedValue(name: ValueIdentity): CopyLookupResult {
+    return this.#dependencies.spareCopyFinder.getCachedOrStartSearch(name);
   }
 
-  async scrub(): Promise<boolean> {
+  async scrubNextChunk(): Promise<boolean> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return true;
     const release = this.#dependencies.valueFiles.retainSegments(snapshot.segmentNumbers);
-    return this.#segmentScrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
+    return this.#segmentScrubber.verifyNextChunk(this.#segmentFilesOf(snapshot)).finally(release);
   }
 
   get hasDamagedValues(): boolean {
     return this.#dependencies.valueFiles.hasDamage;
   }
 
-  async verifyWrittenSegments(): Promise<LogIndex | null> {
+  async verifyNextWrittenChunk(): Promise<LogIndex | null> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return 0;
     const release = this.#dependencies.valueFiles.retainSegments(snapshot.segmentNumbers);
-    const isDone = await this.#readBackVerifier.step(this.#segmentFilesOf(snapshot)).finally(release);
+    const isDone = await this.#readBackVerifier.verifyStep(this.#segmentFilesOf(snapshot)).finally(release);
     return isDone ? snapshot.info.position.index : null;
   }
 
@@ -165,30 +170,30 @@ export class RunningStorage implements Storage {
     assert(!this.#isPersisting, "one call at a time, and none after one that was rejected");
     this.#isPersisting = true;
     if (hardState !== null) await this.#saveHardState(hardState);
-    for (const write of writes) await this.#write(write);
+    for (const write of writes) await this.#applyLogWrite(write);
     const { log, endMark } = this.#dependencies;
     await log.sync();
     endMark.advance({ index: log.lastIndex, term: log.lastTerm });
-    this.#checkNextFileExists();
+    this.#spotCheckFilesExist();
     this.#isPersisting = false;
   }
 
-  async saveCommitted(
-    position: SnapshotPosition,
+  async saveCommitIndex(
+    position: LogPosition,
     coversServed: boolean,
     syncsEndMark: boolean = true,
   ): Promise<void> {
-    const { commitFiles, endMark } = this.#dependencies;
+    const { commitIndexFiles, endMark } = this.#dependencies;
     // The commit index can be ahead of the synced log, for example when the server stops on a full disk. Do not record
     // it then, because the next start would report the missing entries as lost.
-    if (!isLessUpToDate(endMark.end, position)) await commitFiles.save(position, coversServed);
+    if (!isLessUpToDate(endMark.end, position)) await commitIndexFiles.save(position, coversServed);
     if (syncsEndMark) await (coversServed ? endMark.recordCleanStop() : endMark.sync());
   }
 
-  async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
+  async prepareSnapshot(position: LogPosition, configuration: Configuration): Promise<SnapshotWriter> {
     const { fs, directory, stateFile, valueFiles } = this.#dependencies;
     const { clusterId } = stateFile.current.identity;
-    const path = `${directory}/${preparedSnapshotName(position.index)}`;
+    const path = `${directory}/${draftSnapshotName(position.index)}`;
     const version = clusterVersionAt(stateFile.current.raisedAt, position.index);
     const writer = await SnapshotFileWriter.create(fs, path, {
       clusterId,
@@ -210,7 +215,7 @@ export class RunningStorage implements Storage {
         const info = snapshotInfoOf(position, writer.sizeAndChecksum, segments ?? []);
         this.#preparedSnapshot = {
           info,
-          file: writer.sizeAndChecksum,
+          fileSizeAndChecksum: writer.sizeAndChecksum,
           segments,
           segmentNumbers: numbers,
           path,
@@ -224,7 +229,7 @@ export class RunningStorage implements Storage {
   async receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot> {
     const { directory, stateFile } = this.#dependencies;
     const { clusterId } = stateFile.current.identity;
-    const path = `${directory}/${receivedSnapshotName(info.position.index)}`;
+    const path = `${directory}/${incomingSnapshotName(info.position.index)}`;
     const received = await IncomingSnapshotFile.create({ ...this.#dependencies, clusterId }, path, info);
     this.#incomingSnapshot = received;
     return received;
@@ -261,14 +266,17 @@ export class RunningStorage implements Storage {
     const { fs, valueFiles } = this.#dependencies;
     const release = valueFiles.retainSegments(snapshot.segmentNumbers);
     try {
-      const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
+      const files = [
+        { path, sizeAndChecksum: snapshot.fileSizeAndChecksum },
+        ...this.#segmentFilesOf(snapshot),
+      ];
       return new SnapshotStream(
         fs,
         snapshot.info,
         await openFilePart(fs, path, 0),
         files,
         release,
-        (file, error) => void valueFiles.reportDamage(file, error),
+        (file, error) => void valueFiles.tryHandleDamage(file, error),
         () => this.fileScrubber.reportCheckpointDamage(path),
       );
     } catch (error) {
@@ -297,7 +305,7 @@ export class RunningStorage implements Storage {
     return (segments ?? []).flatMap((info, at) =>
       SEGMENT_PARTS.map((part) => ({
         path: this.#dependencies.valueFiles.pathOf(segmentNumbers[at] ?? 0, part),
-        sum: info[part],
+        sizeAndChecksum: info[part],
       })),
     );
   }
@@ -313,11 +321,11 @@ export class RunningStorage implements Storage {
     await stateFile.save({ hardState: next });
   }
 
-  async #write(write: LogWrite): Promise<void> {
+  async #applyLogWrite(write: LogWrite): Promise<void> {
     switch (write.kind) {
       case "append": {
         const { log, stateFile } = this.#dependencies;
-        const raisedAt = versionRaisesAfter(stateFile.current.raisedAt, write.entries);
+        const raisedAt = versionRaisesAfterAppend(stateFile.current.raisedAt, write.entries);
         if (raisedAt !== stateFile.current.raisedAt) await stateFile.save({ raisedAt });
         await log.append(write.entries);
         assert(
@@ -332,13 +340,13 @@ export class RunningStorage implements Storage {
       case "compact":
         return this.#compact(write.snapshot, write.through);
       case "install":
-        return this.#install(write.snapshot);
+        return this.#installSnapshot(write.snapshot);
       default:
         unreachable(write);
     }
   }
 
-  async #compact(snapshot: SnapshotPosition, through: LogIndex): Promise<void> {
+  async #compact(snapshot: LogPosition, through: LogIndex): Promise<void> {
     const { log, stateFile } = this.#dependencies;
     assert(through <= snapshot.index, "the snapshot covers the entries that are removed");
     assert(snapshot.index <= log.lastIndex, "the log has the last entry that the snapshot covers");
@@ -351,23 +359,23 @@ export class RunningStorage implements Storage {
     );
   }
 
-  async #install(snapshot: SnapshotPosition): Promise<void> {
+  async #installSnapshot(snapshot: LogPosition): Promise<void> {
     const { log, stateFile } = this.#dependencies;
-    const { content, segmentNumbers, path, release, version } = defined(
+    const { content, segmentNumbers, path, releaseSegments, clusterVersion } = defined(
       this.#incomingSnapshot,
       "a snapshot was received",
     );
-    const raisedAt = withVersionRaise(version, snapshot.index);
+    const raisedAt = withVersionRaise(clusterVersion, snapshot.index);
     this.#incomingSnapshot = null;
     // The snapshot may end before the conflicting log that it replaces. Move the recorded end of the log back first, so
     // that a restart does not report lost entries.
     if (isLessUpToDate(snapshot, { index: log.lastIndex, term: log.lastTerm }))
       await this.#dependencies.endMark.moveBackTo(snapshot);
-    const received = { ...snapshotOf(content, segmentNumbers), path, release };
+    const received = { ...snapshotOf(content, segmentNumbers), path, release: releaseSegments };
     await this.#activateSnapshot(received, snapshot, (named, syncName) =>
-      log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
+      log.resetToSnapshot(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
     );
-    this.#dependencies.spareCopies.clearCachedMisses();
+    this.#dependencies.spareCopyFinder.clearCachedMisses();
   }
 
   /**
@@ -376,7 +384,7 @@ export class RunningStorage implements Storage {
    */
   async #activateSnapshot(
     finished: FinishedSnapshot | null,
-    position: SnapshotPosition,
+    position: LogPosition,
     save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncReferencedFiles) => Promise<void>,
   ): Promise<void> {
     const { retryingFs, directory, valueFiles, replacedFiles } = this.#dependencies;
@@ -402,7 +410,7 @@ export class RunningStorage implements Storage {
     // next cleanup.
     void release().catch(() => {});
     if (previous === null) return;
-    await replacedFiles.add("checkpoint", `${directory}/${previous.name}`, previous.file.size);
+    await replacedFiles.add("checkpoint", `${directory}/${previous.name}`, previous.fileSizeAndChecksum.size);
   }
 
   /**
@@ -410,13 +418,13 @@ export class RunningStorage implements Storage {
    * checks a file, in rotation. The open log file is also checked when it is synced, so writes stop being acknowledged
    * within 5 ms of an `rm -rf raft_state`.
    */
-  #checkNextFileExists(): void {
+  #spotCheckFilesExist(): void {
     this.#persistCount += 1;
-    if (this.#persistCount % WRITES_PER_EXISTENCE_CHECK !== 0) return;
+    if (this.#persistCount % PERSISTS_PER_FILE_CHECK !== 0) return;
     const { fs, directory, stateFile } = this.#dependencies;
     const { snapshot, log } = stateFile.current;
     const names = snapshot === null ? log : [snapshot, ...log];
-    const name = names[(this.#persistCount / WRITES_PER_EXISTENCE_CHECK) % (names.length + 1)];
+    const name = names[(this.#persistCount / PERSISTS_PER_FILE_CHECK) % (names.length + 1)];
     const path = name === undefined ? stateFile.path : `${directory}/${name}`;
     if (!fs.exists(path)) {
       throw new RaftKvError("io", `${path} was deleted or moved while the server was running`);
@@ -424,6 +432,14 @@ export class RunningStorage implements Storage {
   }
 }
 
-function snapshotOf({ info, file, segmentList }: SnapshotContent, numbers: readonly number[]): Snapshot {
-  return { info, file, segments: segmentList?.segments ?? null, segmentNumbers: numbers };
+function snapshotOf(
+  { info, fileSizeAndChecksum, segmentList }: SnapshotContent,
+  numbers: readonly number[],
+): Snapshot {
+  return {
+    info,
+    fileSizeAndChecksum: fileSizeAndChecksum,
+    segments: segmentList?.segments ?? null,
+    segmentNumbers: numbers,
+  };
 }

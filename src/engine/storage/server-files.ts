@@ -1,37 +1,37 @@
 /** The names of a server's files. server-storage.ts describes their content. */
 import type { LogIndex, MemberId } from "../raft/entry.ts";
 import { temporaryPath } from "./fs/durable-files.ts";
-import { isFormat1Data } from "./legacy/format1-names.ts";
+import { isFormat1DataFile } from "./legacy/format1-names.ts";
 import type { SegmentPart } from "../kv/store/value-segment.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 
 /** The format of all files at cluster version 1 (see raised-format.ts). A server refuses files of a format that it does not know. */
-export const BASE_FILE_FORMAT = 4;
+export const CLUSTER_V1_FILE_FORMAT = 4;
 
 /** The name prefix of a damaged file's copy: "damaged" if found at startup, "damaged-running" if found while running. */
 export type DamagedCopyPrefix = "damaged" | "damaged-running";
 
-export interface ServerFiles {
+export interface ServerPaths {
   readonly stateDir: string;
   readonly serverId: MemberId;
   /** The path of the state file. Its presence determines whether the server counts as created. */
   readonly stateFile: string;
-  readonly stateFileTemporary: string;
+  readonly temporaryStateFile: string;
   /** The directory with the log, snapshots, segments and lock. */
   readonly directory: string;
-  readonly lock: string;
+  readonly lockFile: string;
 }
 
-export function serverFiles(stateDir: string, serverId: MemberId): ServerFiles {
+export function serverPaths(stateDir: string, serverId: MemberId): ServerPaths {
   const directory = `${stateDir}/server_${serverId}`;
   const stateFile = `${directory}.json`;
   return {
     stateDir,
     serverId,
     stateFile,
-    stateFileTemporary: temporaryPath(stateFile),
+    temporaryStateFile: temporaryPath(stateFile),
     directory,
-    lock: `${directory}/${LOCK_NAME}`,
+    lockFile: `${directory}/${LOCK_NAME}`,
   };
 }
 
@@ -108,22 +108,22 @@ export const END_MARK_FILE = "synced-end";
 /** The unsynced copy of the state file (state-file.ts). */
 export const STATE_COPY_FILE = "state-copy.json";
 
-export function isRebuildFile(name: string): boolean {
+export function isDamageMarkerOrCopy(name: string): boolean {
   return name === DAMAGE_MARKER_FILE || DAMAGED_COPY_PATTERN.test(name);
 }
 
 /** Returns the name of the numbered directory for files that are set aside. */
-export function setAsideName(number: number): string {
+export function setAsideDirectoryName(number: number): string {
   return `set-aside-${number}`;
 }
 
 /** Returns the number of a set-aside directory; null for any other name. */
-export function setAsideNumber(name: string): number | null {
+export function parseSetAsideNumber(name: string): number | null {
   const digits = /^set-aside-([1-9][0-9]{0,8})$/.exec(name)?.[1];
   return digits === undefined ? null : Number(digits);
 }
 
-export function valueFileName(number: number, part: SegmentPart): string {
+export function segmentFileName(number: number, part: SegmentPart): string {
   return `segment-${String(number).padStart(8, "0")}.${part}`;
 }
 
@@ -132,12 +132,12 @@ export function isSegmentFile(name: string): boolean {
 }
 
 /** Returns the name of a snapshot while the server writes it. */
-export function preparedSnapshotName(index: LogIndex): string {
+export function draftSnapshotName(index: LogIndex): string {
   return temporaryPath(snapshotName(index));
 }
 
 /** Returns the name of a snapshot while a leader sends it. */
-export function receivedSnapshotName(index: LogIndex): string {
+export function incomingSnapshotName(index: LogIndex): string {
   return `${snapshotName(index)}.part`;
 }
 
@@ -160,13 +160,13 @@ export const CORRUPT_MARKER_FILE = "corrupt";
 export const DIVERGED_MARKER_FILE = "other-history";
 
 /** Returns whether `name` is a log, snapshot or segment file, even an unfinished one. CORRUPT_MARKER_FILE also counts. */
-export function isServerData(name: string): boolean {
+export function isServerDataFile(name: string): boolean {
   return (
     isLogFile(name) ||
     isSegmentFile(name) ||
     SNAPSHOT_FILE_PATTERN.test(name) ||
     name === CORRUPT_MARKER_FILE ||
-    isFormat1Data(name)
+    isFormat1DataFile(name)
   );
 }
 

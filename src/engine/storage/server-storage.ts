@@ -58,14 +58,14 @@
  * the files again. Before the first attempt, copies/ repairs a directory that was copied while its member ran.
  */
 import { assert } from "../../base/assert.ts";
-import { FIRST_VERSION } from "../kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { MemberId } from "../raft/entry.ts";
 import { isConfiguration } from "../raft/persistent-state.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
-import type { SnapshotPosition } from "../raft/snapshot-position.ts";
-import { COMMIT_HINT_FILE, CommitFiles } from "./log/commit-files.ts";
+import type { LogPosition } from "../raft/snapshot-position.ts";
+import { COMMIT_HINT_FILE, CommitIndexFiles } from "./log/commit-files.ts";
 import { makeDirectoryDurably, replaceFile } from "./fs/durable-files.ts";
 import { type FileSystem, type FileLock, closeOnError } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
@@ -76,11 +76,11 @@ import { unusableFileError } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
 import { DiskLog, type LogOptions, type DiskLogDependencies } from "./log/disk-log.ts";
 import {
-  isRebuildFile,
-  isServerData,
-  serverFiles,
+  isDamageMarkerOrCopy,
+  isServerDataFile,
+  serverPaths,
   snapshotName,
-  type ServerFiles,
+  type ServerPaths,
   END_MARK_FILE,
   RETIRED_MARKER_FILE,
   STATE_COPY_FILE,
@@ -89,7 +89,7 @@ import {
   DIVERGED_MARKER_FILE,
   isEventOrMetricsFile,
 } from "./server-files.ts";
-import { readServer, requireServerFilesExist } from "./recovery/server-recovery.ts";
+import { readServerContent, requireServerFilesExist } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import { encodeStateFile, StateFile, type ServerState, writeStateCopy } from "./state-file.ts";
 import type { RecoveredStorage, Storage } from "./storage.ts";
@@ -98,9 +98,9 @@ import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
 import { withVersionRaise } from "./raised-format.ts";
 import { truncateOpenFile, removeFile } from "./fs/removal.ts";
 import { EndMark } from "./log/end-mark.ts";
-import { SpareCopies } from "./rebuild/spare-copies.ts";
-import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts";
-import { clearLeftOvers } from "./recovery/left-overs.ts";
+import { SpareCopyFinder } from "./rebuild/spare-copies.ts";
+import { deleteSetAsideDirectory, listSetAsideDirectories, setAside } from "./rebuild/set-aside.ts";
+import { clearLeftoverFiles } from "./recovery/left-overs.ts";
 import { loadRecentEntries } from "./recovery/log-window.ts";
 import { ReplacedFiles } from "./retention/replaced-files.ts";
 import type { ServerIdentity } from "./identity.ts";
@@ -121,7 +121,7 @@ export interface InitialServerState {
   readonly hardState?: HardState;
   /** The initial snapshot. Its term must not exceed `hardState.currentTerm`. */
   readonly snapshot?: {
-    readonly position: SnapshotPosition;
+    readonly position: LogPosition;
     readonly configuration: Configuration;
     readonly state: KvState;
   };
@@ -147,9 +147,9 @@ export async function createServerStorage(
   { hardState = INITIAL_HARD_STATE, snapshot }: InitialServerState = {},
 ): Promise<void> {
   const { serverId } = identity;
-  const files = serverFiles(stateDir, serverId);
+  const files = serverPaths(stateDir, serverId);
   const names = (await fs.listDirectory(files.directory)) ?? [];
-  if (fs.exists(files.stateFile) || names.some(isServerData)) {
+  if (fs.exists(files.stateFile) || names.some(isServerDataFile)) {
     const how = `if ${files.stateFile} was lost, put it back. To begin without this data, move the server's files away`;
     throw unusableFileError(files.directory, `server ${serverId} already exists: ${how}`);
   }
@@ -160,7 +160,7 @@ export async function createServerStorage(
     await removeMarkerFiles(fs, files, names);
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
-    const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
+    const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
     const raisedAt = withVersionRaise(version, snapshot?.position.index ?? 0);
     const state = { identity, hardState, ...named, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
@@ -180,7 +180,7 @@ export async function openServerStorage(
   serverId: MemberId,
   options: OpenOptions = {},
 ): Promise<{ readonly storage: Storage; readonly recovered: RecoveredStorage }> {
-  const files = serverFiles(stateDir, serverId);
+  const files = serverPaths(stateDir, serverId);
   const { reserve, windowBytes = Infinity } = options;
   const fs = reserve?.wrapFileSystem(plainFs) ?? plainFs;
   await requireServerFilesExist(fs, files, serverId);
@@ -194,8 +194,8 @@ export async function openServerStorage(
       segments,
       log: found,
       leftOvers,
-      repairs,
-    } = await readServer(fs, files, serverId, undefined, true, isConfiguration);
+      repairMessages,
+    } = await readServerContent(fs, files, serverId, undefined, true, isConfiguration);
     const replacedFiles = new ReplacedFiles(fs, files.directory, state.identity);
     valueFiles = new ValueFiles(
       fs,
@@ -211,21 +211,25 @@ export async function openServerStorage(
     let isOpen = false;
     const drawOrWait: DiskFullHandler = async (error) => {
       if (reserve !== undefined && (await reserve.releaseSpace(error))) return;
-      if (!isOpen && !replacedFiles.isEmpty && !isOutOfDescriptors(error)) return replacedFiles.sweep();
+      if (!isOpen && !replacedFiles.isEmpty && !isOutOfDescriptors(error))
+        return replacedFiles.deleteUnneeded();
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
     };
     const retryingFs = retryingFileSystem(plainFs, drawOrWait, reserve);
     const { directory } = files;
     const { names, replaced = [], collected = [] } = leftOvers;
-    const held = await replacedFiles.adopt(
+    const held = await replacedFiles.adoptOldLogFiles(
       replaced.filter((name) => !collected.includes(name)),
       found.base,
     );
-    await clearLeftOvers(fs, files, { ...leftOvers, names: names.filter((name) => !held.includes(name)) });
+    await clearLeftoverFiles(fs, files, {
+      ...leftOvers,
+      names: names.filter((name) => !held.includes(name)),
+    });
     await truncateSegmentFiles(fs, valueFiles, segments);
-    const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
-    const known = await commitFiles.consumeAtStart(found.terms);
+    const commitFiles = new CommitIndexFiles(fs, directory, identity.clusterId);
+    const known = await commitFiles.takeCommitIndexAtStart(found.terms);
     const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
     const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
     const saveNames: DiskLogDependencies["saveLogFileNames"] = (log, syncNamed) =>
@@ -247,7 +251,7 @@ export async function openServerStorage(
       loadRecentEntries(log, directory, found, commitIndex, windowBytes),
     );
     const endMark = await closeOnError(log, () =>
-      EndMark.open(retryingFs, directory, identity.clusterId, found.last),
+      EndMark.open(retryingFs, directory, identity.clusterId, found.lastPosition),
     );
     await copyState(state);
     // Sync even if nothing has changed. The previous process may have deleted the file that records a clean stop, and
@@ -268,17 +272,17 @@ export async function openServerStorage(
     return {
       storage: new RunningStorage({
         ...parts,
-        commitFiles,
+        commitIndexFiles: commitFiles,
         endMark,
         replacedFiles,
-        spareCopies: new SpareCopies(plainFs, files, false),
+        spareCopyFinder: new SpareCopyFinder(plainFs, files, false),
       }),
       recovered: {
         identity,
         hardState,
         snapshot,
         log: saved,
-        repairs: [...converted, ...repairs],
+        repairMessages: [...converted, ...repairMessages],
         ...known,
       },
     };
@@ -295,14 +299,14 @@ async function truncateSegmentFiles(
   valueFiles: ValueFiles,
   segments: readonly OpenSegment[],
 ): Promise<void> {
-  for (const { number, segment, values } of segments) {
+  for (const { fileNumber, segment, valuesFile } of segments) {
     // This also skips a segment in which only the keys file has grown, because only deletions were appended. Those few
     // extra bytes stay until the segment is garbage-collected.
-    if (values.file.size <= segment.values.size) continue;
+    if (valuesFile.file.size <= segment.values.size) continue;
     // Do not cut a damaged segment: its file may not be the one that the checkpoint describes.
     if (segment.damage !== null) continue;
     for (const part of SEGMENT_PARTS) {
-      const file = await fs.openAppend(valueFiles.pathOf(number, part));
+      const file = await fs.openAppend(valueFiles.pathOf(fileNumber, part));
       await truncateOpenFile(file, segment[part].size, "covered").finally(() => file.close());
     }
   }
@@ -313,7 +317,7 @@ async function truncateSegmentFiles(
  * RaftKvError "failedPrecondition" while the server is running.
  */
 export async function eraseServer(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<void> {
-  const files = serverFiles(stateDir, serverId);
+  const files = serverPaths(stateDir, serverId);
   const names = await fs.listDirectory(files.directory);
   if (names === null) return removeStateFile(fs, files);
   const lock = await takeLock(fs, files, serverId);
@@ -322,13 +326,14 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
     await removeStateFile(fs, files);
     if (names.includes(FORMAT_1_RESERVE_FILE))
       await removeFile(fs, `${files.directory}/${FORMAT_1_RESERVE_FILE}`, "noData");
-    for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "requested");
+    for (const aside of await listSetAsideDirectories(fs, files))
+      await deleteSetAsideDirectory(fs, aside, "requested");
     for (const name of names.filter(
-      (each) => isServerData(each) || isRebuildFile(each) || isEventOrMetricsFile(each),
+      (each) => isServerDataFile(each) || isDamageMarkerOrCopy(each) || isEventOrMetricsFile(each),
     ))
       await removeFile(fs, `${files.directory}/${name}`, "requested");
     await fs.syncDirectory(files.directory);
-    await removeFile(fs, files.lock, "noData");
+    await removeFile(fs, files.lockFile, "noData");
     await fs.removeDirectory(files.directory);
     await fs.syncDirectory(stateDir);
   } finally {
@@ -339,7 +344,7 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
 /** Writes a new server's snapshot durably. Resolves to its name and segment numbers, for the state file. */
 async function writeFirstSnapshot(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   { clusterId }: ServerIdentity,
   { position, configuration, state }: NonNullable<InitialServerState["snapshot"]>,
 ): Promise<Pick<ServerState, "snapshot" | "segments">> {
@@ -364,8 +369,8 @@ async function writeFirstSnapshot(
 }
 
 /** Locks a server's directory. Rejects with RaftKvError "failedPrecondition" while another process has the lock. */
-export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<FileLock> {
-  const lock = await fs.lock(files.lock);
+export async function takeLock(fs: FileSystem, files: ServerPaths, serverId: MemberId): Promise<FileLock> {
+  const lock = await fs.lock(files.lockFile);
   if (lock !== null) return lock;
   throw unusableFileError(files.directory, `another process has locked it; stop server ${serverId} first`);
 }
@@ -373,7 +378,7 @@ export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: Mem
 /** Durably deletes the marker files among `names`, the listing of the server's directory. */
 async function removeMarkerFiles(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   names: readonly string[],
 ): Promise<void> {
   const marks = MARKER_FILES.filter((name) => names.includes(name));
@@ -382,9 +387,9 @@ async function removeMarkerFiles(
 }
 
 /** Deletes the state file durably. From then on the server counts as erased, even if its other files remain. */
-async function removeStateFile(fs: FileSystem, files: ServerFiles): Promise<void> {
+async function removeStateFile(fs: FileSystem, files: ServerPaths): Promise<void> {
   if ((await fs.listDirectory(files.stateDir)) === null) return;
-  await removeFile(fs, files.stateFileTemporary, "noData");
+  await removeFile(fs, files.temporaryStateFile, "noData");
   await removeFile(fs, files.stateFile, "requested");
   await fs.syncDirectory(files.stateDir);
 }

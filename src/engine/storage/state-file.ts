@@ -34,14 +34,14 @@ import type { FileSystem } from "./fs/file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corruptFileError, unusableFileError, wrongFormatError } from "./refusal.ts";
-import { BASE_FILE_FORMAT, serverFiles, serverIdOfStateFile, STATE_COPY_FILE } from "./server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT, serverPaths, serverIdOfStateFile, STATE_COPY_FILE } from "./server-files.ts";
 import {
   fileFormatForVersion,
-  NEWEST_FORMAT,
+  NEWEST_FILE_FORMAT,
   clusterVersionAt,
   type VersionRaiseIndexes,
 } from "./raised-format.ts";
-import { isCorruptionError, nullIfExpected } from "../../base/errors.ts";
+import { isCorruptionError, nullIfRaftKvError } from "../../base/errors.ts";
 import { tryRead } from "./read-outcome.ts";
 import type { ServerIdentity } from "./identity.ts";
 
@@ -104,7 +104,7 @@ export class StateFile {
 
 /** Writes the copy of the state file, and ignores disk errors. */
 export async function writeStateCopy(fs: FileSystem, directory: string, state: ServerState): Promise<void> {
-  await fs.writeFile(`${directory}/${STATE_COPY_FILE}`, encodeStateFile(state)).catch(nullIfExpected);
+  await fs.writeFile(`${directory}/${STATE_COPY_FILE}`, encodeStateFile(state)).catch(nullIfRaftKvError);
 }
 
 /** Reads the copy of the state file. Resolves to null if it is missing or damaged, and rejects on an I/O error. */
@@ -118,7 +118,10 @@ export async function readStateCopy(fs: FileSystem, directory: string): Promise<
  * Returns whether the state file is outdated: its `copy` has a later incarnation or term, or a vote that the state file
  * lacks.
  */
-export function isOlderThanCopy({ identity, hardState }: ServerState, copy: ServerState | null): boolean {
+export function isStateOlderThanItsCopy(
+  { identity, hardState }: ServerState,
+  copy: ServerState | null,
+): boolean {
   if (copy?.identity.clusterId !== identity.clusterId || copy.identity.serverId !== identity.serverId)
     return false;
   const order =
@@ -146,14 +149,14 @@ export function encodeStateFile({
 /** Decodes a state file. Throws RaftKvError "corruption", or "failedPrecondition" for an unsupported format. */
 export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   if (bytes.length === 0) throw corruptFileError(path, 0, "the file is empty");
-  const { checksum, ...fields } = parseObject(path, bytes);
+  const { checksum, ...fields } = parseStateFileJson(path, bytes);
   const { format } = fields;
   if (
     Number.isInteger(format) &&
-    (format < BASE_FILE_FORMAT || format > NEWEST_FORMAT) &&
+    (format < CLUSTER_V1_FILE_FORMAT || format > NEWEST_FILE_FORMAT) &&
     !isOnlyFormatFieldDamaged(fields, checksum)
   )
-    throw wrongFormatError(path, format, NEWEST_FORMAT);
+    throw wrongFormatError(path, format, NEWEST_FILE_FORMAT);
   if (checksum !== checksumOf(fields)) throw corruptFileError(path, null, "the checksum does not match");
   const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
   return {
@@ -186,7 +189,7 @@ export async function readIdentities(fs: FileSystem, stateDir: string): Promise<
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
     const serverId = serverIdOfStateFile(name);
     if (serverId === null) continue;
-    const path = serverFiles(stateDir, serverId).stateFile;
+    const path = serverPaths(stateDir, serverId).stateFile;
     const bytes = await fs.readFile(path);
     if (bytes === null) continue;
     const { identity } = decodeFormat1State(path, bytes) ?? decodeStateFile(path, bytes);
@@ -205,7 +208,7 @@ interface StateFileFields extends Omit<ServerState, "raisedAt"> {
   readonly checksum: string;
 }
 
-function parseObject(path: string, bytes: Uint8Array): StateFileFields {
+function parseStateFileJson(path: string, bytes: Uint8Array): StateFileFields {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
     return { ...JSON.parse(text) };
@@ -219,7 +222,7 @@ function parseObject(path: string, bytes: Uint8Array): StateFileFields {
  * file is not from another release.
  */
 function isOnlyFormatFieldDamaged(fields: object, checksum: string): boolean {
-  for (let format = BASE_FILE_FORMAT; format <= NEWEST_FORMAT; format++)
+  for (let format = CLUSTER_V1_FILE_FORMAT; format <= NEWEST_FILE_FORMAT; format++)
     if (checksum === checksumOf({ ...fields, format })) return true;
   return false;
 }

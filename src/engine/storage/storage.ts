@@ -1,34 +1,34 @@
-import { SUPPORTED_VERSION } from "../kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { EntryLimits, FetchedEntries, PendingDiskWrites } from "../raft/batch.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { SavedLog } from "../raft/persistent-state.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import type { LogPosition } from "../raft/snapshot-position.ts";
 import type { FrozenSegment } from "../kv/store/frozen-store.ts";
 import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { SizeAndChecksum } from "../kv/store/value-segment.ts";
 import type { FileScrubber } from "./file-scrubber.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
-import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
-import type { ValueIdentity, CopyLookup } from "../kv/damaged-values.ts";
+import { type InheritedEtcdIds, NO_INHERITED_ETCD_IDS } from "./member-ids.ts";
+import type { ValueIdentity, CopyLookupResult } from "../kv/damaged-values.ts";
 import type { ServerIdentity } from "./identity.ts";
 import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
 
 /** The identity fields of a new cluster whose first members all run this release. */
 export const NEW_CLUSTER_IDENTITY_FIELDS: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
-  longIds: NEW_LONG_IDS,
-  firstVersion: SUPPORTED_VERSION,
+  longIds: NO_INHERITED_ETCD_IDS,
+  firstVersion: MAX_SUPPORTED_VERSION,
 };
 
 /** Returns the identity fields that all members of a cluster share. A joining member copies them from an existing member. */
-export function sharedIdentity({
+export function clusterWideIdentityFields({
   longIds,
   firstVersion,
 }: {
-  readonly longIds?: LongIds | null | undefined;
+  readonly longIds?: InheritedEtcdIds | null | undefined;
   readonly firstVersion?: number | undefined;
 }): Pick<ServerIdentity, "longIds" | "firstVersion"> {
   return { ...(longIds ? { longIds } : {}), ...(firstVersion ? { firstVersion } : {}) };
@@ -41,10 +41,10 @@ export interface RecoveredStorage {
   /** The snapshot in use; null if the log starts from an empty state. */
   readonly snapshot: SnapshotContent | null;
   readonly log: SavedLog;
-  /** The commit index stored by `saveCommitted`; absent unless the log has that entry. */
+  /** The commit index stored by `saveCommitIndex`; absent unless the log has that entry. */
   readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
   /** One message for each repair made during recovery, such as the truncation of a torn write. */
-  readonly repairs: readonly string[];
+  readonly repairMessages: readonly string[];
 }
 
 /** A snapshot that was read and checked. */
@@ -58,7 +58,7 @@ export interface SnapshotContent {
   /** The snapshot's segments; null if the keys are in the snapshot file itself. */
   readonly segmentList: SegmentList | null;
   /** The size and checksum of the snapshot file, without the segments. */
-  readonly file: SizeAndChecksum;
+  readonly fileSizeAndChecksum: SizeAndChecksum;
 }
 
 /** The files of a running server. Calls to `persist` must not overlap each other, but may overlap the snapshot methods. */
@@ -77,7 +77,7 @@ export interface Storage {
    *
    * Calls must not overlap each other, but may overlap `persist`. Rejects with the same errors as `persist`.
    */
-  saveCommitted(position: SnapshotPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
+  saveCommitIndex(position: LogPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
   readonly snapshotInfo: SnapshotInfo | null;
   /** The current snapshot file's size, and whether the keys are in it rather than in segments. */
@@ -85,7 +85,7 @@ export interface Storage {
   /** The approximate size of the log files, which may begin with compacted entries. */
   readonly logBytes: number;
   /** Returns the lowest log index such that the entries from there through `index` take at most `maxBytes` on disk. */
-  firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex;
+  firstIndexWithinBytes(index: LogIndex, maxBytes: number): LogIndex;
   /**
    * Reads durable entries from the log, including older log files that are still held after a checkpoint. Resolves to
    * null if the entries are damaged, or if no file has entry `from`. Rejects with RaftKvError "diskFull" if there is no
@@ -105,20 +105,20 @@ export interface Storage {
    */
   writeBack(minBytes: number): Promise<void>;
   /** Looks for a copy of a damaged value in the log and the set-aside files. Returns "unknown" while the search runs. */
-  lookUpSpareCopy(name: ValueIdentity): CopyLookup;
+  lookUpCopyOfDamagedValue(name: ValueIdentity): CopyLookupResult;
   /** Checks the next chunk of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
-  scrub(): Promise<boolean>;
+  scrubNextChunk(): Promise<boolean>;
   /** Whether any segment of the store or of the current checkpoint is damaged. */
   readonly hasDamagedValues: boolean;
   /**
    * Verifies the next chunk of segment data that this process has not read back yet. Resolves to the current
    * checkpoint's index once all its data is verified, and to null before. Rejects with RaftKvError.
    */
-  verifyWrittenSegments(): Promise<LogIndex | null>;
+  verifyNextWrittenChunk(): Promise<LogIndex | null>;
   /** Scrubs the files other than segments. Absent if the storage has no files. */
   readonly fileScrubber?: FileScrubber | undefined;
   /** Begins a snapshot of this server's own state, one at a time. It takes effect when `persist` gets a "compact" write. */
-  prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter>;
+  prepareSnapshot(position: LogPosition, configuration: Configuration): Promise<SnapshotWriter>;
   /** Begins to receive a leader's snapshot, one at a time. It takes effect when `persist` gets an "install" write. */
   receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot>;
   /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
@@ -154,7 +154,7 @@ export interface SnapshotWriter {
 export interface IncomingSnapshot {
   readonly info: SnapshotInfo;
   /** The offset in the snapshot stream of the next byte to receive. It jumps over segments that this server already has. */
-  readonly size: number;
+  readonly nextOffset: number;
   /** Appends the next bytes of the file. */
   append(data: Uint8Array): Promise<void>;
   /**

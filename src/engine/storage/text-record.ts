@@ -7,7 +7,7 @@ import { assert } from "../../base/assert.ts";
 
 /** Stands in for the checksum while it is computed. */
 const CHECKSUM_PLACEHOLDER = "00000000";
-const PREFIX_BYTES = CHECKSUM_PLACEHOLDER.length + 1;
+const CHECKSUM_PREFIX_BYTES = CHECKSUM_PLACEHOLDER.length + 1;
 const SPACE = 0x20;
 const HEX_DIGITS = "0123456789abcdef";
 
@@ -19,7 +19,7 @@ export function checksumText(checksum: number): string {
 /** Returns the line for a JSON text, its newline included. */
 export function encodeTextRecord(json: string): Buffer {
   const line = Buffer.from(`${CHECKSUM_PLACEHOLDER} ${json}\n`);
-  writeChecksum(line, line.subarray(PREFIX_BYTES, -1));
+  writeChecksum(line, line.subarray(CHECKSUM_PREFIX_BYTES, -1));
   return line;
 }
 
@@ -30,13 +30,13 @@ function writeChecksum(line: Buffer, json: Buffer): void {
 }
 
 /** A record that is encoded again and again in the same buffer. Its JSON is ASCII, and padded with spaces. */
-export class FixedTextRecord {
+export class FixedLengthRecordEncoder {
   readonly #line: Buffer;
   readonly #json: Buffer;
 
   constructor(jsonLength: number) {
     this.#line = encodeTextRecord(" ".repeat(jsonLength));
-    this.#json = this.#line.subarray(PREFIX_BYTES, -1);
+    this.#json = this.#line.subarray(CHECKSUM_PREFIX_BYTES, -1);
   }
 
   /** Encodes `json` into the reused buffer, so the result is valid only until the next call. */
@@ -50,7 +50,7 @@ export class FixedTextRecord {
 
 /** Returns the JSON text of the line at `start`, whose newline is at `end`; null when the line is damaged. */
 export function decodeTextRecord(bytes: Buffer, start: number, end: number): string | null {
-  const jsonStart = start + PREFIX_BYTES;
+  const jsonStart = start + CHECKSUM_PREFIX_BYTES;
   if (end <= jsonStart || bytes[jsonStart - 1] !== SPACE) return null;
   const checksum = checksumText(crc32(bytes.subarray(jsonStart, end)));
   if (bytes.toString("latin1", start, jsonStart - 1) !== checksum) return null;

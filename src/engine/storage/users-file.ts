@@ -17,7 +17,7 @@ import type { RewritableFile } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
-import { readsWithoutDamage } from "./read-outcome.ts";
+import { canReadIntact } from "./read-outcome.ts";
 import type { ServerIdentity } from "./identity.ts";
 
 /** The server that a users file belongs to. */
@@ -33,7 +33,7 @@ interface SavedUsers {
   readonly auth: AuthState;
 }
 
-const FILE_NAME = /^users_(?:0|[1-9][0-9]{0,8})\.jsonl$/;
+const USERS_FILE_PATTERN = /^users_(?:0|[1-9][0-9]{0,8})\.jsonl$/;
 
 /** Replaces the users and roles of a server. They are durable when this resolves. */
 export async function saveUsers(
@@ -52,13 +52,13 @@ export async function saveUsers(
  * the other servers in the directory. Without this fallback, the server would run without authentication until it
  * receives the log. Rejects with RaftKvError "corruption" for a damaged file.
  */
-export async function savedUsers(
+export async function loadSavedUsers(
   fs: FileSystem,
   stateDir: string,
   { clusterId, serverId }: ClusterAndServerId,
 ): Promise<AuthState> {
   const saved = await readUsersFile(fs, usersPath(stateDir, serverId));
-  return saved?.clusterId === clusterId ? saved.auth : latestUsers(fs, stateDir, clusterId);
+  return saved?.clusterId === clusterId ? saved.auth : loadLatestUsers(fs, stateDir, clusterId);
 }
 
 /**
@@ -66,14 +66,14 @@ export async function savedUsers(
  * files of other clusters. Auth revisions are comparable across clusters, because a new cluster continues the numbering
  * of the previous one. Rejects with RaftKvError "corruption" for a damaged file.
  */
-export async function latestUsers(
+export async function loadLatestUsers(
   fs: FileSystem,
   stateDir: string,
   clusterId: string | null = null,
 ): Promise<AuthState> {
   let latest = new AuthState();
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
-    const saved = FILE_NAME.test(name) ? await readUsersFile(fs, `${stateDir}/${name}`) : null;
+    const saved = USERS_FILE_PATTERN.test(name) ? await readUsersFile(fs, `${stateDir}/${name}`) : null;
     if (saved === null || (clusterId !== null && saved.clusterId !== clusterId)) continue;
     if (saved.auth.revision > latest.revision) latest = saved.auth;
   }
@@ -86,7 +86,7 @@ export function usersFileForScrubber(
   path: string,
   save: () => Promise<void>,
 ): RewritableFile {
-  const isIntact = (): Promise<boolean> => readsWithoutDamage(() => readUsersFile(fs, path));
+  const isIntact = (): Promise<boolean> => canReadIntact(() => readUsersFile(fs, path));
   return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };
 }
 

@@ -9,7 +9,7 @@ const EXPIRY_CHECK_INTERVAL_MS = 60_000;
  * A pin expires after this many consecutive checks find that its revision is compacted or that a snapshot has replaced
  * its store.
  */
-const MAX_CHECKS_AFTER_COMPACTION = 5;
+const MAX_CONSECUTIVE_STALE_CHECKS = 5;
 
 /**
  * Pins a revision while a client reads it. A slow client must not hold history or disk space forever. The pin therefore
@@ -22,8 +22,8 @@ export class ClientPin {
   readonly #clock: Pick<Clock, "setTimer"> | null;
   #revision: Revision;
   #unpin: (() => void) | null;
-  #timer: Timer | null = null;
-  #checksSinceCompaction = 0;
+  #expiryCheckTimer: Timer | null = null;
+  #consecutiveStaleChecks = 0;
   readonly #onEvict = (): void => this.release();
 
   /** Pins a revision of the present store. Without a clock, the pin does not expire. */
@@ -46,7 +46,7 @@ export class ClientPin {
   }
 
   /** Moves the pin forward, so that earlier revisions can be freed. */
-  moveTo(revision: Revision): void {
+  advanceTo(revision: Revision): void {
     const unpin = this.#unpin;
     if (unpin === null) return;
     this.#unpin = this.store.pin(revision, this.#onEvict);
@@ -55,20 +55,21 @@ export class ClientPin {
   }
 
   release(): void {
-    this.#timer?.cancel();
+    this.#expiryCheckTimer?.cancel();
     this.#unpin?.();
     this.#unpin = null;
   }
 
   #scheduleExpiryCheck(): void {
-    this.#timer = this.#clock?.setTimer(EXPIRY_CHECK_INTERVAL_MS, () => this.#checkExpiry()) ?? null;
+    this.#expiryCheckTimer =
+      this.#clock?.setTimer(EXPIRY_CHECK_INTERVAL_MS, () => this.#checkExpiry()) ?? null;
   }
 
   #checkExpiry(): void {
     const isOverdue =
       this.store !== this.#stateMachine.store || this.#revision < this.store.compactedRevision;
-    this.#checksSinceCompaction = isOverdue ? this.#checksSinceCompaction + 1 : 0;
-    if (this.#checksSinceCompaction > MAX_CHECKS_AFTER_COMPACTION) return this.release();
+    this.#consecutiveStaleChecks = isOverdue ? this.#consecutiveStaleChecks + 1 : 0;
+    if (this.#consecutiveStaleChecks > MAX_CONSECUTIVE_STALE_CHECKS) return this.release();
     this.#scheduleExpiryCheck();
   }
 }

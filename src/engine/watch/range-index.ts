@@ -23,7 +23,7 @@ export class RangeIndex<T> {
 
   get(range: KeyRange): T | null {
     for (let node = this.#root; node !== null;) {
-      const order = compare(range, node);
+      const order = compareRanges(range, node);
       if (order === 0) return node.value;
       node = order < 0 ? node.left : node.right;
     }
@@ -44,7 +44,7 @@ export class RangeIndex<T> {
   }
 
   /** Calls `found` for each range that contains the key. The callback must not change the index. */
-  find(key: ByteString, found: (value: T) => void): void {
+  forEachContaining(key: ByteString, found: (value: T) => void): void {
     findInSubtree(this.#root, key, found);
   }
 
@@ -59,11 +59,11 @@ export class RangeIndex<T> {
 }
 
 function findInSubtree<T>(top: Node<T> | null, key: ByteString, found: (value: T) => void): void {
-  for (let node = top; node !== null && isBefore(key, node.highestEnd);) {
+  for (let node = top; node !== null && isBeforeEnd(key, node.highestEnd);) {
     if (key < node.start) node = node.left;
     else {
       findInSubtree(node.left, key, found);
-      if (isBefore(key, node.end)) found(node.value);
+      if (isBeforeEnd(key, node.end)) found(node.value);
       node = node.right;
     }
   }
@@ -71,7 +71,8 @@ function findInSubtree<T>(top: Node<T> | null, key: ByteString, found: (value: T
 
 function insertNode<T>(top: Node<T> | null, node: Node<T>): Node<T> {
   if (top === null) return node;
-  const [side, other] = compare(node, top) < 0 ? (["left", "right"] as const) : (["right", "left"] as const);
+  const [side, other] =
+    compareRanges(node, top) < 0 ? (["left", "right"] as const) : (["right", "left"] as const);
   const child = insertNode(top[side], node);
   top[side] = child;
   if (child.priority <= top.priority) return updateHighestEnd(top);
@@ -82,7 +83,7 @@ function insertNode<T>(top: Node<T> | null, node: Node<T>): Node<T> {
 
 function removeNode<T>(top: Node<T> | null, range: KeyRange): Node<T> | null {
   if (top === null) return null;
-  const order = compare(range, top);
+  const order = compareRanges(range, top);
   if (order === 0) return mergeSubtrees(top.left, top.right);
   if (order < 0) top.left = removeNode(top.left, range);
   else top.right = removeNode(top.right, range);
@@ -105,15 +106,15 @@ function updateHighestEnd<T>(node: Node<T>): Node<T> {
 }
 
 function maxEnd<T>(end: RangeEnd, node: Node<T> | null): RangeEnd {
-  return end !== null && node !== null && isBefore(end, node.highestEnd) ? node.highestEnd : end;
+  return end !== null && node !== null && isBeforeEnd(end, node.highestEnd) ? node.highestEnd : end;
 }
 
-function isBefore(key: ByteString, end: RangeEnd): boolean {
+function isBeforeEnd(key: ByteString, end: RangeEnd): boolean {
   return end === null || key < end;
 }
 
-function compare(a: KeyRange, b: KeyRange): number {
+function compareRanges(a: KeyRange, b: KeyRange): number {
   if (a.start !== b.start) return a.start < b.start ? -1 : 1;
   if (a.end === b.end) return 0;
-  return a.end !== null && isBefore(a.end, b.end) ? -1 : 1;
+  return a.end !== null && isBeforeEnd(a.end, b.end) ? -1 : 1;
 }

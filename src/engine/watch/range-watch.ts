@@ -14,9 +14,9 @@ export interface WatchReceiver {
   /** Sends the changes of one or more whole revisions. `revision` goes into the response header. */
   send(changes: ChangeList, revision: Revision): void;
   /** Called when the watch has caught up with the store. */
-  caughtUp(): void;
+  onCaughtUp(): void;
   /** The watch has ended, because the changes that the client needs next were compacted. */
-  compacted(compactedRevision: Revision): void;
+  onCompacted(compactedRevision: Revision): void;
 }
 
 /**
@@ -36,13 +36,13 @@ export class RangeWatch implements HubWatch {
    */
   #pin: ClientPin | null = null;
   /** The generator that is reading the next batch of events from the history, if any. */
-  #historyRead: Steps<void> | null = null;
+  #historyBatchSteps: Steps<void> | null = null;
 
   /** `startRevision` may be in the future. 0 means the next revision. */
   constructor(hub: WatchHub, range: KeyRange, startRevision: Revision, receiver: WatchReceiver) {
     this.range = range;
     this.#hub = hub;
-    hub.counts.watches += 1;
+    hub.metricCounts.watches += 1;
     this.#receiver = receiver;
     this.#nextRevision = startRevision === 0 ? hub.store.revision + 1 : startRevision;
   }
@@ -53,7 +53,7 @@ export class RangeWatch implements HubWatch {
 
   close(): void {
     if (this.#state === "inStep") this.#hub.remove(this);
-    if (this.#state !== "closed") this.#hub.counts.watches -= 1;
+    if (this.#state !== "closed") this.#hub.metricCounts.watches -= 1;
     this.#state = "closed";
     this.#unpin();
   }
@@ -72,10 +72,10 @@ export class RangeWatch implements HubWatch {
     this.#unpin();
     if (this.#state !== "inStep") return;
     this.#hub.remove(this);
-    this.fellBehind();
+    this.onFellBehind();
   }
 
-  changed(changes: ChangeList, revision: Revision): void {
+  onChanges(changes: ChangeList, revision: Revision): void {
     const wanted = changes.sinceRevision(this.#nextRevision);
     if (wanted.length === 0) return;
     if (this.#receiver.isDrained) {
@@ -86,11 +86,11 @@ export class RangeWatch implements HubWatch {
       this.#hub.remove(this);
       this.#nextRevision = wanted.firstRevision;
       this.#pin = this.#hub.pinChanges(this.#nextRevision);
-      this.fellBehind();
+      this.onFellBehind();
     }
   }
 
-  fellBehind(): void {
+  onFellBehind(): void {
     this.#state = "behind";
     this.#catchUp();
   }
@@ -106,19 +106,19 @@ export class RangeWatch implements HubWatch {
   #unpin(): void {
     this.#pin?.release();
     this.#pin = null;
-    this.#historyRead = null;
+    this.#historyBatchSteps = null;
   }
 
   #catchUp(): void {
     const { revision, compactedRevision } = this.#hub.store;
     if (this.#isCompacted()) {
       this.close();
-      this.#receiver.compacted(compactedRevision);
+      this.#receiver.onCompacted(compactedRevision);
     } else if (this.#nextRevision > revision) {
       this.#unpin();
       this.#state = "inStep";
       this.#hub.add(this);
-      this.#receiver.caughtUp();
+      this.#receiver.onCaughtUp();
     } else this.#receiver.whenDrained(() => this.#catchUpStep());
   }
 
@@ -126,8 +126,8 @@ export class RangeWatch implements HubWatch {
   #catchUpStep(): void {
     if (this.#state !== "behind") return;
     if (!this.#isCompacted()) {
-      this.#historyRead ??= this.#sendHistoryBatch();
-      if (this.#historyRead.next().done === true) this.#historyRead = null;
+      this.#historyBatchSteps ??= this.#sendHistoryBatch();
+      if (this.#historyBatchSteps.next().done === true) this.#historyBatchSteps = null;
       else this.#pin ??= this.#hub.pinChanges(this.#nextRevision);
     }
     if (this.#state === "behind") this.#catchUp();
@@ -157,6 +157,6 @@ export class RangeWatch implements HubWatch {
     }
     this.#nextRevision = end + 1;
     if (changes.length > 0) this.#receiver.send(changes, revision);
-    this.#pin?.moveTo(end);
+    this.#pin?.advanceTo(end);
   }
 }

@@ -31,9 +31,9 @@ export interface HubWatch {
    * include changes from before this watch was added. After a snapshot is installed, it may also repeat delivered
    * changes.
    */
-  changed(changes: ChangeList, revision: Revision): void;
+  onChanges(changes: ChangeList, revision: Revision): void;
   /** Called when changes may be missing: the watch is no longer synced, and must read the history. */
-  fellBehind(): void;
+  onFellBehind(): void;
 }
 
 /** Runs tasks in later turns. */
@@ -43,7 +43,7 @@ export interface WatchScheduler {
 }
 
 /** The watches on one key range. */
-type Watches = Set<HubWatch>;
+type SameRangeWatches = Set<HubWatch>;
 
 /** A delivery in progress, and the store whose changes it reads. */
 interface Delivery {
@@ -54,19 +54,19 @@ interface Delivery {
 export class WatchHub {
   readonly maxBatchBytes: number;
   /** Counters for metrics. */
-  readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
+  readonly metricCounts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
   /**
    * Called when a standby's store is replaced by a full copy of its source cluster. The listeners must cancel their
    * watches, because the new revisions may not continue those that the clients have seen.
    */
-  readonly fullCopyListeners = new Set<() => void>();
-  #fullCopyCount: number;
+  readonly standbyFullCopyListeners = new Set<() => void>();
+  #standbyFullCopyCount: number;
   readonly #stateMachine: StateReader;
   readonly #scheduler: WatchScheduler | null;
-  readonly #syncedWatchesByRange = new RangeIndex<Watches>();
+  readonly #syncedWatchesByRange = new RangeIndex<SameRangeWatches>();
   /** All changes up to this revision have been delivered. */
   #deliveredRevision: Revision;
-  #delivery: Delivery | null = null;
+  #deliveryInProgress: Delivery | null = null;
   readonly #deliveryWaiters: (readonly [revision: Revision, action: () => void])[] = [];
 
   /**
@@ -82,20 +82,20 @@ export class WatchHub {
     this.#scheduler = turns;
     this.maxBatchBytes = maxSliceBytes;
     this.#deliveredRevision = machine.revision;
-    this.#fullCopyCount = machine.clusterInfo.standby?.loads ?? 0;
+    this.#standbyFullCopyCount = machine.clusterInfo.standby?.loads ?? 0;
   }
 
   /** Registers a watch as synced. It must already have received every change in the store. */
   add(watch: HubWatch): void {
     const same = this.#syncedWatchesByRange.get(watch.range);
-    if (same?.has(watch) !== true) this.counts.inStep += 1;
+    if (same?.has(watch) !== true) this.metricCounts.inStep += 1;
     if (same === null) this.#syncedWatchesByRange.add(watch.range, new Set([watch]));
     else same.add(watch);
   }
 
   remove(watch: HubWatch): void {
     const same = this.#syncedWatchesByRange.get(watch.range);
-    if (same?.delete(watch) === true) this.counts.inStep -= 1;
+    if (same?.delete(watch) === true) this.metricCounts.inStep -= 1;
     if (same?.size === 0) this.#syncedWatchesByRange.delete(watch.range);
   }
 
@@ -104,7 +104,7 @@ export class WatchHub {
   }
 
   /** The last revision delivered to all synced watches. */
-  get revision(): Revision {
+  get deliveredRevision(): Revision {
     return this.#deliveredRevision;
   }
 
@@ -117,7 +117,7 @@ export class WatchHub {
   }
 
   /** Calls `action` once the store's current revision has been delivered to all synced watches. */
-  whenDelivered(action: () => void): void {
+  whenCurrentRevisionDelivered(action: () => void): void {
     if (this.#deliveredRevision >= this.store.revision) action();
     else this.#deliveryWaiters.push([this.store.revision, action]);
   }
@@ -126,30 +126,30 @@ export class WatchHub {
   onEntriesApplied(): void {
     const { store } = this;
     const loads = this.#stateMachine.clusterInfo.standby?.loads ?? 0;
-    if (loads !== this.#fullCopyCount) this.#resetAfterFullCopy(loads);
-    if (this.#delivery !== null || store.revision === this.#deliveredRevision) return;
+    if (loads !== this.#standbyFullCopyCount) this.#resetAfterStandbyFullCopy(loads);
+    if (this.#deliveryInProgress !== null || store.revision === this.#deliveredRevision) return;
     if (this.#syncedWatchesByRange.isEmpty) return this.#markDelivered(store.revision);
-    this.#delivery = { store, steps: this.#deliver(store) };
+    this.#deliveryInProgress = { store, steps: this.#deliver(store) };
     this.#continueDelivery();
   }
 
-  #resetAfterFullCopy(loads: number): void {
-    this.#fullCopyCount = loads;
-    this.#delivery?.steps.return();
-    this.#delivery = null;
-    for (const endWatches of this.fullCopyListeners) endWatches();
+  #resetAfterStandbyFullCopy(loads: number): void {
+    this.#standbyFullCopyCount = loads;
+    this.#deliveryInProgress?.steps.return();
+    this.#deliveryInProgress = null;
+    for (const endWatches of this.standbyFullCopyListeners) endWatches();
     this.#deliveredRevision = this.store.revision;
     for (const [, action] of this.#deliveryWaiters.splice(0)) action();
   }
 
   #continueDelivery(): void {
-    while (this.#delivery !== null) {
-      if (this.#delivery.store !== this.store) {
-        this.#delivery.steps.return();
-        this.#delivery = null;
+    while (this.#deliveryInProgress !== null) {
+      if (this.#deliveryInProgress.store !== this.store) {
+        this.#deliveryInProgress.steps.return();
+        this.#deliveryInProgress = null;
         return this.onEntriesApplied();
       }
-      if (this.#delivery.steps.next().done === true) this.#delivery = null;
+      if (this.#deliveryInProgress.steps.next().done === true) this.#deliveryInProgress = null;
       else if (this.#scheduler !== null)
         return this.#scheduler.add({ run: () => this.#continueDelivery() }, this);
     }
@@ -163,12 +163,12 @@ export class WatchHub {
     try {
       if (hasGap) yield* this.#markAllUnsynced(store.revision, pace);
       while (this.#deliveredRevision < store.revision) {
-        const changesByWatches = new Map<Watches, ChangeList>();
+        const changesByWatches = new Map<SameRangeWatches, ChangeList>();
         const revision = yield* this.#matchChangesToWatches(store, changesByWatches, pace);
         for (const [watches, changes] of changesByWatches) {
           // Iterate over a copy, because a Set would yield a watch again if it is removed and re-added meanwhile.
           for (const watch of Array.from(watches)) {
-            if (watches.has(watch)) watch.changed(changes, revision);
+            if (watches.has(watch)) watch.onChanges(changes, revision);
             if (pace.spend(WORK_UNITS_PER_NOTIFICATION)) yield;
           }
           if (pace.spend(changes.length)) yield;
@@ -188,13 +188,13 @@ export class WatchHub {
    */
   *#matchChangesToWatches(
     store: StoreReader,
-    changesByWatches: Map<Watches, ChangeList>,
+    changesByWatches: Map<SameRangeWatches, ChangeList>,
     pace: WorkBudget,
   ): Steps<Revision> {
     const { history, revision } = store;
     let change = history.firstChangeSince(this.#deliveredRevision + 1);
     let [bytes, last, matches] = [0, 0, 0];
-    const found = (watches: Watches): void => {
+    const found = (watches: SameRangeWatches): void => {
       let changes = changesByWatches.get(watches);
       if (changes === undefined) changesByWatches.set(watches, (changes = new ChangeList(store)));
       changes.add(change);
@@ -208,7 +208,7 @@ export class WatchHub {
       const id = history.versionIdOf(change);
       const key = store.keyOf(id);
       matches = 0;
-      this.#syncedWatchesByRange.find(key, found);
+      this.#syncedWatchesByRange.forEachContaining(key, found);
       if (matches > 0) bytes += key.length + store.numericField(id, "valueLength");
       if (pace.spend(1 + matches / 4)) yield;
     }
@@ -220,7 +220,7 @@ export class WatchHub {
       for (const watch of Array.from(watches)) {
         if (!watches.has(watch)) continue;
         this.remove(watch);
-        watch.fellBehind();
+        watch.onFellBehind();
         if (pace.spend(WORK_UNITS_PER_NOTIFICATION)) yield;
       }
     }

@@ -39,7 +39,7 @@ export interface FileChunk {
   /** At most CHUNK_BYTES of the file. The buffer is not reused, so the caller may keep it. */
   readonly bytes: Buffer;
   /** The number of bytes in the file after this chunk. */
-  readonly remainingBytes: number;
+  readonly remainingFileBytes: number;
 }
 
 const CHUNK_BYTES = 256 * 1024;
@@ -106,10 +106,10 @@ function* layOutBuckets(buckets: Buckets, layout: TreeLayout): TreeNodeStream<vo
 class PageBuffer {
   #bytes = Buffer.alloc(0);
   #usedBytes = 0;
-  #remainingBytes: number;
+  #remainingFileBytes: number;
 
   constructor(fileBytes: number) {
-    this.#remainingBytes = fileBytes;
+    this.#remainingFileBytes = fileBytes;
   }
 
   hasSpaceFor(pages: number): boolean {
@@ -127,8 +127,8 @@ class PageBuffer {
   *drainChunks(): Generator<FileChunk, void, void> {
     for (let at = 0; at < this.#usedBytes; at += CHUNK_BYTES) {
       const bytes = this.#bytes.subarray(at, Math.min(this.#usedBytes, at + CHUNK_BYTES));
-      this.#remainingBytes -= bytes.length;
-      yield { bytes, remainingBytes: this.#remainingBytes };
+      this.#remainingFileBytes -= bytes.length;
+      yield { bytes, remainingFileBytes: this.#remainingFileBytes };
     }
     this.#usedBytes = 0;
   }

@@ -35,7 +35,7 @@ export interface BoltItem {
   readonly key: Buffer;
   readonly value: Buffer;
   /** Where the value begins in the file. */
-  readonly offset: number;
+  readonly valueFileOffset: number;
   readonly isBucket: boolean;
 }
 
@@ -81,13 +81,13 @@ export class BoltReader {
     const visited = this.#newPageBitmap();
     for (const item of this.#walk(this.#readNode(this.#meta.rootPageId, 0, visited), visited)) {
       if (!item.isBucket || item.value.length < BUCKET_HEADER_BYTES)
-        throw this.corruptionError(item.offset, "this is not a bucket");
+        throw this.corruptionError(item.valueFileOffset, "this is not a bucket");
       this.#buckets.set(item.key.toString("latin1"), item);
     }
   }
 
   /** Returns whether a transaction was committed since the file was opened. */
-  hasChanged(): boolean {
+  hasChangedSinceOpen(): boolean {
     return this.#latestMeta().txid !== this.#meta.txid;
   }
 
@@ -99,10 +99,13 @@ export class BoltReader {
   items(bucket: string): Iterable<BoltItem> {
     const item = this.#buckets.get(bucket);
     if (item === undefined) return [];
-    const { value, offset } = item;
+    const { value, valueFileOffset } = item;
     const [root, visited] = [Number(value.readBigUInt64LE()), this.#newPageBitmap()];
-    if (root !== 0) return this.#walk(this.#readNode(root, offset, visited), visited);
-    const inline = { bytes: value.subarray(BUCKET_HEADER_BYTES), offset: offset + BUCKET_HEADER_BYTES };
+    if (root !== 0) return this.#walk(this.#readNode(root, valueFileOffset, visited), visited);
+    const inline = {
+      bytes: value.subarray(BUCKET_HEADER_BYTES),
+      offset: valueFileOffset + BUCKET_HEADER_BYTES,
+    };
     return this.#walk(inline, visited);
   }
 
@@ -221,7 +224,7 @@ export class BoltReader {
         if (last !== null && last.compare(key) >= 0)
           throw this.corruptionError(offset + start, "this key is out of order");
         const isBucket = (bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.flags) & BUCKET_LEAF_FLAG) !== 0;
-        yield { key, value: bytes.subarray(middle, end), offset: offset + middle, isBucket };
+        yield { key, value: bytes.subarray(middle, end), valueFileOffset: offset + middle, isBucket };
         [last, start] = [key, end];
       }
     }

@@ -94,7 +94,7 @@ export class TreeLayout {
   }
 
   *#emitLeaf(entries: readonly BoltEntry[], bytes: number): TreeNodeStream<void> {
-    const { page, pages } = this.#allocate(bytes);
+    const { page, pages } = this.#allocatePages(bytes);
     yield { kind: "leaf", page, pages, entries };
     const [first] = entries;
     if (first !== undefined) yield* this.#addChild({ firstEntry: first, page }, 0);
@@ -105,7 +105,7 @@ export class TreeLayout {
       (sum, { firstEntry }) => sum + ELEMENT_BYTES + firstEntry.keyBytes,
       PAGE_HEADER_BYTES,
     );
-    const { page, pages } = this.#allocate(bytes);
+    const { page, pages } = this.#allocatePages(bytes);
     yield { kind: "branch", page, pages, children };
     yield* this.#addChild({ firstEntry: (children[0] as BranchChild).firstEntry, page }, level);
   }
@@ -117,7 +117,7 @@ export class TreeLayout {
       yield* this.#emitBranch(children.splice(0, BRANCH_FANOUT), level + 1);
   }
 
-  #allocate(bytes: number): { readonly page: number; readonly pages: number } {
+  #allocatePages(bytes: number): { readonly page: number; readonly pages: number } {
     const [page, pages] = [this.#nextPage, pagesFor(bytes)];
     this.#nextPage += pages;
     return { page, pages };

@@ -8,9 +8,9 @@ import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Cluster } from "../../leader-proxy/cluster.ts";
 
-const BACKOFF: Backoff = { firstMs: 100, maxMs: 10_000 };
+const RESTART_BACKOFF: Backoff = { firstMs: 100, maxMs: 10_000 };
 /** How long a stopping agent gets before SIGKILL. It exceeds the time that the agent spends archiving the last writes. */
-const KILL_AFTER_MS = 15_000;
+const STOP_GRACE_PERIOD_MS = 15_000;
 
 /** The backup agent's TLS settings, which are the same as the frontend's. */
 export interface AgentTls {
@@ -23,10 +23,10 @@ export class BackupAgentProcess {
   readonly #command: readonly string[];
   readonly #log = createLogger("frontend", "backup");
   /** The comma-separated member addresses, or "" until a cluster is known. */
-  #addresses = "";
+  #memberAddressesFlagValue = "";
   #child: Bun.Subprocess<"pipe", "ignore", "inherit"> | null = null;
   #restartTimer: ReturnType<typeof setTimeout> | null = null;
-  #failures = 0;
+  #consecutiveFailures = 0;
   #isStopping = false;
 
   /** `command` is the agent's command line without --address. */
@@ -37,8 +37,8 @@ export class BackupAgentProcess {
   /** Starts the agent, or restarts it if the members' addresses have changed. */
   setCluster({ members }: Cluster): void {
     const addresses = members.map(({ address }) => address).join();
-    if (this.#isStopping || addresses === this.#addresses) return;
-    this.#addresses = addresses;
+    if (this.#isStopping || addresses === this.#memberAddressesFlagValue) return;
+    this.#memberAddressesFlagValue = addresses;
     void this.#stopChild();
     this.#start();
   }
@@ -59,7 +59,7 @@ export class BackupAgentProcess {
     try {
       // Detach the agent, so that Ctrl-C does not stop it before the last write. It exits when its stdin closes, even
       // if this process is killed.
-      const child = Bun.spawn([...this.#command, "--address", this.#addresses], {
+      const child = Bun.spawn([...this.#command, "--address", this.#memberAddressesFlagValue], {
         stdio: ["pipe", "ignore", "inherit"],
         detached: true,
       });
@@ -74,21 +74,25 @@ export class BackupAgentProcess {
   #handleExit(child: Bun.Subprocess, livedMs: number): void {
     if (child !== this.#child) return;
     this.#child = null;
-    if (livedMs > backoffMs(BACKOFF, this.#failures + 1) + 1000) this.#failures = 0;
+    if (livedMs > backoffMs(RESTART_BACKOFF, this.#consecutiveFailures + 1) + 1000)
+      this.#consecutiveFailures = 0;
     this.#log.warn("the agent has ended; starting it again", { how: child.signalCode ?? child.exitCode });
     this.#scheduleRestart();
   }
 
   #scheduleRestart(): void {
-    this.#failures += 1;
-    this.#restartTimer = setTimeout(() => this.#start(), backoffMs(BACKOFF, this.#failures));
+    this.#consecutiveFailures += 1;
+    this.#restartTimer = setTimeout(
+      () => this.#start(),
+      backoffMs(RESTART_BACKOFF, this.#consecutiveFailures),
+    );
   }
 
   async #stopChild(): Promise<void> {
     const child = this.#child;
     this.#child = null;
     if (child === null) return;
-    const timer = setTimeout(() => child.kill("SIGKILL"), KILL_AFTER_MS);
+    const timer = setTimeout(() => child.kill("SIGKILL"), STOP_GRACE_PERIOD_MS);
     await child.stdin.end();
     await child.exited;
     clearTimeout(timer);

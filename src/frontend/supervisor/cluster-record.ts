@@ -19,7 +19,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { withListedMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
+import { expandServerCountToMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
 import { wrongFormatError } from "../../engine/storage/refusal.ts";
 import { removeFile, renameOver } from "../../engine/storage/fs/removal.ts";
 import { lazyShape, zod } from "../../base/shapes/lazy-shape.ts";
@@ -69,7 +69,7 @@ export async function readClusterRecord(
   const record = jsonOrNull(Buffer.from(bytes).toString("utf8"));
   const format = zod().object({ format: zod().int() }).safeParse(record).data?.format ?? FORMAT_VERSION;
   if (format > FORMAT_VERSION) throw wrongFormatError(path, format, FORMAT_VERSION);
-  const parsed = recordShape().safeParse(withListedMembers(record));
+  const parsed = recordShape().safeParse(expandServerCountToMembers(record));
   if (parsed.success) {
     const { state, clusterId, members } = parsed.data;
     return { state, clusterId, members };
@@ -86,7 +86,7 @@ export async function writeClusterRecord(
   stateDirectory: string,
   record: SupervisedClusterRecord,
 ): Promise<void> {
-  const commit = await prepareClusterRecord(fs, stateDirectory, record);
+  const commit = await stageClusterRecord(fs, stateDirectory, record);
   await commit();
 }
 
@@ -94,7 +94,7 @@ export async function writeClusterRecord(
  * Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. This split lets
  * the caller detect a full disk before it stops the old cluster's servers.
  */
-export async function prepareClusterRecord(
+export async function stageClusterRecord(
   fs: FileSystem,
   stateDirectory: string,
   { state, clusterId, members }: SupervisedClusterRecord,

@@ -14,9 +14,9 @@ import { fillDefaultAddresses } from "../../leader-proxy/cluster.ts";
 import { Addresses } from "../../net/member-addresses.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { serverPaths } from "../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
-import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
+import { findBestSurvivor, serversWithStateFile } from "../../engine/storage/recovery/stopped-server.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
 import { ForcedStartMarker } from "../../server/lifecycle/facts/force-mark.ts";
 import { readClusterRecord } from "./cluster-record.ts";
@@ -30,7 +30,7 @@ import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
 
 /**
  * Performs the outstanding steps of --force-new-cluster. `forced` is null if the frontend was started without that
- * flag. The caller must hold the frontend lock. Errors come from findSurvivor, forceNewCluster and setServerAside.
+ * flag. The caller must hold the frontend lock. Errors come from findBestSurvivor, forceNewCluster and setServerAside.
  */
 export async function completeForcedCluster(
   local: LocalServers,
@@ -43,7 +43,7 @@ export async function completeForcedCluster(
   if (forced === null) await mark.clear();
   else {
     await mark.throwIfRefusedBefore();
-    if (mark.isSet) mark.logIgnored(logger);
+    if (mark.isSet) mark.warnFlagIgnored(logger);
     else await forceClusterFromSurvivor(local, config, mark, forced, graceMs);
   }
   await adoptForcedCluster(local, graceMs);
@@ -53,14 +53,14 @@ async function forceClusterFromSurvivor(
   local: LocalServers,
   config: Config,
   mark: ForcedStartMarker,
-  { bump }: ForcedStart,
+  { revisionBump }: ForcedStart,
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
   if ((await serversWithFiles(fs, stateDirectory)).length === 0) return mark.ignoreFlagAtFirstStart(logger);
   await local.processes.terminateAll(graceMs);
-  const { id, unreadable } = await findSurvivor(fs, stateDirectory);
-  for (const reason of unreadable) logger.warn("the files of a server are not used", { reason });
+  const { id, unreadableServerReasons } = await findBestSurvivor(fs, stateDirectory);
+  for (const reason of unreadableServerReasons) logger.warn("the files of a server are not used", { reason });
   await forceNewCluster(
     {
       fs,
@@ -71,7 +71,7 @@ async function forceClusterFromSurvivor(
       log: logger,
     },
     mark,
-    bump,
+    revisionBump,
     crypto.randomUUID(),
     null,
   );
@@ -80,7 +80,7 @@ async function forceClusterFromSurvivor(
 async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise<void> {
   const { fs, stateDirectory, logger } = local;
   const record = await readClusterRecord(fs, stateDirectory);
-  const identities = await readableIdentities(local);
+  const identities = await readIntactIdentities(local);
   const [survivor] = identities
     .filter(({ formerClusters }) =>
       record === null ? formerClusters !== undefined : formerClusters?.includes(record.clusterId),
@@ -90,7 +90,7 @@ async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise
   const { clusterId } = survivor;
   const isMember = (id: MemberId): boolean =>
     identities.some((identity) => identity.serverId === id && identity.clusterId === clusterId);
-  const running = await local.processes.find();
+  const running = await local.processes.listRunningServers();
   for (const server of running) if (!isMember(server.id)) await local.processes.terminate(server, graceMs);
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     if (isMember(id)) continue;
@@ -113,10 +113,13 @@ async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise
  * Returns the identities in the servers' state files. Skips files that are damaged or in format 1, because
  * --force-new-cluster leaves the surviving server with an intact file in a newer format.
  */
-async function readableIdentities({ fs, stateDirectory }: LocalServers): Promise<readonly ServerIdentity[]> {
+async function readIntactIdentities({
+  fs,
+  stateDirectory,
+}: LocalServers): Promise<readonly ServerIdentity[]> {
   const identities: ServerIdentity[] = [];
-  for (const id of await serversIn(fs, stateDirectory)) {
-    const { stateFile } = serverFiles(stateDirectory, id);
+  for (const id of await serversWithStateFile(fs, stateDirectory)) {
+    const { stateFile } = serverPaths(stateDirectory, id);
     try {
       identities.push(decodeStateFile(stateFile, await readRequiredFile(fs, stateFile)).identity);
     } catch (error) {

@@ -23,11 +23,11 @@ import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { createServerStorage, type InitialServerState } from "../../engine/storage/server-storage.ts";
 import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../engine/storage/storage.ts";
-import { latestUsers } from "../../engine/storage/users-file.ts";
+import { loadLatestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
 import type { SupervisedProcess } from "./process-table.ts";
-import { moveServers, prepareReplacedCluster } from "./replaced-cluster.ts";
+import { moveAllServerFiles, createOldClusterDirectory } from "./replaced-cluster.ts";
 import { eraseServers } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
 
@@ -35,8 +35,8 @@ const STATUS_TIMEOUT_MS = 500;
 
 export interface ClusterReplacement {
   /** The cluster being replaced, or null if there is none. */
-  readonly old: Cluster | null;
-  readonly next: Cluster;
+  readonly oldCluster: Cluster | null;
+  readonly newCluster: Cluster;
   /** Whether the old files are moved aside instead of erased. */
   readonly keepsOldFiles: boolean;
   readonly deadline: Deadline;
@@ -55,13 +55,13 @@ export interface ClusterReplacement {
  */
 export async function replaceCluster(
   local: LocalServers,
-  { old, next, keepsOldFiles, deadline, signal, onClusterChanged }: ClusterReplacement,
+  { oldCluster, newCluster, keepsOldFiles, deadline, signal, onClusterChanged }: ClusterReplacement,
 ): Promise<string | null> {
   const { fs, stateDirectory, logger } = local;
-  const running = await local.processes.find();
-  const vacant = next.members.filter(({ id }) => !running.some((server) => server.id === id));
-  await Promise.all(vacant.map(({ id }) => local.waitForPort(id)));
-  const commitRecord = await local.prepareRecord(next, "starting");
+  const running = await local.processes.listRunningServers();
+  const vacant = newCluster.members.filter(({ id }) => !running.some((server) => server.id === id));
+  await Promise.all(vacant.map(({ id }) => local.waitUntilPortFree(id)));
+  const commitRecord = await local.stageClusterRecord(newCluster, "starting");
   onClusterChanged("changing");
   let users: AuthState;
   let aside: string | null = null;
@@ -69,31 +69,31 @@ export async function replaceCluster(
     // Kill without a grace period: all servers stop, so there is no leadership to transfer.
     await local.processes.terminateAll(0);
     // Read the users only now, when no server can change them any more.
-    users = await latestUsers(fs, stateDirectory);
-    if (keepsOldFiles) aside = await prepareReplacedCluster(fs, stateDirectory, new Date());
+    users = await loadLatestUsers(fs, stateDirectory);
+    if (keepsOldFiles) aside = await createOldClusterDirectory(fs, stateDirectory, new Date());
     await commitRecord();
   } catch (error) {
     await restartStoppedServers(local, running);
     // Restore the old cluster.json. The new file may already have replaced it, if only the directory sync failed.
-    if (old !== null) {
-      await local.saveClusterRecord(old).catch((reason: unknown) => {
+    if (oldCluster !== null) {
+      await local.saveClusterRecord(oldCluster).catch((reason: unknown) => {
         logger.error("the old cluster was not recorded again", { error: reason });
       });
     }
-    onClusterChanged(old);
+    onClusterChanged(oldCluster);
     throw error;
   }
   try {
     if (aside !== null) {
       logger.warn("the previous cluster is set aside", { oldFiles: aside });
-      await moveServers(fs, stateDirectory, aside);
+      await moveAllServerFiles(fs, stateDirectory, aside);
     }
-    await createCluster(local, next, users, deadline, signal);
-    onClusterChanged(next);
+    await createCluster(local, newCluster, users, deadline, signal);
+    onClusterChanged(newCluster);
     return aside;
   } catch (error) {
     onClusterChanged(null);
-    if (old === null || !(error instanceof RaftKvError)) throw error;
+    if (oldCluster === null || !(error instanceof RaftKvError)) throw error;
     const fate =
       aside === null
         ? "the old cluster was erased before: call StartRaft again"
@@ -107,7 +107,7 @@ async function restartStoppedServers(
   local: LocalServers,
   stopped: readonly SupervisedProcess[],
 ): Promise<void> {
-  const running = await local.processes.find();
+  const running = await local.processes.listRunningServers();
   for (const { id } of stopped) {
     if (running.some((server) => server.id === id)) continue;
     await local.launch(id).catch((error: unknown) => {
@@ -169,7 +169,7 @@ function initialStateWithUsers(auth: AuthState, configuration: Configuration): I
   const state = {
     appliedIndex: position.index,
     store,
-    retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY),
     auth,
     clusterInfo: new ClusterInfo(new Map(), [], NEW_CLUSTER_IDENTITY_FIELDS.firstVersion),
   };

@@ -2,7 +2,7 @@
 import { closeSync, fstatSync, openSync } from "node:fs";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import { MEMBER_RUNTIME_SETTINGS } from "../../base/config/runtime-settings.ts";
+import { MEMBER_BUN_TUNING } from "../../base/config/runtime-settings.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { processName } from "./process-table.ts";
 
@@ -24,13 +24,13 @@ export class LaunchedServer {
   readonly #child: Bun.Subprocess;
   readonly #logPath: string;
   /** The size of the server's log file before this start, so that errors of earlier runs are not quoted. */
-  readonly #logStartBytes: number;
+  readonly #logSizeAtLaunch: number;
 
   constructor(id: MemberId, child: Bun.Subprocess, logPath: string, logStartBytes: number) {
     this.id = id;
     this.#child = child;
     this.#logPath = logPath;
-    this.#logStartBytes = logStartBytes;
+    this.#logSizeAtLaunch = logStartBytes;
   }
 
   get pid(): number {
@@ -46,14 +46,14 @@ export class LaunchedServer {
     if (!this.hasEnded) return;
     const { exitCode, signalCode } = this.#child;
     const how = signalCode === null ? `ended with code ${exitCode}` : `was ended by ${signalCode}`;
-    const reason = (await this.#lastError()) ?? `see ${this.#logPath}`;
+    const reason = (await this.#readLastLoggedError()) ?? `see ${this.#logPath}`;
     throw new RaftKvError("failedPrecondition", `server ${this.id} ${how}: ${reason}`);
   }
 
   /** Returns the fatal error from the server's log: the last line that is not a JSON log entry. */
-  async #lastError(): Promise<string | null> {
+  async #readLastLoggedError(): Promise<string | null> {
     const log = Bun.file(this.#logPath);
-    const start = Math.max(this.#logStartBytes, log.size - MAX_LOG_TAIL_BYTES);
+    const start = Math.max(this.#logSizeAtLaunch, log.size - MAX_LOG_TAIL_BYTES);
     const text = await log
       .slice(start)
       .text()
@@ -87,7 +87,7 @@ export function launchServer(
     const logStartBytes = fstatSync(log).size;
     const child = Bun.spawn([...command, ...identity, ...creation], {
       argv0: name,
-      env: { ...MEMBER_RUNTIME_SETTINGS, ...environment },
+      env: { ...MEMBER_BUN_TUNING, ...environment },
       // Detach the server, so that Ctrl-C in a terminal signals only the frontend, which then stops its servers
       // cleanly.
       detached: true,

@@ -8,13 +8,13 @@ import { listenHosts } from "../../base/config/peers.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { prepareClusterRecord, type SupervisedClusterRecord } from "./cluster-record.ts";
+import { stageClusterRecord, type SupervisedClusterRecord } from "./cluster-record.ts";
 import { launchServer, type LaunchedServer } from "./launcher.ts";
 import { isPortTaken } from "./port-check.ts";
 import { ProcessTable } from "./process-table.ts";
 
 /** How long the process table may take to show a new process. */
-const PROCESS_VISIBLE_TIMEOUT_MS = 1000;
+const PROCESS_APPEAR_TIMEOUT_MS = 1000;
 
 export interface LocalServersOptions {
   readonly config: Config;
@@ -24,7 +24,7 @@ export interface LocalServersOptions {
   readonly command: readonly string[];
   readonly logger: Logger;
   /** How long the port of a server may stay in use after the server was killed, in milliseconds. */
-  readonly portMs: number;
+  readonly portReleaseTimeoutMs: number;
 }
 
 /** The servers of this machine: their addresses, ports, processes and files. */
@@ -50,7 +50,7 @@ export class LocalServers {
   readonly addressOf = (id: MemberId): string => serverAddress(this.#options.config, id);
 
   /** Throws RaftKvError "invalidArgument" if server `id` cannot have a port. */
-  checkPort(id: MemberId): void {
+  requireValidPort(id: MemberId): void {
     const { config } = this.#options;
     const port = serverPort(config, id);
     if (port <= 65_535 && port !== config.frontEnd.port) return;
@@ -59,11 +59,12 @@ export class LocalServers {
   }
 
   /** Waits until the port is free. Rejects with RaftKvError "failedPrecondition" if another process keeps it. */
-  async waitForPort(id: MemberId): Promise<void> {
-    const { config, portMs } = this.#options;
+  async waitUntilPortFree(id: MemberId): Promise<void> {
+    const { config, portReleaseTimeoutMs } = this.#options;
     const port = serverPort(config, id);
     const hosts = listenHosts(config.baseAddress);
-    if (await waitUntil(deadlineIn(portMs), async () => !(await isPortTaken(hosts, port)))) return;
+    if (await waitUntil(deadlineIn(portReleaseTimeoutMs), async () => !(await isPortTaken(hosts, port))))
+      return;
     const what = `port ${port} of server ${id} is in use: free it, or change base_port`;
     throw new RaftKvError("failedPrecondition", what);
   }
@@ -74,19 +75,22 @@ export class LocalServers {
     const { logger, stateDirectory, processes } = this;
     const server = launchServer({ command, logger, stateDirectory }, id, creation);
     const isListed = async (): Promise<boolean> => server.hasEnded || processes.isRunning(server);
-    await waitUntil(deadlineIn(PROCESS_VISIBLE_TIMEOUT_MS), isListed);
+    await waitUntil(deadlineIn(PROCESS_APPEAR_TIMEOUT_MS), isListed);
     return server;
   }
 
   /** Writes the cluster to cluster.json with the state "started". The file is durable when this resolves. */
   async saveClusterRecord(cluster: Cluster): Promise<void> {
-    const commit = await this.prepareRecord(cluster, "started");
+    const commit = await this.stageClusterRecord(cluster, "started");
     await commit();
   }
 
   /** Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. */
-  prepareRecord(cluster: Cluster, state: SupervisedClusterRecord["state"]): Promise<() => Promise<void>> {
+  stageClusterRecord(
+    cluster: Cluster,
+    state: SupervisedClusterRecord["state"],
+  ): Promise<() => Promise<void>> {
     const members = clearDefaultAddresses(cluster.members, this.addressOf);
-    return prepareClusterRecord(this.fs, this.stateDirectory, { ...cluster, members, state });
+    return stageClusterRecord(this.fs, this.stateDirectory, { ...cluster, members, state });
   }
 }

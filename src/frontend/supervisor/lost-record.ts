@@ -28,7 +28,8 @@ export async function findUnrecordedCluster(
   logger: Logger,
 ): Promise<Cluster | null> {
   return (
-    (await findByStateFiles(fs, stateDirectory)) ?? (await findByQueryingSeeds(dialer, await seeds(), logger))
+    (await findClusterInStateFiles(fs, stateDirectory)) ??
+    (await findClusterViaSeeds(dialer, await seeds(), logger))
   );
 }
 
@@ -46,12 +47,13 @@ export async function adoptableSeeds(
     ? []
     : await statusesAt(authenticator.dialer, ids.map(addressOf), STATUS_TIMEOUT_MS);
   const areForeign = await Promise.all(statuses.map((status) => processes.belongsToOtherFrontend(status)));
-  const adoptable = onlyOwn || areForeign.includes(true) ? (await processes.find()).map(({ id }) => id) : ids;
+  const adoptable =
+    onlyOwn || areForeign.includes(true) ? (await processes.listRunningServers()).map(({ id }) => id) : ids;
   return adoptable.map((id) => ({ id, address: addressOf(id) }));
 }
 
 /** Finds the cluster from the state files. A server counts as a member if it has a state file, or is listed in one. */
-async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise<Cluster | null> {
+async function findClusterInStateFiles(fs: FileSystem, stateDirectory: string): Promise<Cluster | null> {
   const identities = await readIdentities(fs, stateDirectory);
   const [clusterId, ...others] = new Set(identities.map((identity) => identity.clusterId));
   if (clusterId === undefined) return null;
@@ -66,7 +68,7 @@ async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise
   return { clusterId, members: [...members.values()].toSorted((a, b) => a.id - b.id) };
 }
 
-async function findByQueryingSeeds(
+async function findClusterViaSeeds(
   dialer: Dialer,
   seeds: readonly Seed[],
   logger: Logger,

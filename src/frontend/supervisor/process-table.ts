@@ -41,7 +41,7 @@ export class ProcessTable {
   }
 
   /** Returns the running servers of the state directory, sorted by id. Zombie processes are excluded. */
-  async find(): Promise<readonly SupervisedProcess[]> {
+  async listRunningServers(): Promise<readonly SupervisedProcess[]> {
     const lines = isLinux ? await listProcessesFromProc() : await listProcessesFromPs("-axww");
     const found = lines.flatMap((line) => this.#parseServerCommandLine(line) ?? []);
     // Check each process's owner: any user could fake this command line, and so keep the real server from being
@@ -115,7 +115,7 @@ export class ProcessTable {
 
   /** Ends every running server of the state directory. */
   async terminateAll(graceMs: number): Promise<void> {
-    const running = await this.find();
+    const running = await this.listRunningServers();
     await Promise.all(running.map((server) => this.terminate(server, graceMs)));
   }
 

@@ -10,26 +10,26 @@
 import { basename } from "node:path";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { serverPaths } from "../../engine/storage/server-files.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
 import { clusterRecordPath } from "./cluster-record.ts";
 import { serverLogPath } from "./launcher.ts";
-import { moveServer, replacedPath, serversWithFiles } from "./stopped-servers.ts";
+import { moveServerFiles, timestampedSetAsidePath, serversWithFiles } from "./stopped-servers.ts";
 import { moveFile } from "../../engine/storage/fs/removal.ts";
 
 /**
  * Creates the directory that will keep the replaced cluster, and copies cluster.json, the secret and the users files
  * into it. No server may be running. Resolves to its path, or to null if no server has data.
  */
-export async function prepareReplacedCluster(
+export async function createOldClusterDirectory(
   fs: FileSystem,
   stateDirectory: string,
   now: Date,
 ): Promise<string | null> {
   const ids = await serversWithFiles(fs, stateDirectory);
-  const files = ids.map((id) => serverFiles(stateDirectory, id));
+  const files = ids.map((id) => serverPaths(stateDirectory, id));
   if (!files.some(({ stateFile, directory }) => fs.exists(stateFile) || fs.exists(directory))) return null;
-  const aside = replacedPath(`${stateDirectory}/cluster`, now);
+  const aside = timestampedSetAsidePath(`${stateDirectory}/cluster`, now);
   await fs.makeDirectory(aside);
   const users = ids.map((id) => usersPath(stateDirectory, id));
   for (const path of [clusterRecordPath(stateDirectory), clusterSecretPath(stateDirectory), ...users]) {
@@ -44,10 +44,14 @@ export async function prepareReplacedCluster(
   return aside;
 }
 
-/** Moves every server's files into the directory `aside`. Rejects with the errors of `moveServer`. */
-export async function moveServers(fs: FileSystem, stateDirectory: string, aside: string): Promise<void> {
+/** Moves every server's files into the directory `aside`. Rejects with the errors of `moveServerFiles`. */
+export async function moveAllServerFiles(
+  fs: FileSystem,
+  stateDirectory: string,
+  aside: string,
+): Promise<void> {
   for (const id of await serversWithFiles(fs, stateDirectory)) {
-    await moveServer(fs, stateDirectory, id, aside);
+    await moveServerFiles(fs, stateDirectory, id, aside);
     const log = serverLogPath(stateDirectory, id);
     if (fs.exists(log)) await moveFile(fs, log, serverLogPath(aside, id));
   }

@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { serverFiles, serverIdOfStateFile } from "../../engine/storage/server-files.ts";
+import { serverPaths, serverIdOfStateFile } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
 import { serverLogPath } from "./launcher.ts";
 import { removeFile, moveFile } from "../../engine/storage/fs/removal.ts";
@@ -46,26 +46,26 @@ export async function setServerAside(
   id: MemberId,
   now: Date,
 ): Promise<string | null> {
-  const aside = replacedPath(serverFiles(stateDirectory, id).directory, now);
-  return (await moveServer(fs, stateDirectory, id, aside)) ? aside : null;
+  const aside = timestampedSetAsidePath(serverPaths(stateDirectory, id).directory, now);
+  return (await moveServerFiles(fs, stateDirectory, id, aside)) ? aside : null;
 }
 
 /** Returns the timestamped path to which a replaced directory is moved. */
-export function replacedPath(path: string, now: Date): string {
+export function timestampedSetAsidePath(path: string, now: Date): string {
   return `${path}.replaced-${now.toISOString().replaceAll(":", "-")}`;
 }
 
 /** Moves a server's files into the directory `aside`, beginning with the state file. Resolves to whether there were any files. */
-export async function moveServer(
+export async function moveServerFiles(
   fs: FileSystem,
   stateDirectory: string,
   id: MemberId,
   aside: string,
 ): Promise<boolean> {
-  const { directory, stateFile, stateFileTemporary, lock: lockPath } = serverFiles(stateDirectory, id);
+  const { directory, stateFile, temporaryStateFile, lockFile: lockPath } = serverPaths(stateDirectory, id);
   const names = (await fs.listDirectory(stateDirectory)) ?? [];
   const present = new Set(names.map((name) => `${stateDirectory}/${name}`));
-  const files = [stateFileTemporary, stateFile, directory].filter((path) => present.has(path));
+  const files = [temporaryStateFile, stateFile, directory].filter((path) => present.has(path));
   if (files.length === 0) return false;
   const lock = present.has(directory) ? await fs.lock(lockPath) : { release: async () => {} };
   if (lock === null) {

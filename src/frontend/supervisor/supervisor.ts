@@ -26,22 +26,26 @@ import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
 
 export interface SupervisorTimings {
   /** The timeout of StartRaft. It must be below the 15 s that the API promises. */
-  readonly startRaftMs: number;
+  readonly startRaftTimeoutMs: number;
   /** How long a server may take to end after SIGTERM, before SIGKILL. */
-  readonly graceMs: number;
+  readonly sigtermGraceMs: number;
   /** How long the port of a server may stay in use after the server was killed. */
-  readonly portMs: number;
+  readonly portReleaseTimeoutMs: number;
 }
 
-const DEFAULT_TIMINGS: SupervisorTimings = { startRaftMs: 14_000, graceMs: 3000, portMs: 3000 };
+const DEFAULT_TIMINGS: SupervisorTimings = {
+  startRaftTimeoutMs: 14_000,
+  sigtermGraceMs: 3000,
+  portReleaseTimeoutMs: 3000,
+};
 
 const STATUS_TIMEOUT_MS = 500;
 /** The timeout of the status calls that check the other servers before a server is replaced. */
 const PEER_STATUS_TIMEOUT_MS = 3000;
 /** How long a killed process may remain in the process table. */
-const EXIT_WAIT_MS = 1000;
+const KILLED_PROCESS_EXIT_WAIT_MS = 1000;
 
-export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
+export interface SupervisorOptions extends Omit<LocalServersOptions, "portReleaseTimeoutMs"> {
   /**
    * Called with the cluster to which calls should now be routed. The argument is null if there is no cluster, and
    * "changing" while StartRaft replaces it.
@@ -68,12 +72,15 @@ export class Supervisor {
   /** The supervised cluster, with the members that its leader last reported. */
   #cluster: Cluster | null = null;
   /** Settles when the last operation in the queue has ended. */
-  #lastOperation: Promise<unknown> = Promise.resolve();
+  #operationQueueTail: Promise<unknown> = Promise.resolve();
 
   constructor(options: SupervisorOptions) {
     this.#options = options;
     this.#timings = { ...DEFAULT_TIMINGS, ...options.timings };
-    this.#localServers = new LocalServers({ ...options, portMs: this.#timings.portMs });
+    this.#localServers = new LocalServers({
+      ...options,
+      portReleaseTimeoutMs: this.#timings.portReleaseTimeoutMs,
+    });
     this.#lock = new FrontendLock(options.fs, this.#localServers.stateDirectory);
   }
 
@@ -87,7 +94,7 @@ export class Supervisor {
       const { config, fs, logger } = this.#options;
       const { stateDirectory, addressOf } = this.#localServers;
       await this.#lock.take();
-      await completeForcedCluster(this.#localServers, config, forced, this.#timings.graceMs);
+      await completeForcedCluster(this.#localServers, config, forced, this.#timings.sigtermGraceMs);
       const record = await readClusterRecord(fs, stateDirectory);
       if (record?.state === "starting") {
         logger.warn("an earlier StartRaft did not finish: call it again", { ...record });
@@ -95,7 +102,7 @@ export class Supervisor {
       }
 
       const seeds = (): ReturnType<typeof adoptableSeeds> =>
-        adoptableSeeds(this.#localServers, config.active, this.#options.sharesMachine);
+        adoptableSeeds(this.#localServers, config.seedServerIds, this.#options.sharesMachine);
       const found =
         record ??
         (await findUnrecordedCluster(
@@ -128,21 +135,21 @@ export class Supervisor {
   }
 
   #replaceCluster(servers: number, keepsFiles: boolean): Promise<string | null> {
-    const deadline = deadlineIn(this.#timings.startRaftMs);
+    const deadline = deadlineIn(this.#timings.startRaftTimeoutMs);
     return this.#runExclusive(async () => {
       if (!Number.isSafeInteger(servers) || servers < 1 || servers > MAX_MEMBERS) {
         const what = `a cluster has 1 to ${MAX_MEMBERS} servers, not ${servers}`;
         throw new RaftKvError("invalidArgument", what);
       }
       const next = newCluster(randomUUID(), servers, this.#localServers.addressOf);
-      for (const { id } of next.members) this.#localServers.checkPort(id);
-      if (remainingMs(deadline) < this.#timings.startRaftMs / 2) {
+      for (const { id } of next.members) this.#localServers.requireValidPort(id);
+      if (remainingMs(deadline) < this.#timings.startRaftTimeoutMs / 2) {
         throw new RaftKvError("unavailable", "another operation took too long: try again");
       }
       await this.#lock.take();
       return replaceCluster(this.#localServers, {
-        old: this.#cluster,
-        next,
+        oldCluster: this.#cluster,
+        newCluster: next,
         keepsOldFiles: keepsFiles,
         deadline,
         signal: this.#stopController.signal,
@@ -168,7 +175,7 @@ export class Supervisor {
       const server = await this.#findProcess(id);
       if (server !== undefined) {
         this.#options.logger.info("server is stopped on request", { id, kill });
-        await this.#localServers.processes.terminate(server, kill ? 0 : this.#timings.graceMs);
+        await this.#localServers.processes.terminate(server, kill ? 0 : this.#timings.sigtermGraceMs);
         return;
       }
       const clients = new ServerClients(cluster, this.#localServers.authenticator.dialer);
@@ -226,7 +233,8 @@ export class Supervisor {
   stopRemovedServer(id: MemberId): Promise<void> {
     return this.#runExclusive(async () => {
       const server = this.#lock.isHeld ? await this.#findProcess(id) : undefined;
-      if (server !== undefined) await this.#localServers.processes.terminate(server, this.#timings.graceMs);
+      if (server !== undefined)
+        await this.#localServers.processes.terminate(server, this.#timings.sigtermGraceMs);
     });
   }
 
@@ -246,12 +254,12 @@ export class Supervisor {
     this.#stopController.abort(new RaftKvError("unavailable", "the frontend is stopping"));
     return this.#enqueue(async () => {
       this.#setCluster(null);
-      if (this.#lock.isHeld) await this.#localServers.processes.terminateAll(this.#timings.graceMs);
+      if (this.#lock.isHeld) await this.#localServers.processes.terminateAll(this.#timings.sigtermGraceMs);
     });
   }
 
   /** Lets another frontend supervise the servers. */
-  release(): Promise<void> {
+  releaseLock(): Promise<void> {
     return this.#lock.release();
   }
 
@@ -264,8 +272,8 @@ export class Supervisor {
   }
 
   #enqueue<T>(run: () => Promise<T>): Promise<T> {
-    const turn = this.#lastOperation.then(run);
-    this.#lastOperation = turn.catch(() => {});
+    const turn = this.#operationQueueTail.then(run);
+    this.#operationQueueTail = turn.catch(() => {});
     return turn;
   }
 
@@ -275,7 +283,7 @@ export class Supervisor {
   }
 
   async #findProcess(id: MemberId): Promise<SupervisedProcess | undefined> {
-    return (await this.#localServers.processes.find()).find((server) => server.id === id);
+    return (await this.#localServers.processes.listRunningServers()).find((server) => server.id === id);
   }
 
   /**
@@ -324,7 +332,7 @@ export class Supervisor {
       throw new RaftKvError("failedPrecondition", what);
     }
     await this.#lock.take();
-    await this.#localServers.waitForPort(id);
+    await this.#localServers.waitUntilPortFree(id);
     if (isMember || (await hasStateFile(fs, stateDirectory, id))) return this.#localServers.launch(id);
     // A start that was interrupted may have left a log without a state file.
     await setServerAside(fs, stateDirectory, id, new Date());
@@ -340,7 +348,7 @@ export class Supervisor {
       throw new RaftKvError("invalidArgument", `a server's id is 0 or more, not ${id}`);
     }
     if (this.#cluster === null) throw new RaftKvError("noCluster", NO_CLUSTER_MESSAGE);
-    this.#localServers.checkPort(id);
+    this.#localServers.requireValidPort(id);
     const here = this.#localServers.addressOf(id);
     const address = memberOf(this.#cluster.members, id)?.address ?? here;
     if (address === here) return this.#cluster;
@@ -360,11 +368,11 @@ export class Supervisor {
     const statuses = await clients.statuses(PEER_STATUS_TIMEOUT_MS).finally(() => clients.close());
     const isAnswering = statuses.some((answer) => answer.id === id && answer.status !== null);
     const hasEnded = async (): Promise<boolean> => (await this.#findProcess(id)) === undefined;
-    if (isAnswering || !(await waitUntil(deadlineIn(EXIT_WAIT_MS), hasEnded))) {
+    if (isAnswering || !(await waitUntil(deadlineIn(KILLED_PROCESS_EXIT_WAIT_MS), hasEnded))) {
       const what = `server ${id} is running: end its process first (raftkv status shows the PID)`;
       throw new RaftKvError("failedPrecondition", what);
     }
-    await this.#localServers.waitForPort(id);
+    await this.#localServers.waitUntilPortFree(id);
     checkOtherVotersReady(cluster, id, statuses);
     return cluster;
   }

@@ -18,7 +18,7 @@ import type { DialSuccess, PeerDialFailure, IdentityCheckResult, MemberIdentity 
  * get past two dead addresses before it times out.
  */
 const NEXT_ADDRESS_DELAY_MS = 150;
-const UNNEEDED_CLOSE_REASON = "the connection is not needed any more";
+const CLOSE_REASON_NOT_NEEDED = "the connection is not needed any more";
 
 export interface DialPlan {
   readonly route: DialRoute;
@@ -46,7 +46,7 @@ export class Dial {
   readonly #outcomeByIp = new Map<string, DialSuccess | PeerDialFailure | null>();
   readonly #connections: ClientConnection[] = [];
   #unsubscribeLookup: (() => void) | null = null;
-  #timer: Timer | null = null;
+  #nextAttemptTimer: Timer | null = null;
   #isFinished = false;
 
   constructor(network: Network, plan: DialPlan) {
@@ -59,7 +59,7 @@ export class Dial {
   }
 
   cancel(): void {
-    this.#stop(null);
+    this.#cleanUp(null);
   }
 
   get #needsNoDnsLookup(): boolean {
@@ -77,24 +77,27 @@ export class Dial {
   /** Tries the next address, or waits, or ends the attempt. */
   #dialNextOrFinish(): void {
     const { resolver, clock } = this.#network;
-    const lookupWaitMs = this.#needsNoDnsLookup ? 0 : resolver.remainingWaitMs(this.#host);
+    const lookupWaitMs = this.#needsNoDnsLookup ? 0 : resolver.remainingLookupWaitMs(this.#host);
     // Without an identity check, wait for the DNS lookup: a cached address may now belong to another process.
     const resolved =
       this.#plan.expectedMember === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
     const candidates = this.#needsNoDnsLookup ? [this.#host] : this.#plan.candidateIps(resolved);
     const next = candidates.find((ip) => !this.#outcomeByIp.has(ip));
-    this.#timer?.cancel();
+    this.#nextAttemptTimer?.cancel();
     if (next !== undefined) this.#dialIp(next);
     const isConnecting = [...this.#outcomeByIp.values()].includes(null);
     if (!isConnecting && !this.#shouldWaitForDns(lookupWaitMs)) {
-      this.#timer = clock.setTimer(0, () =>
+      this.#nextAttemptTimer = clock.setTimer(0, () =>
         this.#end(this.#unverifiedConnection() ?? this.#combinedFailure()),
       );
     } else if (!this.#needsNoDnsLookup) {
-      this.#timer = clock.setTimer(Math.min(NEXT_ADDRESS_DELAY_MS, lookupWaitMs || Infinity), () => {
-        this.#refreshDns();
-        this.#dialNextOrFinish();
-      });
+      this.#nextAttemptTimer = clock.setTimer(
+        Math.min(NEXT_ADDRESS_DELAY_MS, lookupWaitMs || Infinity),
+        () => {
+          this.#refreshDns();
+          this.#dialNextOrFinish();
+        },
+      );
     }
   }
 
@@ -131,7 +134,7 @@ export class Dial {
       );
     const connection = this.#network.connect(route, ip, settings, timeoutMs, (failure) => {
       readyAtMs = clock.nowMs();
-      if (failure !== null || expectedMember === null || !connection.canOpen)
+      if (failure !== null || expectedMember === null || !connection.canOpenStream)
         settle(failure ?? { processId: null });
       else verifyPeerIdentity(this.#network, connection, expectedMember, timeoutMs, settle);
     });
@@ -148,7 +151,7 @@ export class Dial {
       if (outcome.cause === "tls" && !this.#needsNoDnsLookup) this.#plan.onTlsFailure(ip);
     } else if (
       this.#plan.expectedMember === null ||
-      (outcome.processId !== null && outcome.connection.canOpen)
+      (outcome.processId !== null && outcome.connection.canOpenStream)
     ) {
       return this.#end(outcome);
     }
@@ -163,7 +166,7 @@ export class Dial {
     return this.#outcomeByIp
       .values()
       .filter((each) => each !== null && "connection" in each)
-      .find(({ connection }) => connection.canOpen);
+      .find(({ connection }) => connection.canOpenStream);
   }
 
   /** Combines the failures of all addresses. The cause is taken from the first address tried. */
@@ -183,15 +186,15 @@ export class Dial {
   }
 
   #end(outcome: DialSuccess | PeerDialFailure): void {
-    this.#stop("connection" in outcome ? outcome.connection : null);
+    this.#cleanUp("connection" in outcome ? outcome.connection : null);
     this.#plan.done(outcome);
   }
 
-  #stop(kept: ClientConnection | null): void {
+  #cleanUp(kept: ClientConnection | null): void {
     this.#isFinished = true;
-    this.#timer?.cancel();
+    this.#nextAttemptTimer?.cancel();
     this.#unsubscribeLookup?.();
     for (const connection of this.#connections)
-      if (connection !== kept) connection.close(UNNEEDED_CLOSE_REASON);
+      if (connection !== kept) connection.close(CLOSE_REASON_NOT_NEEDED);
   }
 }

@@ -36,7 +36,7 @@ export function verifyPeerIdentity(
     done(answer === null ? classifyStatusError(end) : read(answer)),
   );
   const call = network.newCall(response, { timeoutMs }, MAX_STATUS_BYTES, () => {});
-  connection.start(call, path);
+  connection.startCall(call, path);
   call.send(frameRequestZeroCopy({}), true);
 }
 

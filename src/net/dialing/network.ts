@@ -2,7 +2,7 @@
 import type { Clock } from "../../base/clock.ts";
 import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";
-import type { ClientConnection, ConnectDone } from "../grpc/client/connector.ts";
+import type { ClientConnection, ConnectCallback } from "../grpc/client/connector.ts";
 import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
 import type { IdleConnectionEnd } from "../grpc/client/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
@@ -28,7 +28,7 @@ export interface Network {
     ip: string,
     settings: GrpcConnectionSettings,
     timeoutMs: number,
-    done: ConnectDone,
+    done: ConnectCallback,
   ): ClientConnection;
   /** Holds an idle connection to detect the peer's exit (`monitorIdleConnection`). Returns a function that closes it. */
   openIdleConnection(route: DialRoute, ip: string, onEnd: (end: IdleConnectionEnd) => void): () => void;

@@ -34,14 +34,14 @@ export const OS_NAME_SERVICE: NameService = {
   namesOf(address) {
     const found =
       reverseLookups.get(address) ??
-      systemNameResolver.namesOf(address).finally(() => reverseLookups.delete(address));
+      systemNameResolver.reverseLookUp(address).finally(() => reverseLookups.delete(address));
     reverseLookups.set(address, found);
     return found;
   },
 };
 
 /** Returns a DNS lookup function for the `lookup` option of `node:net`, backed by RaftKV's resolver. */
-export function nodeLookup(): LookupFunction {
+export function createNodeDnsLookup(): LookupFunction {
   return (host, { all }, done) => {
     const answer = (addresses: readonly string[]): void => {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));

@@ -7,11 +7,11 @@ import { pause } from "../../base/clock.ts";
 import type { Network } from "./network.ts";
 
 /** How long to wait for the listen host name to resolve to this machine. DNS records can lag after a machine has started. */
-const DNS_WAIT_MS = 30_000;
-const RETRY_MS = 500;
+const DNS_PROPAGATION_TIMEOUT_MS = 30_000;
+const LISTEN_RETRY_DELAY_MS = 500;
 
 /** Resolves the host name and calls `listen`, retrying until the name points to this machine. Rejects with RaftKvError "io". */
-export async function listenByName(
+export async function resolveAndListen(
   { resolver, clock }: Pick<Network, "resolver" | "clock">,
   hosts: readonly string[],
   log: Logger,
@@ -19,7 +19,7 @@ export async function listenByName(
 ): Promise<number> {
   const [name, ...further] = hosts;
   if (name === undefined || resolver.isAddress(name)) return listen(hosts);
-  const giveUpAtMs = clock.nowMs() + DNS_WAIT_MS;
+  const giveUpAtMs = clock.nowMs() + DNS_PROPAGATION_TIMEOUT_MS;
   for (let attempt = 1; ; attempt++) {
     const addresses = await resolver.resolve(name);
     const own = [...new Set(addresses.filter(isLocalInterfaceIp))];
@@ -34,7 +34,7 @@ export async function listenByName(
     if (clock.nowMs() >= giveUpAtMs) throw new RaftKvError("io", `cannot listen on ${name}: ${outcome}`);
     if (attempt === 1)
       log.warn("waiting until DNS has an address of this machine", { name, detail: outcome });
-    await pause(clock, RETRY_MS);
+    await pause(clock, LISTEN_RETRY_DELAY_MS);
   }
 }
 

@@ -16,7 +16,7 @@
 import { msUntilNextPoll, type Clock } from "../../base/clock.ts";
 import type { DialSuccess, PeerDialFailure, MemberIdentity } from "./outcome.ts";
 
-const CHECK_INTERVAL_MS = 250;
+const LIVENESS_CHECK_INTERVAL_MS = 250;
 /** Bounds of the PING timeout, which is twice the round-trip time measured when connecting. */
 const MIN_PING_TIMEOUT_MS = 120;
 const MAX_PING_TIMEOUT_MS = 1000;
@@ -34,12 +34,12 @@ interface MonitoredConnection extends DialSuccess {
   /** Makes the client connect again, if it still uses this connection. */
   readonly reconnect: () => void;
   /** When the last PING was sent. Any bytes received later count as its answer. */
-  pingedAtMs: number;
+  lastPingAtMs: number;
 }
 
 export class Peer {
   /** Why the last dial failed, or null if the member has responded since then. */
-  failure: PeerDialFailure | null = null;
+  lastDialFailure: PeerDialFailure | null = null;
   /** The newest connection on which the member confirmed its identity. */
   lastVerifiedDial: DialSuccess | null = null;
   /** An IP address at which the member was seen, although its host name does not resolve to it. */
@@ -54,7 +54,7 @@ export class Peer {
   readonly #clock: Clock;
   readonly #onConnectionAdded: () => void;
   readonly #connections = new Set<MonitoredConnection>();
-  #failedAtMs = 0;
+  #lastDialFailureAtMs = 0;
 
   constructor(clock: Clock, onWatched: () => void) {
     this.#clock = clock;
@@ -71,7 +71,10 @@ export class Peer {
    */
   get isReachable(): boolean {
     const ip = this.lastVerifiedDial?.ip ?? null;
-    return this.failure === null && this.#connections.values().some((each) => isVerifiedAt(each, ip));
+    return (
+      this.lastDialFailure === null &&
+      this.#connections.values().some((each) => isVerifiedConnectionToIp(each, ip))
+    );
   }
 
   /** Returns the IP address of the last verified connection, or null unless that connection was dialed to `address`. */
@@ -86,14 +89,14 @@ export class Peer {
   candidateIps(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);
     const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
-    const strays = this.failure?.cause === "tls" ? this.fallbackIps : [];
+    const strays = this.lastDialFailure?.cause === "tls" ? this.fallbackIps : [];
     const guesses = verifiesIdentity ? [this.suggestedIp, last, ...strays] : [];
     return [...best, ...resolved, ...guesses.filter((ip) => ip !== null)];
   }
 
   recordFailure(failure: PeerDialFailure): void {
-    this.failure = failure;
-    this.#failedAtMs = this.#clock.nowMs();
+    this.lastDialFailure = failure;
+    this.#lastDialFailureAtMs = this.#clock.nowMs();
   }
 
   addConnection(dialed: DialSuccess, replace: () => void): void {
@@ -101,9 +104,9 @@ export class Peer {
       ...dialed,
       reconnect: replace,
       connectedAtMs: this.#clock.nowMs(),
-      pingedAtMs: -Infinity,
+      lastPingAtMs: -Infinity,
     };
-    this.failure = null;
+    this.lastDialFailure = null;
     this.#connections.add(watched);
     this.#onConnectionAdded();
     if (dialed.processId === null) return;
@@ -111,23 +114,24 @@ export class Peer {
     this.fallbackIps.clear();
     for (const other of this.#connections) {
       if (other.processId !== null && other.processId !== dialed.processId)
-        this.#close(other, "the member has restarted");
+        this.#closeDeadConnection(other, "the member has restarted");
     }
   }
 
   checkConnections(nowMs: number): void {
     for (const watched of this.#connections) {
-      const { connection, pingedAtMs } = watched;
+      const { connection, lastPingAtMs } = watched;
       if (connection.isClosed) this.#connections.delete(watched);
-      else if (connection.receivedAtMs > pingedAtMs) this.#checkResponsiveConnection(watched, nowMs);
-      else this.#checkUnansweredPing(watched, pingedAtMs, nowMs);
+      else if (connection.lastReceivedAtMs > lastPingAtMs) this.#checkResponsiveConnection(watched, nowMs);
+      else this.#checkUnansweredPing(watched, lastPingAtMs, nowMs);
     }
   }
 
   #checkResponsiveConnection(watched: MonitoredConnection, nowMs: number): void {
-    const { receivedAtMs, awaitsAnswer } = watched.connection;
-    if (watched.processId !== null && receivedAtMs > this.#failedAtMs) this.failure = null;
-    if (nowMs - receivedAtMs >= (awaitsAnswer ? pingTimeoutOf(watched) : IDLE_PING_INTERVAL_MS))
+    const { lastReceivedAtMs, isSilentSinceLastCall } = watched.connection;
+    if (watched.processId !== null && lastReceivedAtMs > this.#lastDialFailureAtMs)
+      this.lastDialFailure = null;
+    if (nowMs - lastReceivedAtMs >= (isSilentSinceLastCall ? pingTimeoutOf(watched) : IDLE_PING_INTERVAL_MS))
       ping(watched, nowMs);
     if (watched.processId === null && nowMs - watched.connectedAtMs >= UNVERIFIED_REDIAL_DELAY_MS)
       watched.reconnect();
@@ -144,11 +148,11 @@ export class Peer {
       nowMs - pingedAtMs >= MIN_SILENCE_BEFORE_CLOSE_MS &&
       nowMs - newerConnection.connectedAtMs >= pingTimeoutOf(newerConnection)
     ) {
-      this.#close(watched, "the connection has gone silent");
+      this.#closeDeadConnection(watched, "the connection has gone silent");
     }
   }
 
-  #close(watched: MonitoredConnection, reason: string): void {
+  #closeDeadConnection(watched: MonitoredConnection, reason: string): void {
     this.#connections.delete(watched);
     if (watched.connection.isClosed) return;
     watched.connection.close(reason);
@@ -156,7 +160,10 @@ export class Peer {
   }
 }
 
-function isVerifiedAt({ ip, processId, connection }: MonitoredConnection, wanted: string | null): boolean {
+function isVerifiedConnectionToIp(
+  { ip, processId, connection }: MonitoredConnection,
+  wanted: string | null,
+): boolean {
   return ip === wanted && processId !== null && !connection.isClosed;
 }
 
@@ -165,8 +172,8 @@ function pingTimeoutOf({ roundTripMs }: MonitoredConnection): number {
 }
 
 function ping(watched: MonitoredConnection, nowMs: number): void {
-  if (watched.pingedAtMs >= watched.connection.receivedAtMs || watched.connection.isClosed) return;
-  watched.pingedAtMs = nowMs;
+  if (watched.lastPingAtMs >= watched.connection.lastReceivedAtMs || watched.connection.isClosed) return;
+  watched.lastPingAtMs = nowMs;
   watched.connection.ping();
 }
 
@@ -175,19 +182,19 @@ export class Peers {
   readonly #clock: Clock;
   readonly #byAddress = new Map<string, Peer>();
   readonly #byIdentity = new Map<string, Peer>();
-  #isCheckScheduled = false;
+  #isLivenessCheckScheduled = false;
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
   /** Returns the connection state of the member that is expected at `address`, or null if none is. */
-  at(address: string): Peer | null {
+  getByAddress(address: string): Peer | null {
     return this.#byAddress.get(address) ?? null;
   }
 
   registerMember(member: MemberIdentity, address: string): Peer {
-    const peer = this.at(address) ?? new Peer(this.#clock, () => this.#scheduleCheck());
+    const peer = this.getByAddress(address) ?? new Peer(this.#clock, () => this.#scheduleLivenessCheck());
     this.#byAddress.set(address, peer);
     this.#byIdentity.set(memberIdentityKey(member), peer);
     return peer;
@@ -205,14 +212,14 @@ export class Peers {
       if (!peer.isReachable && peer.fallbackIps.size < this.#byAddress.size) peer.fallbackIps.add(ip);
   }
 
-  #scheduleCheck(): void {
-    if (this.#isCheckScheduled) return;
-    this.#isCheckScheduled = true;
-    this.#clock.setTimer(msUntilNextPoll(this.#clock, CHECK_INTERVAL_MS), () => {
-      this.#isCheckScheduled = false;
+  #scheduleLivenessCheck(): void {
+    if (this.#isLivenessCheckScheduled) return;
+    this.#isLivenessCheckScheduled = true;
+    this.#clock.setTimer(msUntilNextPoll(this.#clock, LIVENESS_CHECK_INTERVAL_MS), () => {
+      this.#isLivenessCheckScheduled = false;
       for (const peer of this.#byAddress.values()) {
         peer.checkConnections(this.#clock.nowMs());
-        if (peer.isConnected) this.#scheduleCheck();
+        if (peer.isConnected) this.#scheduleLivenessCheck();
       }
     });
   }

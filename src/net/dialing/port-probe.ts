@@ -13,10 +13,7 @@ const PROBE_TIMEOUT_MS = 1000;
 export async function probePort(address: string): Promise<PortState> {
   const { host, port } = splitAddress(localhostToIpv4(address));
   // Bypass stale DNS answers: a refused connection at a former IP address would not show that the process has stopped.
-  const ips = await Promise.race([
-    OS_NETWORK.resolver.resolveWithoutFallback(host),
-    Bun.sleep(PROBE_TIMEOUT_MS),
-  ]);
+  const ips = await Promise.race([OS_NETWORK.resolver.resolveFresh(host), Bun.sleep(PROBE_TIMEOUT_MS)]);
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
       const first = await tryConnect(ip, port);

@@ -30,7 +30,7 @@ interface CacheEntry {
   /** The error of the last lookup, or null if it succeeded. */
   lastLookupError: string | null;
   lastLookupAtMs: number;
-  lookup: { readonly beganAtMs: number; readonly waiters: Set<() => void> } | null;
+  pendingLookup: { readonly beganAtMs: number; readonly waiters: Set<() => void> } | null;
 }
 
 export class Resolver {
@@ -54,8 +54,9 @@ export class Resolver {
 
   /** Returns a description of the host's failed or slow DNS lookup, or null if lookups work. */
   lookupErrorFor(host: string): string | null {
-    const { lastLookupError = null, lookup = null } = this.#cacheByHost.get(host) ?? {};
-    const isSlow = lookup !== null && this.#clock.nowMs() - lookup.beganAtMs >= SLOW_LOOKUP_THRESHOLD_MS;
+    const { lastLookupError = null, pendingLookup = null } = this.#cacheByHost.get(host) ?? {};
+    const isSlow =
+      pendingLookup !== null && this.#clock.nowMs() - pendingLookup.beganAtMs >= SLOW_LOOKUP_THRESHOLD_MS;
     return lastLookupError ?? (isSlow ? `the DNS lookup of ${host} gets no answer` : null);
   }
 
@@ -72,7 +73,7 @@ export class Resolver {
     if (this.isAddress(host)) return null;
     const name = this.#getOrCreateEntry(host);
     if (this.#clock.nowMs() - name.lastLookupAtMs < CACHE_TTL_MS) return null;
-    const { waiters } = (name.lookup ??= this.#startLookup(host, name));
+    const { waiters } = (name.pendingLookup ??= this.#startLookup(host, name));
     waiters.add(onEnd);
     return () => void waiters.delete(onEnd);
   }
@@ -81,11 +82,11 @@ export class Resolver {
    * Returns how much longer to wait for the lookup in flight before using the cached addresses. Returns Infinity if no
    * addresses are cached.
    */
-  remainingWaitMs(host: string): number {
+  remainingLookupWaitMs(host: string): number {
     const name = this.#cacheByHost.get(host);
-    if (!name?.lookup) return 0;
+    if (!name?.pendingLookup) return 0;
     if (name.addresses.length === 0) return Infinity;
-    return Math.max(0, name.lookup.beganAtMs + STALE_FALLBACK_DELAY_MS - this.#clock.nowMs());
+    return Math.max(0, name.pendingLookup.beganAtMs + STALE_FALLBACK_DELAY_MS - this.#clock.nowMs());
   }
 
   /**
@@ -99,7 +100,7 @@ export class Resolver {
         resolve(this.cachedAddresses(host));
       };
       const leave = this.refresh(host, settle);
-      const waitMs = this.remainingWaitMs(host);
+      const waitMs = this.remainingLookupWaitMs(host);
       if (waitMs === 0) settle();
       else if (waitMs < Infinity) this.#clock.setTimer(waitMs, settle);
     });
@@ -109,7 +110,7 @@ export class Resolver {
    * Looks up a host's IP addresses, and returns an empty list if the lookup fails. Use it where a stale address, which
    * may belong to another machine, would be unsafe.
    */
-  async resolveWithoutFallback(host: string): Promise<readonly string[]> {
+  async resolveFresh(host: string): Promise<readonly string[]> {
     await new Promise<void>((resolve) => void (this.refresh(host, resolve) ?? resolve()));
     return this.lookupErrorFor(host) === null ? this.cachedAddresses(host) : [];
   }
@@ -119,19 +120,19 @@ export class Resolver {
       addresses: [],
       lastLookupError: null,
       lastLookupAtMs: -Infinity,
-      lookup: null,
+      pendingLookup: null,
     };
     this.#cacheByHost.set(host, name);
     return name;
   }
 
-  #startLookup(host: string, name: CacheEntry): NonNullable<CacheEntry["lookup"]> {
+  #startLookup(host: string, name: CacheEntry): NonNullable<CacheEntry["pendingLookup"]> {
     const waiters = new Set<() => void>();
     const ended = (result: LookupResult): void => {
       name.lastLookupError = typeof result === "string" ? `the DNS lookup of ${host} fails: ${result}` : null;
       if (typeof result !== "string") name.addresses = result;
       name.lastLookupAtMs = this.#clock.nowMs();
-      name.lookup = null;
+      name.pendingLookup = null;
       for (const waiter of waiters) waiter();
     };
     void this.#source.lookUp(host).then(ended);

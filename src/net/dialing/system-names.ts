@@ -22,14 +22,14 @@ const QUERY_RETRY_DELAY_MS = 1000;
 /** How long to wait for AAAA records once A records have arrived. Some servers and firewalls drop all AAAA queries. */
 const AAAA_WAIT_MS = 50;
 
-const NO_SUCH_NAME = "the name does not exist";
+const NO_SUCH_NAME_MESSAGE = "the name does not exist";
 const NO_RECORD_CODES: ReadonlySet<unknown> = new Set(["ENOTFOUND", "ENODATA", "EBADNAME"]);
 
 export class SystemNameResolver implements NameSource {
-  readonly #readFiles: () => ResolverConfig;
+  readonly #readConfig: () => ResolverConfig;
 
   constructor(readFiles: () => ResolverConfig = readResolverConfig) {
-    this.#readFiles = readFiles;
+    this.#readConfig = readFiles;
   }
 
   /** Returns whether `host` needs no lookup. "localhost" always means 127.0.0.1 (`localhostToIpv4`). */
@@ -39,7 +39,7 @@ export class SystemNameResolver implements NameSource {
 
   async lookUp(name: string): Promise<LookupResult> {
     if (process.platform === "darwin") return lookUpOnMacOs(name);
-    const files = this.#readFiles();
+    const files = this.#readConfig();
     const listed = files.hosts.filter(({ names }) => names.includes(normalizeHostName(name)));
     if (listed.length > 0) return listed.map(({ address }) => address);
     // The URL parser expands short forms of an IP address, such as "127.1".
@@ -59,16 +59,16 @@ export class SystemNameResolver implements NameSource {
    * exist. Never rejects.
    */
   async lookUpSrvTargets(service: string): Promise<readonly string[] | string> {
-    const files = this.#readFiles();
+    const files = this.#readConfig();
     const result = await queryNameServers(files, (client) =>
       queryUntilFound(applySearchDomains(service, files), (each) => srvTargetsOf(client, each)),
     );
-    return result === NO_SUCH_NAME ? [] : result;
+    return result === NO_SUCH_NAME_MESSAGE ? [] : result;
   }
 
   /** Resolves to the names of an IP address. Never rejects. */
-  async namesOf(address: string): Promise<readonly string[]> {
-    const files = this.#readFiles();
+  async reverseLookUp(address: string): Promise<readonly string[]> {
+    const files = this.#readConfig();
     const listed = files.hosts.filter((line) => line.address === address).flatMap(({ names }) => names);
     if (listed.length > 0) return listed;
     const result = await queryNameServers(files, (client) => client.reverse(address).catch(emptyIfNoRecords));
@@ -101,7 +101,7 @@ async function queryNameServers(
       // Wait for the earlier name servers before accepting "no such name". This one may be public, and not know private
       // names.
       const isFinal = servers.slice(0, at).every((earlier) => errors.has(earlier));
-      after(isFinal ? 0 : LOOKUP_TIMEOUT_MS / 2, () => resolve(NO_SUCH_NAME));
+      after(isFinal ? 0 : LOOKUP_TIMEOUT_MS / 2, () => resolve(NO_SUCH_NAME_MESSAGE));
     } catch (error) {
       errors.set(server, `${Object(error).code} from the name server ${server}`);
       if (servers.every((each) => errors.has(each))) resolve([...errors.values()].join(", "));
@@ -186,6 +186,7 @@ async function lookUpWithGetent(name: string): Promise<readonly string[] | null>
 function lookUpOnMacOs(name: string): Promise<LookupResult> {
   return lookup(name, { all: true }).then(
     (found) => found.map(({ address }) => address),
-    (error: unknown) => (NO_RECORD_CODES.has(Object(error).code) ? NO_SUCH_NAME : String(Object(error).code)),
+    (error: unknown) =>
+      NO_RECORD_CODES.has(Object(error).code) ? NO_SUCH_NAME_MESSAGE : String(Object(error).code),
   );
 }

@@ -1,4 +1,4 @@
-import type { Content } from "./http2/stream.ts";
+import type { BytesOrProducer } from "./http2/stream.ts";
 import type { GrpcError } from "./status.ts";
 
 /** The estimated memory overhead of a received message, in addition to its content. */
@@ -8,7 +8,7 @@ export const MESSAGE_OVERHEAD_BYTES = 128;
 export interface StreamingCall {
   /** Whether the call's send queue is empty. */
   readonly isDrained: boolean;
-  send(message: Content): void;
+  send(message: BytesOrProducer): void;
   /** Charges `bytes` to the call's memory account, or releases them if negative. */
   chargeMemory(bytes: number): void;
   /** Lets the peer send more. */
@@ -22,9 +22,9 @@ export interface StreamingCall {
  */
 export abstract class MessageStream implements AsyncIterable<Buffer> {
   abstract readonly call: StreamingCall;
-  #messages: Buffer[] = [];
+  #unreadMessages: Buffer[] = [];
   /** "complete" after the peer's last message, the error if the call failed, and null until then. */
-  #end: "complete" | GrpcError | null = null;
+  #inboundEnd: "complete" | GrpcError | null = null;
   #wakeReader = (): void => {};
   #drainWaiters: (() => void)[] = [];
 
@@ -34,8 +34,8 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
     // reader may still reference them.
     let readBytes = 0;
     for (;;) {
-      const messages = this.#messages;
-      this.#messages = [];
+      const messages = this.#unreadMessages;
+      this.#unreadMessages = [];
       if (messages.length > 0) {
         this.call.chargeMemory(-readBytes);
         readBytes = 0;
@@ -44,16 +44,16 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
         readBytes += message.length + MESSAGE_OVERHEAD_BYTES;
         yield message;
       }
-      if (this.#messages.length > 0) continue;
-      if (this.#end === "complete") return;
-      if (this.#end !== null) throw this.#end;
+      if (this.#unreadMessages.length > 0) continue;
+      if (this.#inboundEnd === "complete") return;
+      if (this.#inboundEnd !== null) throw this.#inboundEnd;
       this.call.replenishWindow();
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     }
   }
 
   /** Sends a framed message (message.ts). Resolves when the send queue is empty, and rejects if the call fails. */
-  async send(message: Content): Promise<void> {
+  async send(message: BytesOrProducer): Promise<void> {
     this.call.send(message);
     await this.waitUntilDrained();
   }
@@ -61,28 +61,28 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
   /** Resolves when the send queue is empty, and rejects if the call fails. */
   async waitUntilDrained(): Promise<void> {
     for (;;) {
-      if (this.#end !== null && this.#end !== "complete") throw this.#end;
+      if (this.#inboundEnd !== null && this.#inboundEnd !== "complete") throw this.#inboundEnd;
       if (this.call.isDrained) return;
       await new Promise<void>((resolve) => this.#drainWaiters.push(resolve));
     }
   }
 
-  message(message: Buffer): void {
+  onMessage(message: Buffer): void {
     this.call.chargeMemory(message.length + MESSAGE_OVERHEAD_BYTES);
-    this.#messages.push(message);
+    this.#unreadMessages.push(message);
     this.#wakeReader();
   }
 
-  drained(): void {
+  onDrained(): void {
     const writers = this.#drainWaiters;
     this.#drainWaiters = [];
     for (const wake of writers) wake();
   }
 
   /** Ends the incoming messages, and wakes all waiters. Called when the peer has sent its last message or the call has failed. */
-  protected finish(end: "complete" | GrpcError): void {
-    this.#end = end;
+  protected endInbound(end: "complete" | GrpcError): void {
+    this.#inboundEnd = end;
     this.#wakeReader();
-    this.drained();
+    this.onDrained();
   }
 }

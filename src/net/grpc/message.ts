@@ -12,53 +12,53 @@ import type { Stream } from "./http2/stream.ts";
 import { borrowBuffer, returnBuffer } from "./spare-buffers.ts";
 import { GrpcError, STATUS } from "./status.ts";
 
-export const PREFIX_BYTES = 5;
+export const LENGTH_PREFIX_BYTES = 5;
 
 /** Returns a copy of the message with gRPC's length prefix. */
 export function frameMessage(message: Uint8Array): Buffer {
-  const framed = Buffer.allocUnsafe(PREFIX_BYTES + message.length);
-  framed.set(message, PREFIX_BYTES);
-  return fillPrefix(framed);
+  const framed = Buffer.allocUnsafe(LENGTH_PREFIX_BYTES + message.length);
+  framed.set(message, LENGTH_PREFIX_BYTES);
+  return fillLengthPrefix(framed);
 }
 
 /**
  * A message up to this size is copied into one buffer with its length prefix. For a longer one, the prefix is sent
  * separately.
  */
-const MAX_COPIED_BYTES = 16 * 1024;
+const MAX_COPIED_MESSAGE_BYTES = 16 * 1024;
 
 /** Sends a message with a length prefix. The caller must not modify `message` afterwards. */
 export function sendMessage(
   call: Record<"send" | "sendPart", (content: Uint8Array) => void>,
   message: Uint8Array,
 ): void {
-  if (message.length <= MAX_COPIED_BYTES) return call.send(frameMessage(message));
+  if (message.length <= MAX_COPIED_MESSAGE_BYTES) return call.send(frameMessage(message));
   call.sendPart(lengthPrefixOf(message.length));
   call.send(message);
 }
 
 /** Returns the gRPC length prefix for a message of this size. */
 export function lengthPrefixOf(byteLength: number): Buffer {
-  const prefix = Buffer.alloc(PREFIX_BYTES);
+  const prefix = Buffer.alloc(LENGTH_PREFIX_BYTES);
   prefix.writeUInt32BE(byteLength, 1);
   return prefix;
 }
 
-/** Writes gRPC's length prefix into the first `PREFIX_BYTES` of the buffer, which the encoder has left free to avoid a copy. */
-export function fillPrefix(framed: Buffer): Buffer {
+/** Writes gRPC's length prefix into the first `LENGTH_PREFIX_BYTES` of the buffer, which the encoder has left free to avoid a copy. */
+export function fillLengthPrefix(framed: Buffer): Buffer {
   framed[0] = 0;
-  framed.writeUInt32BE(framed.length - PREFIX_BYTES, 1);
+  framed.writeUInt32BE(framed.length - LENGTH_PREFIX_BYTES, 1);
   return framed;
 }
 
 /** Prepends gRPC's length prefix to the finished message in `writer`. */
-export function writePrefix(writer: MessageWriter): void {
-  writer.bytes(lengthPrefixOf(writer.byteLength));
+export function writeLengthPrefix(writer: MessageWriter): void {
+  writer.writeBytes(lengthPrefixOf(writer.byteLength));
 }
 
 export interface MessageReceiver {
   /** Receives a complete message, which the receiver may keep. */
-  message(message: Buffer): void;
+  onMessage(message: Buffer): void;
   /** Receives a compressed message. If this method is absent, compressed messages fail the call. */
   compressed?(message: Buffer): void;
   /**
@@ -69,7 +69,7 @@ export interface MessageReceiver {
 }
 
 /** A message is returned as a view only if it fills this share of its buffer, since a view keeps the whole buffer alive. */
-const MIN_ZERO_COPY_FRACTION = 7 / 8;
+const MIN_FILL_RATIO_FOR_ZERO_COPY = 7 / 8;
 
 /** Splits the data of an HTTP/2 stream into gRPC messages. */
 export class MessageReader extends RecordReader {
@@ -82,7 +82,7 @@ export class MessageReader extends RecordReader {
 
   /** With `borrows`, messages use pooled buffers and are valid only until `releaseBuffer`. */
   constructor(stream: Stream, maxMessageBytes: number, receiver: MessageReceiver, borrows = false) {
-    super(PREFIX_BYTES);
+    super(LENGTH_PREFIX_BYTES);
     this.#usesBufferPool = borrows;
     this.#stream = stream;
     this.#maxMessageBytes = maxMessageBytes;
@@ -124,22 +124,22 @@ export class MessageReader extends RecordReader {
     return this.#stream.inboundMemory?.isGranted === true || this.#stream.memory.hasPriority;
   }
 
-  protected recordBytes(bytes: Buffer, at: number): number {
+  protected recordLengthAt(bytes: Buffer, at: number): number {
     const length = bytes.readUInt32BE(at + 1);
     if (length > this.#maxMessageBytes) {
       // Use grpc-go's wording, which Kubernetes and other clients match on.
       const message = `grpc: received message larger than max (${length} vs. ${this.#maxMessageBytes})`;
       throw new GrpcError(STATUS.resourceExhausted, message);
     }
-    return PREFIX_BYTES + length;
+    return LENGTH_PREFIX_BYTES + length;
   }
 
-  protected record(bytes: Buffer, at: number, end: number): void {
+  protected onRecord(bytes: Buffer, at: number, end: number): void {
     // An earlier message in the same DATA frame may have ended the call.
     if (this.#stream.isClosed) return;
-    if (this.#stream.messages !== null) this.#stream.messages.received += 1;
-    const message = this.#detachMessage(bytes, at + PREFIX_BYTES, end);
-    if (bytes[at] === 0) this.#receiver.message(message);
+    if (this.#stream.messageCounts !== null) this.#stream.messageCounts.received += 1;
+    const message = this.#detachMessage(bytes, at + LENGTH_PREFIX_BYTES, end);
+    if (bytes[at] === 0) this.#receiver.onMessage(message);
     else if (bytes[at] === 1 && this.#receiver.compressed !== undefined) this.#receiver.compressed(message);
     else throw new GrpcError(STATUS.internal, "compressed message without grpc-encoding");
   }
@@ -152,7 +152,7 @@ export class MessageReader extends RecordReader {
   #detachMessage(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;
     if (byteLength >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
-    if (byteLength >= MIN_ZERO_COPY_FRACTION * bytes.length) return sliceOrCopy(bytes, start, end);
+    if (byteLength >= MIN_FILL_RATIO_FOR_ZERO_COPY * bytes.length) return sliceOrCopy(bytes, start, end);
     const message = this.allocate(byteLength);
     bytes.copy(message, 0, start, end);
     return message.length === byteLength ? message : message.subarray(0, byteLength);

@@ -14,7 +14,7 @@
 import { GrpcError, STATUS } from "./status.ts";
 
 export const MULTIPLEXED_HEADER = "multiplexed-calls";
-export const ID_BYTES = 4;
+export const CALL_ID_BYTES = 4;
 
 /** Encodes the error of a failed multiplexed call as its reason, a newline, and its message. */
 export function encodeError({ reason, message }: GrpcError): Buffer {

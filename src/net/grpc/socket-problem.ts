@@ -45,9 +45,14 @@ export function explainConnectError(
 }
 
 /** Error codes which mean that no process serves the address. ENOENT is for a missing Unix socket. */
-const REFUSAL_ERROR_CODES: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
+const CONNECTION_REFUSED_CODES: ReadonlySet<unknown> = new Set([
+  "ECONNREFUSED",
+  "ECONNRESET",
+  "EPIPE",
+  "ENOENT",
+]);
 
 /** Returns whether the other machine has reported that no process serves a connection. */
 export function isConnectionRefusedError(error: Error): boolean {
-  return "code" in error && REFUSAL_ERROR_CODES.has(error.code);
+  return "code" in error && CONNECTION_REFUSED_CODES.has(error.code);
 }

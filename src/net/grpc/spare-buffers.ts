@@ -4,10 +4,10 @@
  */
 
 /** Smaller buffers are not pooled, because JavaScriptCore allocates them quickly. */
-const MIN_POOLED_BYTES = 1024;
+const MIN_POOLED_BUFFER_BYTES = 1024;
 const MAX_POOL_BYTES = 8 * 1024 * 1024;
 /** The pool is emptied after this time, so that idle servers and unused sizes hold no memory. */
-const POOL_LIFETIME_MS = 1000;
+const POOL_CLEAR_DELAY_MS = 1000;
 
 /** The pooled buffers, keyed by log2 of their size. */
 const buffersBySizeClass = new Map<number, Buffer[]>();
@@ -15,7 +15,7 @@ let pooledBytes = 0;
 
 /** Returns a buffer of at least `byteLength` bytes, and less than twice as many. */
 export function borrowBuffer(byteLength: number): Buffer {
-  if (byteLength < MIN_POOLED_BYTES) return Buffer.allocUnsafe(byteLength);
+  if (byteLength < MIN_POOLED_BUFFER_BYTES) return Buffer.allocUnsafe(byteLength);
   const bits = sizeClassOf(byteLength);
   const bytes = buffersBySizeClass.get(bits)?.pop();
   if (bytes === undefined) return Buffer.allocUnsafeSlow(2 ** bits);
@@ -25,8 +25,8 @@ export function borrowBuffer(byteLength: number): Buffer {
 
 /** Returns a buffer from `borrowBuffer` to the pool. Neither the buffer nor any view of it may be used afterwards. */
 export function returnBuffer(bytes: Buffer): void {
-  if (bytes.length < MIN_POOLED_BYTES || pooledBytes + bytes.length > MAX_POOL_BYTES) return;
-  if (buffersBySizeClass.size === 0) setTimeout(clearPool, POOL_LIFETIME_MS).unref();
+  if (bytes.length < MIN_POOLED_BUFFER_BYTES || pooledBytes + bytes.length > MAX_POOL_BYTES) return;
+  if (buffersBySizeClass.size === 0) setTimeout(clearPool, POOL_CLEAR_DELAY_MS).unref();
   const bits = sizeClassOf(bytes.length);
   if (buffersBySizeClass.get(bits)?.push(bytes) === undefined) buffersBySizeClass.set(bits, [bytes]);
   pooledBytes += bytes.length;

@@ -63,7 +63,7 @@ export function isDataLoss(error: GrpcError): boolean {
  * Converts an exception from a handler to the call's gRPC error, or returns null if it is a bug. A corruption error
  * needs no further action here, because it has already stopped the server.
  */
-export function callErrorOf(error: unknown): GrpcError | null {
+export function toGrpcErrorOrNull(error: unknown): GrpcError | null {
   if (isCorruptionError(error)) return CORRUPT_MEMBER_ERROR;
   return error instanceof GrpcError ? error : null;
 }
@@ -72,13 +72,13 @@ export function callErrorOf(error: unknown): GrpcError | null {
  * Status messages are cut to this many characters: they may quote a long argument, and clients disconnect on oversized
  * headers.
  */
-const MAX_MESSAGE_LENGTH = 1024;
+const MAX_STATUS_MESSAGE_LENGTH = 1024;
 
 /** Encodes a status message for a header: printable ASCII except "%" stays, other UTF-8 bytes become %XX. */
 export function encodeStatusMessage(message: string): string {
-  const isShort = message.length <= MAX_MESSAGE_LENGTH;
+  const isShort = message.length <= MAX_STATUS_MESSAGE_LENGTH;
   if (isShort && /^[ -$&-~]*$/.test(message)) return message;
-  const bytes = Buffer.from(isShort ? message : `${message.slice(0, MAX_MESSAGE_LENGTH)}...`);
+  const bytes = Buffer.from(isShort ? message : `${message.slice(0, MAX_STATUS_MESSAGE_LENGTH)}...`);
   return Array.from(bytes, (byte) =>
     byte >= 0x20 && byte <= 0x7e && byte !== 0x25
       ? String.fromCharCode(byte)

@@ -43,7 +43,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   /** Whether any data has arrived. A TLS port inspects the first bytes to detect whether the client uses TLS. */
   hasReceivedBytes = false;
   /** The path of the Unix socket that accepted the connection, or null otherwise. */
-  localPath: string | null = null;
+  unixSocketPath: string | null = null;
   /** The underlying socket, or null while an outgoing connection is being established. */
   #socket: Socket<TcpSocket> | null;
   #isConnected: boolean;
@@ -67,11 +67,11 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   get localAddress(): string | undefined {
-    return this.localPath ?? this.#socket?.localAddress;
+    return this.unixSocketPath ?? this.#socket?.localAddress;
   }
 
   get localPort(): number | undefined {
-    return this.localPath === null ? this.#socket?.localPort : 0;
+    return this.unixSocketPath === null ? this.#socket?.localPort : 0;
   }
 
   /** Continues with TLS on the same connection. */
@@ -79,14 +79,14 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     this.#socket = socket;
   }
 
-  /** Called when the TCP connection is established. Writes stay buffered until `connected`. */
-  opened(socket: Socket<TcpSocket>): void {
+  /** Called when the TCP connection is established. Writes stay buffered until `onReady`. */
+  onTcpConnected(socket: Socket<TcpSocket>): void {
     this.#socket = socket;
     if (this.destroyed) socket.terminate();
   }
 
   /** Called when the connection is ready, after any TLS handshake. Sends the buffered writes. */
-  connected(): void {
+  onReady(): void {
     this.#isConnected = true;
     if (!this.destroyed) this.flush();
   }
@@ -101,13 +101,13 @@ export class TcpSocket extends EventEmitter implements ByteStream {
       this.#unsent = Buffer.concat(this.#unsent === null ? [added] : [this.#unsent, added]);
       return false;
     }
-    const rest = this.#send(bytes, byteLength);
+    const rest = this.#writeAndReturnUnsent(bytes, byteLength);
     if (rest !== null) this.#unsent = Buffer.from(rest);
     return rest === null;
   }
 
   /** Writes to the socket, and returns the bytes that the kernel did not accept, or null. */
-  #send(bytes: Uint8Array, byteLength: number): Uint8Array | null {
+  #writeAndReturnUnsent(bytes: Uint8Array, byteLength: number): Uint8Array | null {
     // `write` returns -1 on a closed socket. A "close" event follows.
     const sentBytes = Math.max(0, this.#socket?.write(bytes, 0, byteLength) ?? 0);
     return sentBytes === byteLength ? null : bytes.subarray(sentBytes, byteLength);
@@ -136,21 +136,21 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   flush(): void {
     const unsent = this.#unsent;
     if (unsent === null || !this.#isConnected) return;
-    this.#unsent = this.#send(unsent, unsent.length);
+    this.#unsent = this.#writeAndReturnUnsent(unsent, unsent.length);
     if (this.#unsent !== null) return;
     if (this.#isEnding) this.#socket?.shutdown();
     this.emit("drain");
   }
 
   /** Reports that connecting has failed, and destroys the socket. */
-  failed(error: Error): void {
+  onError(error: Error): void {
     if (this.destroyed) return;
     this.destroyed = true;
     this.emit("error", error);
     this.#socket?.terminate();
   }
 
-  closed(): void {
+  onClosed(): void {
     this.destroyed = true;
     this.#unsent = null;
     this.emit("close");
@@ -161,15 +161,15 @@ export class TcpSocket extends EventEmitter implements ByteStream {
  * The idle time before TCP keepalive starts. The kernel then sends ten probes, one per second, and closes the
  * connection if none is answered.
  */
-const KEEPALIVE_MS = 30_000;
+const KEEPALIVE_IDLE_MS = 30_000;
 
 const BASE_SOCKET_HANDLER: SocketHandler<TcpSocket> = {
   data: ({ data }, bytes) => void data.emit("data", bytes),
   drain: ({ data }) => data.flush(),
   end: ({ data }) => void data.emit("end"),
-  close: ({ data }) => data.closed(),
+  close: ({ data }) => data.onClosed(),
   // One of the functions above has thrown. A bug must end the process, not hide behind a closed connection.
-  error: (_, error) => void setImmediate(() => raise(error)),
+  error: (_, error) => void setImmediate(() => throwError(error)),
 };
 
 /** The TLS settings for `connectTcp`. `handler` must call `TcpSocket.connected` once it has verified the server. */
@@ -185,15 +185,15 @@ export function connectTcp(host: string, port: number, tls?: TlsConnectOptions):
   // Defer the error, because Bun reports some errors synchronously, before the caller has added its listeners.
   const fail = (error: Error): void => {
     const explained = explainConnectError(error, host, isSent);
-    setImmediate(() => connection.failed(explained));
+    setImmediate(() => connection.onError(explained));
   };
   const handler: SocketHandler<TcpSocket> = {
     ...BASE_SOCKET_HANDLER,
     ...tls?.handler,
     open: (socket) => {
       socket.setNoDelay(true);
-      connection.opened(socket);
-      if (tls === undefined) connection.connected();
+      connection.onTcpConnected(socket);
+      if (tls === undefined) connection.onReady();
     },
     connectError: (_, error) => fail(error),
   };
@@ -222,9 +222,9 @@ export function listenTcp(
     ...BASE_SOCKET_HANDLER,
     open: (socket) => {
       socket.setNoDelay(true);
-      socket.setKeepAlive(true, KEEPALIVE_MS);
+      socket.setKeepAlive(true, KEEPALIVE_IDLE_MS);
       socket.data = new TcpSocket(socket);
-      if (isSocketPath(host)) socket.data.localPath = host;
+      if (isSocketPath(host)) socket.data.unixSocketPath = host;
       accept(socket.data);
     },
   };
@@ -234,6 +234,6 @@ export function listenTcp(
   return Bun.listen({ ...options, unix: host }) as unknown as TCPSocketListener;
 }
 
-export function raise(error: unknown): never {
+export function throwError(error: unknown): never {
   throw error;
 }

@@ -1,11 +1,11 @@
-/** Infers an error's `Reason` from its message, because etcd and releases 0.1 and 0.2 send no reason trailer. */
-import { ETCD_ERRORS, type Reason } from "../wire/etcd-errors.ts";
+/** Infers an error's `ErrorReason` from its message, because etcd and releases 0.1 and 0.2 send no reason trailer. */
+import { ETCD_ERRORS, type ErrorReason } from "../wire/etcd-errors.ts";
 
 const ETCD_ERROR_PREFIX = "etcdserver: ";
 
-const ETCD_TEXTS = new Map<string, readonly [number, Reason?]>(Object.entries(ETCD_ERRORS));
+const ETCD_ERRORS_BY_TEXT = new Map<string, readonly [number, ErrorReason?]>(Object.entries(ETCD_ERRORS));
 
-const REASON_BY_MESSAGE: ReadonlyMap<string, Reason> = new Map<string, Reason>([
+const REASON_BY_MESSAGE: ReadonlyMap<string, ErrorReason> = new Map<string, ErrorReason>([
   ["context deadline exceeded", "notProposed"],
   ["this member stops, because a file of it is damaged", "damaged"],
   ["election: not leader", "verdict"],
@@ -13,9 +13,9 @@ const REASON_BY_MESSAGE: ReadonlyMap<string, Reason> = new Map<string, Reason>([
   ["mutex: session is expired", "verdict"],
 ]);
 
-export function reasonOfText(message: string): Reason | null {
+export function reasonOfText(message: string): ErrorReason | null {
   if (!message.startsWith(ETCD_ERROR_PREFIX)) return REASON_BY_MESSAGE.get(message) ?? null;
-  return ETCD_TEXTS.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
+  return ETCD_ERRORS_BY_TEXT.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
 }
 
 /** Infers `ClusterStatus.changing` from the message, because releases 0.1 and 0.2 lack that field. */

@@ -28,26 +28,26 @@ import {
   decodeTransaction,
 } from "../../engine/kv/txn/transaction-codec.ts";
 import { decodeWithinLimits } from "./request-cursor.ts";
-import { fieldDecoder, messageDecoder, type Etcd } from "../wire/etcd-codec.ts";
+import { fieldDecoder, messageDecoder, type EtcdMessages } from "../wire/etcd-codec.ts";
 
 const toKeyAccess = (operation: KvOperation): KeyAccess => ({ operation });
 
-export const RANGE: RequestFormat<RangeOperation> = {
+export const RANGE_FORMAT: RequestFormat<RangeOperation> = {
   decode: (bytes) => decodeWithinLimits(bytes, decodeRange),
   keys: toKeyAccess,
 };
 
-export const PUT: RequestFormat<ZeroCopyPut | PutOperation> = {
-  decode: (bytes, limits) => decodeWithinLimits(bytes, decodeAnyPut, limits),
+export const PUT_FORMAT: RequestFormat<ZeroCopyPut | PutOperation> = {
+  decode: (bytes, limits) => decodeWithinLimits(bytes, decodePutPreferringZeroCopy, limits),
   keys: (put) => toKeyAccess(put instanceof ZeroCopyPut ? plainPutOperation(put.key, put.valueBytes) : put),
 };
 
-export const DELETE: RequestFormat<DeleteOperation> = {
+export const DELETE_FORMAT: RequestFormat<DeleteOperation> = {
   decode: (bytes, limits) => decodeWithinLimits(bytes, decodeDelete, limits),
   keys: toKeyAccess,
 };
 
-export const TXN: RequestFormat<TxnOperation> = {
+export const TXN_FORMAT: RequestFormat<TxnOperation> = {
   decode: (bytes, limits) =>
     decodeWithinLimits(bytes, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits),
   keys: toKeyAccess,
@@ -56,31 +56,31 @@ export const TXN: RequestFormat<TxnOperation> = {
 /** LeaseGrant and LeaseRevoke count as writes by their user, although they name no key. */
 export const LEASE_CHANGE_FORMAT: RequestFormat<SchemaDecodedRequest> = { keys: () => ({ operation: null }) };
 
-type LockOrCampaignRequest = Etcd["CampaignRequest"];
+type LockOrCampaignRequest = EtcdMessages["CampaignRequest"];
 
-interface LeaderKey extends Omit<Etcd["LeaderKey"], "rev"> {
+interface LeaderKey extends Omit<EtcdMessages["LeaderKey"], "rev"> {
   readonly rev: Revision;
 }
 
-export const LOCK: RequestFormat<LockOrCampaignRequest> = {
+export const LOCK_FORMAT: RequestFormat<LockOrCampaignRequest> = {
   decode: (bytes) => ({
     ...decodeWithinLimits(bytes, messageDecoder("LockRequest")),
     value: "",
   }),
-  keys: candidateKeyAccess,
+  keys: lockOrCampaignKeyAccess,
 };
 
-export const CAMPAIGN: RequestFormat<LockOrCampaignRequest> = {
+export const CAMPAIGN_FORMAT: RequestFormat<LockOrCampaignRequest> = {
   decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("CampaignRequest")),
-  keys: candidateKeyAccess,
+  keys: lockOrCampaignKeyAccess,
 };
 
-export const UNLOCK: RequestFormat<ByteString> = {
+export const UNLOCK_FORMAT: RequestFormat<ByteString> = {
   decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("UnlockRequest")).key,
   keys: (key) => toKeyAccess(singleKeyDeleteOperation(key)),
 };
 
-export const PROCLAIM: RequestFormat<LeaderKey & LockOrCampaignRequest> = {
+export const PROCLAIM_FORMAT: RequestFormat<LeaderKey & LockOrCampaignRequest> = {
   decode(bytes) {
     const { leader, value } = decodeWithinLimits(bytes, messageDecoder("ProclaimRequest"));
     return { ...requireLeaderKey(leader), value };
@@ -88,7 +88,7 @@ export const PROCLAIM: RequestFormat<LeaderKey & LockOrCampaignRequest> = {
   keys: ({ name, key, value, lease }) => ({ name, operation: putNeedingReadAccess(key, value, lease) }),
 };
 
-export const RESIGN: RequestFormat<LeaderKey> = {
+export const RESIGN_FORMAT: RequestFormat<LeaderKey> = {
   decode: (bytes) => requireLeaderKey(decodeWithinLimits(bytes, messageDecoder("ResignRequest")).leader),
   keys: ({ name, key }) => ({ name, operation: singleKeyDeleteOperation(key) }),
 };
@@ -108,7 +108,7 @@ export function waiterKeyForLease(name: ByteString, lease: LeaseId): ByteString 
   return `${name}/${lease.toString(16)}`;
 }
 
-function candidateKeyAccess({ name, lease, value }: LockOrCampaignRequest): KeyAccess {
+function lockOrCampaignKeyAccess({ name, lease, value }: LockOrCampaignRequest): KeyAccess {
   const operation = putNeedingReadAccess(waiterKeyForLease(name, lease), value, lease);
   return { name, operation, ...(lease === NO_LEASE && { within: waiterKeyRange(name) }) };
 }
@@ -118,23 +118,23 @@ function putNeedingReadAccess(key: ByteString, value: ByteString, lease: LeaseId
   return { ...plainPutOperation(key, value), lease, wantsFormer: true };
 }
 
-function requireLeaderKey(leader: Etcd["LeaderKey"] | null): LeaderKey {
+function requireLeaderKey(leader: EtcdMessages["LeaderKey"] | null): LeaderKey {
   if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
   return { ...leader, rev: int64ToNearestNumber(leader.rev) };
 }
 
-function decodeAnyPut(cursor: MessageCursor): ZeroCopyPut | PutOperation {
-  return decodeSimplePut(cursor) ?? decodePut(cursor);
+function decodePutPreferringZeroCopy(cursor: MessageCursor): ZeroCopyPut | PutOperation {
+  return tryDecodeZeroCopyPut(cursor) ?? decodePut(cursor);
 }
 
 /** Decodes the common Put that has only a key and a value, or returns null. Does not move the caller's cursor. */
-function decodeSimplePut({ bytes, at, end }: MessageCursor): ZeroCopyPut | null {
-  const cursor = new MessageCursor(bytes, at, end);
+function tryDecodeZeroCopyPut({ bytes, offset, end }: MessageCursor): ZeroCopyPut | null {
+  const cursor = new MessageCursor(bytes, offset, end);
   if (cursor.nextTag() !== bytesTag(PUT_REQUEST.key)) return null;
-  const key = cursor.byteString();
+  const key = cursor.readByteString();
   if (key === "" || cursor.nextTag() !== bytesTag(PUT_REQUEST.value)) return null;
-  const length = cursor.integer();
-  return cursor.at + length === end
-    ? new ZeroCopyPut(key, { bytes, start: cursor.at, length }, null, null)
+  const length = cursor.readInteger();
+  return cursor.offset + length === end
+    ? new ZeroCopyPut(key, { bytes, start: cursor.offset, length }, null, null)
     : null;
 }

@@ -27,12 +27,12 @@ export const PUT_MANY_FORMAT: RequestFormat<PutManyArgs> = {
 };
 
 export const HISTORY_CHANGES_FORMAT: RequestFormat<ChangesQuery> = {
-  ...withCodec(HISTORY_CHANGES_RPC),
+  ...formatFromCodec(HISTORY_CHANGES_RPC),
   keys: ({ range }) => ({ operation: plainRangeOperation(range), isFiltered: true }),
 };
 
 /** Returns the format of a method that accesses no keys and has a custom codec. */
-export function withCodec<Request, Answer extends object>(
+export function formatFromCodec<Request, Answer extends object>(
   codec: ServedRpc<Request, Answer>,
 ): RequestFormat<Request> {
   return { decode: codec.requestDeserialize, encode: (answer) => codec.responseSerialize(answer as Answer) };

@@ -1,7 +1,7 @@
 /** Limits the work of decoding a request, because decoding happens before the client's permissions are checked. */
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { invalid } from "../../base/received.ts";
-import { DEFAULT_REQUEST_LIMITS, maxTotalOperations, type RequestLimits } from "./request-limits.ts";
+import { invalidArgumentError } from "../../base/received.ts";
+import { DEFAULT_REQUEST_LIMITS, maxOperationsWithNesting, type RequestLimits } from "./request-limits.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { argumentError } from "../wire/etcd-errors.ts";
 
@@ -16,29 +16,29 @@ export function requestCursor(
   request: Buffer,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): MessageCursor {
-  if (request.length > limits.maxBytes) throw invalid("request is too large");
+  if (request.length > limits.maxBytes) throw invalidArgumentError("request is too large");
   const cursor = new MessageCursor(request);
-  const integers = MAX_VARINTS_PER_OPERATION * maxTotalOperations(limits);
-  return request.length <= integers ? cursor : new CountingCursor(cursor, { integers });
+  const integers = MAX_VARINTS_PER_OPERATION * maxOperationsWithNesting(limits);
+  return request.length <= integers ? cursor : new VarintLimitedCursor(cursor, { integers });
 }
 
-class CountingCursor extends MessageCursor {
+class VarintLimitedCursor extends MessageCursor {
   /** The remaining budget of varints, shared by all nested messages of the request. */
   readonly #varintBudget: { integers: number };
 
-  constructor({ bytes, at, end }: MessageCursor, count: { integers: number }) {
-    super(bytes, at, end);
+  constructor({ bytes, offset, end }: MessageCursor, count: { integers: number }) {
+    super(bytes, offset, end);
     this.#varintBudget = count;
   }
 
-  override integer(): number {
+  override readInteger(): number {
     this.#varintBudget.integers -= 1;
-    if (this.#varintBudget.integers < 0) throw invalid("request is too large");
-    return super.integer();
+    if (this.#varintBudget.integers < 0) throw invalidArgumentError("request is too large");
+    return super.readInteger();
   }
 
-  override message(): MessageCursor {
-    return new CountingCursor(super.message(), this.#varintBudget);
+  override readMessage(): MessageCursor {
+    return new VarintLimitedCursor(super.readMessage(), this.#varintBudget);
   }
 }
 

@@ -2,7 +2,7 @@
  * Size limits for requests of etcd's API. Only the member that the client calls enforces them; its peers accept what it
  * forwards.
  */
-import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
+import { DEFAULT_MAX_TXN_OPS } from "../../engine/kv/commands/admission.ts";
 import { MAX_ETCD_REQUEST_BYTES } from "../wire/arguments.ts";
 
 export interface RequestLimits {
@@ -14,15 +14,15 @@ export interface RequestLimits {
 
 /** etcd's default limits. At cluster version 1 they apply regardless of the configuration. */
 export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
-  maxOperations: MAX_OPERATIONS,
+  maxOperations: DEFAULT_MAX_TXN_OPS,
   maxBytes: MAX_ETCD_REQUEST_BYTES,
 };
 
 /** Returns the limit on operations in a transaction including all nested ones. The default allows one full level of nesting. */
-export function maxTotalOperations({ maxOperations }: RequestLimits): number {
-  return 32 * Math.max(maxOperations, MAX_OPERATIONS);
+export function maxOperationsWithNesting({ maxOperations }: RequestLimits): number {
+  return 32 * Math.max(maxOperations, DEFAULT_MAX_TXN_OPS);
 }
 
 export function exceedsDefaultLimits({ maxOperations, maxBytes }: RequestLimits): boolean {
-  return maxOperations > MAX_OPERATIONS || maxBytes > MAX_ETCD_REQUEST_BYTES;
+  return maxOperations > DEFAULT_MAX_TXN_OPS || maxBytes > MAX_ETCD_REQUEST_BYTES;
 }

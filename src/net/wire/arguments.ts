@@ -2,8 +2,8 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { describeError } from "../../base/errors.ts";
 import type { PutCommand, PutManyCommand, Write } from "../../engine/kv/commands/command.ts";
-import { invalid } from "../../base/received.ts";
-import { isText } from "../../base/text.ts";
+import { invalidArgumentError } from "../../base/received.ts";
+import { isWtf8 } from "../../base/text.ts";
 import type { KeyValue, PutManyArgs } from "./wire.ts";
 import { splitKeyAndValue, type EncodedWrite } from "../../engine/kv/commands/write-codec.ts";
 import { parseRequestId, parseFrontendCall } from "../../engine/kv/commands/write-ids.ts";
@@ -18,9 +18,9 @@ export const MAX_ETCD_REQUEST_BYTES = 1.5 * 1024 * 1024;
 export const MAX_CONFIGURABLE_REQUEST_BYTES = 64 * 1024 * 1024;
 
 /** The maximum size of a PutMany, unless the largest possible Put is larger. */
-const MAX_BATCH_BYTES = 1024 * 1024;
+const MAX_PUT_MANY_BYTES = 1024 * 1024;
 /** The maximum number of bytes that protobuf encoding adds to the key and value of one write. */
-const MAX_FRAMING_BYTES = 16;
+const MAX_WRITE_OVERHEAD_BYTES = 16;
 
 /** Size limits for keys and values, in UTF-8 bytes. */
 export interface KeyValueSizeLimits {
@@ -30,7 +30,7 @@ export interface KeyValueSizeLimits {
 
 /** Throws RaftKvError "invalidArgument" for a key that is empty, too long or not UTF-8. */
 export function parseKey(key: Buffer, limits: KeyValueSizeLimits): ByteString {
-  if (key.length === 0) throw invalid("the key is empty");
+  if (key.length === 0) throw invalidArgumentError("the key is empty");
   return parseText("key", key, limits.maxKeyBytes);
 }
 
@@ -61,7 +61,7 @@ export function parsePutMany(message: PutManyArgs, limits: KeyValueSizeLimits): 
     try {
       return parseWrite(splitKeyAndValue(bytes), limits);
     } catch (error) {
-      throw invalid(`write ${position + 1} of the batch: ${describeError(error)}`);
+      throw invalidArgumentError(`write ${position + 1} of the batch: ${describeError(error)}`);
     }
   });
   return { kind: "putMany", writes, request, routed };
@@ -72,12 +72,16 @@ export function parsePutMany(message: PutManyArgs, limits: KeyValueSizeLimits): 
  * size in bytes. Throws RaftKvError "invalidArgument".
  */
 export function checkPutMany({ writes }: PutManyArgs, limits: KeyValueSizeLimits): number {
-  if (writes.length === 0) throw invalid("the batch is empty");
+  if (writes.length === 0) throw invalidArgumentError("the batch is empty");
   if (writes.length > MAX_PUT_MANY_WRITES)
-    throw invalid(`the batch has more than ${MAX_PUT_MANY_WRITES} writes`);
-  const maxBytes = Math.max(MAX_BATCH_BYTES, limits.maxKeyBytes + limits.maxValueBytes + MAX_FRAMING_BYTES);
+    throw invalidArgumentError(`the batch has more than ${MAX_PUT_MANY_WRITES} writes`);
+  const maxBytes = Math.max(
+    MAX_PUT_MANY_BYTES,
+    limits.maxKeyBytes + limits.maxValueBytes + MAX_WRITE_OVERHEAD_BYTES,
+  );
   const bytes = writes.reduce((sum, write) => sum + write.length, 0);
-  if (bytes > maxBytes) throw invalid(`the batch has ${bytes} bytes; the maximum is ${maxBytes}`);
+  if (bytes > maxBytes)
+    throw invalidArgumentError(`the batch has ${bytes} bytes; the maximum is ${maxBytes}`);
   return bytes;
 }
 
@@ -86,7 +90,7 @@ export function checkPutMany({ writes }: PutManyArgs, limits: KeyValueSizeLimits
  * because `raftkv put` uses that API.
  */
 export function etcdRequestSizeLimit({ maxKeyBytes, maxValueBytes }: KeyValueSizeLimits): number {
-  return Math.max(MAX_ETCD_REQUEST_BYTES, maxKeyBytes + maxValueBytes + 2 * MAX_FRAMING_BYTES);
+  return Math.max(MAX_ETCD_REQUEST_BYTES, maxKeyBytes + maxValueBytes + 2 * MAX_WRITE_OVERHEAD_BYTES);
 }
 
 function parseWrite({ key, value }: EncodedWrite, limits: KeyValueSizeLimits): Write {
@@ -95,15 +99,15 @@ function parseWrite({ key, value }: EncodedWrite, limits: KeyValueSizeLimits): W
 
 function parseText(name: string, bytes: Buffer, maxBytes: number): ByteString {
   checkSize(name, bytes, maxBytes);
-  if (!isText(bytes)) throw invalid(`the ${name} is not valid UTF-8`);
+  if (!isWtf8(bytes)) throw invalidArgumentError(`the ${name} is not valid UTF-8`);
   return bytes.toString("latin1");
 }
 
 function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
   if (bytes.length <= maxBytes) return;
-  throw invalid(`the ${name} has ${bytes.length} bytes; the maximum is ${maxBytes}`);
+  throw invalidArgumentError(`the ${name} has ${bytes.length} bytes; the maximum is ${maxBytes}`);
 }
 
 /** Limits on the sampling time and the number of rows of a Top request, which lists the largest sources of load. */
-export const MAX_TOP_SECONDS = 30;
+export const MAX_TOP_SAMPLING_SECONDS = 30;
 export const MAX_TOP_ROWS = 200;

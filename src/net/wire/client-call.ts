@@ -1,5 +1,5 @@
 /** The retry ids that a client attaches to a write, so that it takes effect once even if resent to another member (rule C1). */
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 
 /** The metadata key of the retry ids. Only servers that report `retryScope` in WhoAmI support it. */
 export const RETRY_IDS_HEADER = "raftkv-client-call";
@@ -13,8 +13,8 @@ export interface ClientRetryIds {
    */
   readonly user: string;
   /** This write's sequence number, and the lowest number that the client may still resend. */
-  readonly call: number;
-  readonly pending: number;
+  readonly callNumber: number;
+  readonly oldestPendingCall: number;
   /**
    * A store revision from before the write's first attempt. It is set only on a retry whose earlier attempt may have
    * taken effect.
@@ -24,22 +24,28 @@ export interface ClientRetryIds {
 
 const RETRY_IDS_PATTERN = /^([0-9a-f]{32})\/((?:[0-9a-f]{2})*)\/(\d{1,15})\/(\d{1,15})\/(\d{1,16})?$/;
 
-export function formatRetryIdsHeader({ secret, user, call, pending, sinceRevision }: ClientRetryIds): string {
-  return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
+export function formatRetryIdsHeader({
+  secret,
+  user,
+  callNumber,
+  oldestPendingCall,
+  sinceRevision,
+}: ClientRetryIds): string {
+  return `${secret}/${user}/${callNumber}/${oldestPendingCall}/${sinceRevision ?? ""}`;
 }
 
 /** Parses the retry ids from their metadata value. Throws RaftKvError "invalidArgument". */
 export function parseRetryIdsHeader(text: string): ClientRetryIds {
   const [, secret, user = "", call, pending, since] = RETRY_IDS_PATTERN.exec(text) ?? [];
   if (secret === undefined || Number(pending) < 1 || Number(pending) > Number(call))
-    throw invalid(
+    throw invalidArgumentError(
       `${RETRY_IDS_HEADER} must be SECRET/USER/CALL/PENDING/[REVISION], with PENDING from 1 to CALL`,
     );
   return {
     secret,
     user,
-    call: Number(call),
-    pending: Number(pending),
+    callNumber: Number(call),
+    oldestPendingCall: Number(pending),
     sinceRevision: since === undefined ? null : Number(since),
   };
 }

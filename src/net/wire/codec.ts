@@ -170,15 +170,16 @@ const ENTRY_FIELD = 1;
 export function entriesToWire(entries: readonly Entry[]): Buffer {
   // Write the entries in reverse order, because MessageWriter encodes back to front.
   const writer = new MessageWriter();
-  for (const entry of entries.toReversed()) writer.messageField(ENTRY_FIELD, () => writeEntry(writer, entry));
-  return writer.buffer.subarray(writer.start);
+  for (const entry of entries.toReversed())
+    writer.writeMessageField(ENTRY_FIELD, () => writeEntry(writer, entry));
+  return writer.buffer.subarray(writer.startOffset);
 }
 
 /** Decodes log entries, whose commands remain views of `bytes`. Throws RaftKvError "invalidArgument". */
 export function entriesFromWire(firstIndex: LogIndex, bytes: Buffer): readonly Entry[] {
   const entries: Entry[] = [];
   const cursor = new MessageCursor(bytes);
-  while (cursor.find(bytesTag(ENTRY_FIELD)))
-    entries.push(decodeEntry(firstIndex + entries.length, cursor.message()));
+  while (cursor.seekToTag(bytesTag(ENTRY_FIELD)))
+    entries.push(decodeEntry(firstIndex + entries.length, cursor.readMessage()));
   return entries;
 }

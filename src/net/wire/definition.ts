@@ -1,11 +1,11 @@
 import protobuf from "protobufjs";
 import type { ByteChain } from "../../base/byte-chain.ts";
-import { fillPrefix, PREFIX_BYTES } from "../grpc/message.ts";
+import { fillLengthPrefix, LENGTH_PREFIX_BYTES } from "../grpc/message.ts";
 import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
 import { schemaFromJson } from "./etcd-schema.ts";
 import { MAX_PUT_MANY_WRITES } from "./arguments.ts";
 import { truncateEncodedWrites } from "../../engine/kv/commands/write-codec.ts";
-import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
+import { AS_CURSOR_OPTION, MessageCodec } from "./message-codec.ts";
 import { BYTES_FIELDS, CURSOR_FIELD } from "../../../proto/field-types.ts";
 import type { ServedRpc } from "./rpc.ts";
 import type { ServiceRpcs } from "./wire.ts";
@@ -46,7 +46,7 @@ export function raftCodecOf<Name extends keyof Messages & `raft.${string}`>(
 function loadSchema(): protobuf.Namespace {
   const root = schemaFromJson(RAFT_SCHEMA);
   for (const name of [...BYTES_FIELDS, CURSOR_FIELD]) (root.lookup(name) as protobuf.Field).type = "bytes";
-  root.lookup(CURSOR_FIELD)?.setOption(AS_CURSOR, true);
+  root.lookup(CURSOR_FIELD)?.setOption(AS_CURSOR_OPTION, true);
   return root;
 }
 
@@ -65,10 +65,12 @@ function framedRpc(method: protobuf.Method): FramedRpc {
     requestDeserialize: (bytes) => request().decode(bytes),
     responseSerialize: (message) => response().encode(message),
     responseDeserialize: (bytes) => response().decode(bytes),
-    frameRequest: (message) => fillPrefix(request().encode(message, PREFIX_BYTES)),
+    frameRequest: (message) => fillLengthPrefix(request().encode(message, LENGTH_PREFIX_BYTES)),
     frameRequestZeroCopy: (message) =>
-      sharesCommands ? request().frameZeroCopy(message) : fillPrefix(request().encode(message, PREFIX_BYTES)),
-    frameResponse: (message) => fillPrefix(response().encode(message, PREFIX_BYTES)),
+      sharesCommands
+        ? request().frameZeroCopy(message)
+        : fillLengthPrefix(request().encode(message, LENGTH_PREFIX_BYTES)),
+    frameResponse: (message) => fillLengthPrefix(response().encode(message, LENGTH_PREFIX_BYTES)),
   };
 }
 

@@ -2,7 +2,7 @@
 import type { ErrorCode } from "../../base/errors.ts";
 import { STATUS, type GrpcError } from "../grpc/status.ts";
 import { reasonOfText } from "../legacy/error-texts.ts";
-import type { Reason } from "./etcd-errors.ts";
+import type { ErrorReason } from "./etcd-errors.ts";
 import type { WireCode } from "./wire.ts";
 
 type Status = keyof typeof STATUS;
@@ -20,7 +20,7 @@ interface ErrorWireMapping {
    */
   readonly readFrom?: readonly Status[];
   /** The reason trailer that distinguishes this error code from others with the same gRPC status. */
-  readonly reason?: Reason;
+  readonly reason?: ErrorReason;
 }
 
 export const ERROR_WIRE_MAPPINGS: Readonly<Record<ErrorCode, ErrorWireMapping>> = {
@@ -60,11 +60,11 @@ function findErrorCode(has: (row: ErrorWireMapping) => boolean): ErrorCode | und
   return (Object.keys(ERROR_WIRE_MAPPINGS) as ErrorCode[]).find((code) => has(ERROR_WIRE_MAPPINGS[code]));
 }
 
-export function codeOfReply(code: WireCode): ErrorCode {
+export function errorCodeFromWire(code: WireCode): ErrorCode {
   return findErrorCode(({ wire }) => wire === code) ?? "internal";
 }
 
-export function codeOfStatus(status: number, reason: string | null): ErrorCode {
+export function errorCodeOfStatus(status: number, reason: string | null): ErrorCode {
   if (reason === "diskFull") return reason;
   return (
     findErrorCode((row) => row.reason === reason) ??
@@ -74,6 +74,6 @@ export function codeOfStatus(status: number, reason: string | null): ErrorCode {
 }
 
 /** Returns the error's reason, or null if it comes from the transport rather than from a handler. */
-export function reasonOf({ reason, message }: Pick<GrpcError, "reason" | "message">): Reason | null {
-  return reason === "" ? reasonOfText(message) : (reason as Reason);
+export function reasonOf({ reason, message }: Pick<GrpcError, "reason" | "message">): ErrorReason | null {
+  return reason === "" ? reasonOfText(message) : (reason as ErrorReason);
 }

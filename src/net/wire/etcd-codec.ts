@@ -12,7 +12,7 @@ import type { Outgoing } from "./wire.ts";
  * `requestCursor` already limits the decoding work.
  */
 const OPTIONS: CodecOptions = {
-  kinds: {
+  representationByType: {
     int64: "bigint",
     uint64: "unsigned",
     uint32: "number",
@@ -43,35 +43,38 @@ type ShortName<Name> = Name extends `raft.${string}`
     : never;
 
 /** The messages of proto/etcd, by their names without the package. */
-export type Etcd = { readonly [Name in keyof Messages as ShortName<Name>]: Decoded<Messages[Name]> };
+export type EtcdMessages = { readonly [Name in keyof Messages as ShortName<Name>]: Decoded<Messages[Name]> };
 
-export type Fields<Type extends keyof Etcd> = Outgoing<Etcd[Type]>;
+export type OutgoingEtcdMessage<Type extends keyof EtcdMessages> = Outgoing<EtcdMessages[Type]>;
 
 type Decode<R> = (cursor: MessageCursor) => R;
 
 const codecs = new Map<string, MessageCodec>();
 
-function codecOf<Type extends keyof Etcd>(type: Type): MessageCodec<Etcd[Type]> {
+function codecOf<Type extends keyof EtcdMessages>(type: Type): MessageCodec<EtcdMessages[Type]> {
   return codecs.getOrInsertComputed(type, () =>
     MessageCodec.of(etcdSchema().lookupType(type), OPTIONS),
-  ) as MessageCodec<Etcd[Type]>;
+  ) as MessageCodec<EtcdMessages[Type]>;
 }
 
-export function encodeFields<Type extends keyof Etcd>(type: Type, fields: Fields<Type>): Buffer {
+export function encodeFields<Type extends keyof EtcdMessages>(
+  type: Type,
+  fields: OutgoingEtcdMessage<Type>,
+): Buffer {
   return codecOf(type).encode(fields);
 }
 
 /** Returns a decoder for a whole message. */
-export function messageDecoder<Type extends keyof Etcd>(type: Type): Decode<Etcd[Type]> {
+export function messageDecoder<Type extends keyof EtcdMessages>(type: Type): Decode<EtcdMessages[Type]> {
   return (cursor) => codecOf(type).read(cursor);
 }
 
 /** Returns a decoder for the first occurrence of one field. */
-export function fieldDecoder<Type extends keyof Etcd, Name extends keyof Etcd[Type]>(
+export function fieldDecoder<Type extends keyof EtcdMessages, Name extends keyof EtcdMessages[Type]>(
   type: Type,
   name: Name,
-): Decode<Etcd[Type][Name]> {
-  return (cursor) => codecOf(type).readFirst(cursor, name);
+): Decode<EtcdMessages[Type][Name]> {
+  return (cursor) => codecOf(type).readFirstOccurrence(cursor, name);
 }
 
 /** Returns a decoder for the requests of a method. The schema is loaded when the first one arrives. */
@@ -84,6 +87,9 @@ export function requestDecoder(service: string, method: string): Decode<object> 
   return (cursor) => (codec ??= load()).read(cursor);
 }
 
-export function fieldNumber<Type extends keyof Etcd>(type: Type, name: keyof Etcd[Type]): number {
+export function fieldNumber<Type extends keyof EtcdMessages>(
+  type: Type,
+  name: keyof EtcdMessages[Type],
+): number {
   return codecOf(type).fieldNumber(name);
 }

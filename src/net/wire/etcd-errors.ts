@@ -8,7 +8,7 @@ import { GrpcError, STATUS } from "../grpc/status.ts";
  * The machine-readable cause of an error, used between RaftKV processes. It is sent on the wire, so these names must
  * not change.
  */
-export type Reason =
+export type ErrorReason =
   /** The state machine rejected the command. It deduplicates retries, so earlier attempts had no effect either. */
   | "verdict"
   | "answerLost"
@@ -28,14 +28,14 @@ export type Reason =
 export const STANDBY_ERROR_TEXT =
   "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
 
-export const STALE_USERS_ERROR_TEXT =
+export const STANDBY_STALE_AUTH_ERROR_TEXT =
   "this standby serves only root until it has the latest users and roles of its source";
 
 export const EMPTY_STANDBY_ERROR_TEXT =
   "this standby has not loaded its source yet, so a snapshot would be empty";
 
 /**
- * Maps each etcd error text to its gRPC status and `Reason`.
+ * Maps each etcd error text to its gRPC status and `ErrorReason`.
  *
  * The reason "verdict" guarantees that the state machine rejected the write. "request is too large", "corrupt cluster"
  * and "database space exceeded" cannot guarantee that, because a member may also return them before it proposes the
@@ -93,11 +93,11 @@ export const ETCD_ERRORS = {
   "server stopped": [STATUS.unavailable],
   // The remaining errors exist only in RaftKV.
   [STANDBY_ERROR_TEXT]: [STATUS.failedPrecondition],
-  [STALE_USERS_ERROR_TEXT]: [STATUS.unavailable],
+  [STANDBY_STALE_AUTH_ERROR_TEXT]: [STATUS.unavailable],
   "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
   "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
   "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"],
-} as const satisfies Readonly<Record<string, readonly [status: number, reason?: Reason]>>;
+} as const satisfies Readonly<Record<string, readonly [status: number, reason?: ErrorReason]>>;
 
 export type EtcdErrorText = keyof typeof ETCD_ERRORS;
 
@@ -106,24 +106,24 @@ export function etcdError(text: EtcdErrorText): GrpcError {
   return grpcErrorWithReason(reason, status, `etcdserver: ${text}`);
 }
 
-export function grpcErrorWithReason(reason: Reason, status: number, message: string): GrpcError {
+export function grpcErrorWithReason(reason: ErrorReason, status: number, message: string): GrpcError {
   return new GrpcError(status, message, [], reason);
 }
 
-export const NOT_PROPOSED = grpcErrorWithReason(
+export const NOT_PROPOSED_ERROR = grpcErrorWithReason(
   "notProposed",
   STATUS.deadlineExceeded,
   "context deadline exceeded",
 );
 
-export const DISKS_FULL: GrpcError = grpcErrorWithReason(
+export const DISKS_FULL_ERROR: GrpcError = grpcErrorWithReason(
   "diskFull",
   STATUS.resourceExhausted,
   "etcdserver: mvcc: database space exceeded",
 );
 
 /** Returns an error's text for users. For a full disk it adds the cause, which etcd's fixed text does not name. */
-export function userFacingErrorText(message: string, reason: Reason | null): string {
+export function userFacingErrorText(message: string, reason: ErrorReason | null): string {
   const text = message.replace(/^etcdserver: /, "");
   return reason === "diskFull"
     ? `${text}: the disk is full. Delete keys and compact, or free disk space`
@@ -131,7 +131,7 @@ export function userFacingErrorText(message: string, reason: Reason | null): str
 }
 
 /** The error for a write whose outcome can no longer be determined, because the server that should have answered is gone. */
-export const ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");
+export const ANSWER_LOST_ERROR = etcdError("request timed out, possibly due to previous leader failure");
 
 /** Wraps a decoding error in etcd's format. The codecs already use etcd's error texts. */
 export function argumentError(cause: string | RaftKvError): GrpcError {

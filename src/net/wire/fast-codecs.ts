@@ -31,7 +31,7 @@ export interface FastCodec<M> {
 /** The field number of the cluster id, which is the same in every request. */
 const CLUSTER_ID_FIELD = 16;
 /** Messages with more fields than this fall back to MessageCodec. Even a full batch of log entries stays below the limit. */
-const MAX_FIELDS = 2048;
+const MAX_SCANNED_FIELDS = 2048;
 const NO_BYTES = Buffer.alloc(0);
 const EMPTY_LIST: readonly never[] = [];
 
@@ -42,7 +42,7 @@ class ScannedFields {
   repeatedField: MessageCursor[] = [];
   /** The integer fields, indexed by field number. */
   readonly #integers: number[] = Array.from({ length: 32 }, () => 0);
-  #presentBits = 0;
+  #presentFieldMask = 0;
   /** Caches this process's cluster id, because comparing bytes is faster than creating a string for each message. */
   #cachedClusterId = "";
   #cachedClusterIdBytes: Buffer = NO_BYTES;
@@ -53,20 +53,20 @@ class ScannedFields {
    */
   scan(cursor: MessageCursor, integerBits: number, listTag: number = -1): boolean {
     this.clusterId = "";
-    this.#presentBits = 0;
+    this.#presentFieldMask = 0;
     if (this.repeatedField.length > 0) this.repeatedField = [];
-    for (let fields = 0; cursor.at < cursor.end; fields++) {
-      if (fields === MAX_FIELDS) return false;
-      const tag = cursor.integer();
+    for (let fields = 0; cursor.offset < cursor.end; fields++) {
+      if (fields === MAX_SCANNED_FIELDS) return false;
+      const tag = cursor.readInteger();
       const number = tag >>> 3;
-      if (tag === listTag) this.repeatedField.push(cursor.message());
-      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & HAS_CLUSTER_ID) !== 0)
+      if (tag === listTag) this.repeatedField.push(cursor.readMessage());
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & CLUSTER_ID_MASK_BIT) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number)) return false;
       else if ((integerBits & (1 << number)) === 0) return false;
       else {
-        this.#integers[number] = cursor.integer();
-        this.#presentBits |= 1 << number;
+        this.#integers[number] = cursor.readInteger();
+        this.#presentFieldMask |= 1 << number;
       }
     }
     return true;
@@ -80,33 +80,33 @@ class ScannedFields {
     return repeatedField;
   }
 
-  optional(number: number): number | undefined {
-    return (this.#presentBits & (1 << number)) === 0 ? undefined : this.#integers[number];
+  optionalInteger(number: number): number | undefined {
+    return (this.#presentFieldMask & (1 << number)) === 0 ? undefined : this.#integers[number];
   }
 
   integer(number: number): number {
-    return this.optional(number) ?? 0;
+    return this.optionalInteger(number) ?? 0;
   }
 
-  flag(number: number): boolean {
+  boolean(number: number): boolean {
     return this.integer(number) !== 0;
   }
 
   writeClusterId(out: MessageWriter, clusterId: string = ""): void {
     if (clusterId !== this.#cachedClusterId) this.#cacheClusterId(clusterId);
-    if (clusterId !== "") out.field(CLUSTER_ID_FIELD, this.#cachedClusterIdBytes);
+    if (clusterId !== "") out.writeField(CLUSTER_ID_FIELD, this.#cachedClusterIdBytes);
   }
 
   #readClusterId(cursor: MessageCursor): void {
-    const length = cursor.integer();
-    const { bytes, at } = cursor;
+    const length = cursor.readInteger();
+    const { bytes, offset } = cursor;
     cursor.advance(length);
     const known = this.#cachedClusterIdBytes;
     let same = 0;
-    while (same < length && bytes[at + same] === known[same]) same++;
+    while (same < length && bytes[offset + same] === known[same]) same++;
     const isKnown = same === length && length === known.length;
     // A foreign cluster id is decoded but not cached, because it can be arbitrarily long.
-    this.clusterId = isKnown ? this.#cachedClusterId : bytes.toString("utf8", at, at + length);
+    this.clusterId = isKnown ? this.#cachedClusterId : bytes.toString("utf8", offset, offset + length);
   }
 
   #cacheClusterId(clusterId: string): void {
@@ -115,34 +115,34 @@ class ScannedFields {
   }
 }
 
-const scanned = new ScannedFields();
+const scannedFields = new ScannedFields();
 
 /**
  * The bit in a mask of expected fields which says that the message may have a cluster id. Bit 0 is free, because no
  * protobuf field has the number 0.
  */
-const HAS_CLUSTER_ID = 1;
+const CLUSTER_ID_MASK_BIT = 1;
 
 function fieldMaskOf(numbers: Readonly<Record<string, number>>): number {
   return Object.values(numbers).reduce((bits, number) => bits | (1 << number), 0);
 }
 
 /** Writes a field that is declared optional. Unlike other fields, it is also written if it is 0. */
-function writeOptional(out: MessageWriter, number: number, value: number | undefined): void {
+function writeOptionalInteger(out: MessageWriter, number: number, value: number | undefined): void {
   if (value === undefined) return;
-  out.integer(value);
-  out.integer(integerTag(number));
+  out.writeInteger(value);
+  out.writeInteger(integerTag(number));
 }
 
 function writeInteger(out: MessageWriter, number: number, value: number = 0): void {
-  if (value !== 0) writeOptional(out, number, value);
+  if (value !== 0) writeOptionalInteger(out, number, value);
 }
 
-function writeFlag(out: MessageWriter, number: number, value: boolean = false): void {
-  if (value) writeOptional(out, number, 1);
+function writeBoolean(out: MessageWriter, number: number, value: boolean = false): void {
+  if (value) writeOptionalInteger(out, number, 1);
 }
 
-const APPEND = {
+const APPEND_FIELDS = {
   term: 1,
   leaderId: 2,
   prevLogIndex: 3,
@@ -152,44 +152,44 @@ const APPEND = {
   toIncarnation: 18,
   runId: 31,
 } as const;
-const APPEND_FIELD_MASK = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
+const APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | CLUSTER_ID_MASK_BIT;
 const ENTRIES_FIELD = 5;
 
-const appendEntries: FastCodec<AppendEntriesArgs> = {
+const appendEntriesCodec: FastCodec<AppendEntriesArgs> = {
   write(out, message) {
     const { entries } = message;
     if (message.history !== undefined || typeof entries !== "function") return false;
-    writeOptional(out, APPEND.runId, message.runId);
-    writeOptional(out, APPEND.toIncarnation, message.toIncarnation);
-    writeOptional(out, APPEND.to, message.to);
-    scanned.writeClusterId(out, message.clusterId);
-    writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
+    writeOptionalInteger(out, APPEND_FIELDS.runId, message.runId);
+    writeOptionalInteger(out, APPEND_FIELDS.toIncarnation, message.toIncarnation);
+    writeOptionalInteger(out, APPEND_FIELDS.to, message.to);
+    scannedFields.writeClusterId(out, message.clusterId);
+    writeInteger(out, APPEND_FIELDS.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
-    writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
-    writeInteger(out, APPEND.prevLogIndex, message.prevLogIndex);
-    writeInteger(out, APPEND.leaderId, message.leaderId);
-    writeInteger(out, APPEND.term, message.term);
+    writeInteger(out, APPEND_FIELDS.prevLogTerm, message.prevLogTerm);
+    writeInteger(out, APPEND_FIELDS.prevLogIndex, message.prevLogIndex);
+    writeInteger(out, APPEND_FIELDS.leaderId, message.leaderId);
+    writeInteger(out, APPEND_FIELDS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD))) return null;
+    if (!scannedFields.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD))) return null;
     return {
-      term: scanned.integer(APPEND.term),
-      leaderId: scanned.integer(APPEND.leaderId),
-      prevLogIndex: scanned.integer(APPEND.prevLogIndex),
-      prevLogTerm: scanned.integer(APPEND.prevLogTerm),
-      entries: scanned.takeRepeatedField(),
-      leaderCommit: scanned.integer(APPEND.leaderCommit),
-      clusterId: scanned.clusterId,
-      to: scanned.optional(APPEND.to),
-      toIncarnation: scanned.optional(APPEND.toIncarnation),
+      term: scannedFields.integer(APPEND_FIELDS.term),
+      leaderId: scannedFields.integer(APPEND_FIELDS.leaderId),
+      prevLogIndex: scannedFields.integer(APPEND_FIELDS.prevLogIndex),
+      prevLogTerm: scannedFields.integer(APPEND_FIELDS.prevLogTerm),
+      entries: scannedFields.takeRepeatedField(),
+      leaderCommit: scannedFields.integer(APPEND_FIELDS.leaderCommit),
+      clusterId: scannedFields.clusterId,
+      to: scannedFields.optionalInteger(APPEND_FIELDS.to),
+      toIncarnation: scannedFields.optionalInteger(APPEND_FIELDS.toIncarnation),
       history: null,
-      runId: scanned.optional(APPEND.runId),
+      runId: scannedFields.optionalInteger(APPEND_FIELDS.runId),
     };
   },
 };
 
-const APPEND_REPLY = {
+const APPEND_REPLY_FIELDS = {
   term: 1,
   success: 2,
   conflictIndex: 16,
@@ -202,91 +202,93 @@ const APPEND_REPLY = {
   isWatched: 27,
   electionTimeoutMs: 28,
 } as const;
-const APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY);
+const APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY_FIELDS);
 
-const appendEntriesReply: FastCodec<WireAppendEntriesReply> = {
+const appendEntriesReplyCodec: FastCodec<WireAppendEntriesReply> = {
   write(out, message) {
     if (message.history !== undefined) return false;
-    writeOptional(out, APPEND_REPLY.electionTimeoutMs, message.electionTimeoutMs);
-    writeFlag(out, APPEND_REPLY.isWatched, message.isWatched);
-    writeOptional(out, APPEND_REPLY.timeOfDayMs, message.timeOfDayMs);
-    writeOptional(out, APPEND_REPLY.roomBytes, message.roomBytes);
-    writeFlag(out, APPEND_REPLY.isWritingSlowly, message.isWritingSlowly);
-    writeFlag(out, APPEND_REPLY.cannotCallLeader, message.cannotCallLeader);
-    writeFlag(out, APPEND_REPLY.diskFull, message.diskFull);
-    writeInteger(out, APPEND_REPLY.conflictTerm, message.conflictTerm);
-    writeInteger(out, APPEND_REPLY.conflictIndex, message.conflictIndex);
-    writeFlag(out, APPEND_REPLY.success, message.success);
-    writeInteger(out, APPEND_REPLY.term, message.term);
+    writeOptionalInteger(out, APPEND_REPLY_FIELDS.electionTimeoutMs, message.electionTimeoutMs);
+    writeBoolean(out, APPEND_REPLY_FIELDS.isWatched, message.isWatched);
+    writeOptionalInteger(out, APPEND_REPLY_FIELDS.timeOfDayMs, message.timeOfDayMs);
+    writeOptionalInteger(out, APPEND_REPLY_FIELDS.roomBytes, message.roomBytes);
+    writeBoolean(out, APPEND_REPLY_FIELDS.isWritingSlowly, message.isWritingSlowly);
+    writeBoolean(out, APPEND_REPLY_FIELDS.cannotCallLeader, message.cannotCallLeader);
+    writeBoolean(out, APPEND_REPLY_FIELDS.diskFull, message.diskFull);
+    writeInteger(out, APPEND_REPLY_FIELDS.conflictTerm, message.conflictTerm);
+    writeInteger(out, APPEND_REPLY_FIELDS.conflictIndex, message.conflictIndex);
+    writeBoolean(out, APPEND_REPLY_FIELDS.success, message.success);
+    writeInteger(out, APPEND_REPLY_FIELDS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_REPLY_FIELD_MASK)) return null;
+    if (!scannedFields.scan(cursor, APPEND_REPLY_FIELD_MASK)) return null;
     return {
-      term: scanned.integer(APPEND_REPLY.term),
-      success: scanned.flag(APPEND_REPLY.success),
-      conflictIndex: scanned.integer(APPEND_REPLY.conflictIndex),
-      conflictTerm: scanned.integer(APPEND_REPLY.conflictTerm),
-      diskFull: scanned.flag(APPEND_REPLY.diskFull),
-      cannotCallLeader: scanned.flag(APPEND_REPLY.cannotCallLeader),
-      isWritingSlowly: scanned.flag(APPEND_REPLY.isWritingSlowly),
-      roomBytes: scanned.optional(APPEND_REPLY.roomBytes),
-      timeOfDayMs: scanned.optional(APPEND_REPLY.timeOfDayMs),
-      isWatched: scanned.flag(APPEND_REPLY.isWatched),
-      electionTimeoutMs: scanned.optional(APPEND_REPLY.electionTimeoutMs),
+      term: scannedFields.integer(APPEND_REPLY_FIELDS.term),
+      success: scannedFields.boolean(APPEND_REPLY_FIELDS.success),
+      conflictIndex: scannedFields.integer(APPEND_REPLY_FIELDS.conflictIndex),
+      conflictTerm: scannedFields.integer(APPEND_REPLY_FIELDS.conflictTerm),
+      diskFull: scannedFields.boolean(APPEND_REPLY_FIELDS.diskFull),
+      cannotCallLeader: scannedFields.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
+      isWritingSlowly: scannedFields.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
+      roomBytes: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
+      timeOfDayMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
+      isWatched: scannedFields.boolean(APPEND_REPLY_FIELDS.isWatched),
+      electionTimeoutMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
       history: null,
     };
   },
 };
 
-const FORWARD = { checkedIndex: 2, from: 3, to: 17 } as const;
-const FORWARD_FIELD_MASK = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
+const FORWARD_FIELDS = { checkedIndex: 2, from: 3, to: 17 } as const;
+const FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | CLUSTER_ID_MASK_BIT;
 const COMMANDS_FIELD = 1;
 
-const forward: FastCodec<ForwardArgs> = {
+const forwardCodec: FastCodec<ForwardArgs> = {
   write(out, message) {
     const { commands } = message;
     if (typeof commands !== "function") return false;
-    writeOptional(out, FORWARD.to, message.to);
-    scanned.writeClusterId(out, message.clusterId);
-    writeOptional(out, FORWARD.from, message.from);
-    writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
+    writeOptionalInteger(out, FORWARD_FIELDS.to, message.to);
+    scannedFields.writeClusterId(out, message.clusterId);
+    writeOptionalInteger(out, FORWARD_FIELDS.from, message.from);
+    writeInteger(out, FORWARD_FIELDS.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD))) return null;
+    if (!scannedFields.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD))) return null;
     return {
-      commands: scanned.takeRepeatedField().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
-      checkedIndex: scanned.integer(FORWARD.checkedIndex),
-      from: scanned.optional(FORWARD.from),
-      clusterId: scanned.clusterId,
-      to: scanned.optional(FORWARD.to),
+      commands: scannedFields
+        .takeRepeatedField()
+        .map(({ bytes, offset, end }) => sliceOrCopy(bytes, offset, end)),
+      checkedIndex: scannedFields.integer(FORWARD_FIELDS.checkedIndex),
+      from: scannedFields.optionalInteger(FORWARD_FIELDS.from),
+      clusterId: scannedFields.clusterId,
+      to: scannedFields.optionalInteger(FORWARD_FIELDS.to),
     };
   },
 };
 
-const FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 } as const;
-const FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY);
+const FORWARD_REPLY_FIELDS = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 } as const;
+const FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY_FIELDS);
 
-const leaderReply: FastCodec<WireLeaderReply> = {
+const leaderReplyCodec: FastCodec<WireLeaderReply> = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
     if (refusal !== "" || (answer ?? status ?? error ?? reason ?? withheld) !== undefined) return false;
-    writeInteger(out, FORWARD_REPLY.committedTerm, message.committedTerm);
-    writeInteger(out, FORWARD_REPLY.committedIndex, message.committedIndex);
-    writeInteger(out, FORWARD_REPLY.rightsIndex, message.rightsIndex);
-    writeInteger(out, FORWARD_REPLY.accepted, message.accepted);
+    writeInteger(out, FORWARD_REPLY_FIELDS.committedTerm, message.committedTerm);
+    writeInteger(out, FORWARD_REPLY_FIELDS.committedIndex, message.committedIndex);
+    writeInteger(out, FORWARD_REPLY_FIELDS.rightsIndex, message.rightsIndex);
+    writeInteger(out, FORWARD_REPLY_FIELDS.accepted, message.accepted);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_REPLY_FIELD_MASK)) return null;
+    if (!scannedFields.scan(cursor, FORWARD_REPLY_FIELD_MASK)) return null;
     return {
-      accepted: scanned.integer(FORWARD_REPLY.accepted),
+      accepted: scannedFields.integer(FORWARD_REPLY_FIELDS.accepted),
       refusal: "",
-      rightsIndex: scanned.integer(FORWARD_REPLY.rightsIndex),
-      committedIndex: scanned.integer(FORWARD_REPLY.committedIndex),
-      committedTerm: scanned.integer(FORWARD_REPLY.committedTerm),
+      rightsIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.rightsIndex),
+      committedIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.committedIndex),
+      committedTerm: scannedFields.integer(FORWARD_REPLY_FIELDS.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -296,58 +298,58 @@ const leaderReply: FastCodec<WireLeaderReply> = {
   },
 };
 
-const READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 } as const;
-const READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
+const READ_INDEX_FIELDS = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 } as const;
+const READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | CLUSTER_ID_MASK_BIT;
 
-const readIndex: FastCodec<ReadIndexArgs> = {
+const readIndexCodec: FastCodec<ReadIndexArgs> = {
   write(out, message) {
-    writeOptional(out, READ_INDEX.runId, message.runId);
-    writeInteger(out, READ_INDEX.askerTerm, message.askerTerm);
-    writeInteger(out, READ_INDEX.askerId, message.askerId);
-    writeOptional(out, READ_INDEX.supportedVersion, message.supportedVersion);
-    scanned.writeClusterId(out, message.clusterId);
+    writeOptionalInteger(out, READ_INDEX_FIELDS.runId, message.runId);
+    writeInteger(out, READ_INDEX_FIELDS.askerTerm, message.askerTerm);
+    writeInteger(out, READ_INDEX_FIELDS.askerId, message.askerId);
+    writeOptionalInteger(out, READ_INDEX_FIELDS.supportedVersion, message.supportedVersion);
+    scannedFields.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_FIELD_MASK)) return null;
+    if (!scannedFields.scan(cursor, READ_INDEX_FIELD_MASK)) return null;
     return {
-      clusterId: scanned.clusterId,
-      supportedVersion: scanned.optional(READ_INDEX.supportedVersion),
-      askerId: scanned.integer(READ_INDEX.askerId),
-      askerTerm: scanned.integer(READ_INDEX.askerTerm),
-      runId: scanned.optional(READ_INDEX.runId),
+      clusterId: scannedFields.clusterId,
+      supportedVersion: scannedFields.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
+      askerId: scannedFields.integer(READ_INDEX_FIELDS.askerId),
+      askerTerm: scannedFields.integer(READ_INDEX_FIELDS.askerTerm),
+      runId: scannedFields.optionalInteger(READ_INDEX_FIELDS.runId),
     };
   },
 };
 
-const READ_INDEX_REPLY = { index: 1, indexTerm: 24 } as const;
-const READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY);
+const READ_INDEX_REPLY_FIELDS = { index: 1, indexTerm: 24 } as const;
+const READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY_FIELDS);
 
-const readIndexReply: FastCodec<WireReadIndexReply> = {
+const readIndexReplyCodec: FastCodec<WireReadIndexReply> = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined) return false;
-    writeInteger(out, READ_INDEX_REPLY.indexTerm, message.indexTerm);
-    writeInteger(out, READ_INDEX_REPLY.index, message.index);
+    writeInteger(out, READ_INDEX_REPLY_FIELDS.indexTerm, message.indexTerm);
+    writeInteger(out, READ_INDEX_REPLY_FIELDS.index, message.index);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_REPLY_FIELD_MASK)) return null;
+    if (!scannedFields.scan(cursor, READ_INDEX_REPLY_FIELD_MASK)) return null;
     return {
-      index: scanned.integer(READ_INDEX_REPLY.index),
+      index: scannedFields.integer(READ_INDEX_REPLY_FIELDS.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: scanned.integer(READ_INDEX_REPLY.indexTerm),
+      indexTerm: scannedFields.integer(READ_INDEX_REPLY_FIELDS.indexTerm),
     };
   },
 };
 
 /** The fast codecs, by full message name. tests/net/wire/fast-codecs.test.ts fails if one ignores a field of raft.proto. */
 export const FAST_CODECS: Readonly<Record<string, object>> = {
-  ".raft.AppendEntriesArgs": appendEntries,
-  ".raft.AppendEntriesReply": appendEntriesReply,
-  ".raft.ForwardArgs": forward,
-  ".raft.LeaderReply": leaderReply,
-  ".raft.ReadIndexArgs": readIndex,
-  ".raft.ReadIndexReply": readIndexReply,
+  ".raft.AppendEntriesArgs": appendEntriesCodec,
+  ".raft.AppendEntriesReply": appendEntriesReplyCodec,
+  ".raft.ForwardArgs": forwardCodec,
+  ".raft.LeaderReply": leaderReplyCodec,
+  ".raft.ReadIndexArgs": readIndexCodec,
+  ".raft.ReadIndexReply": readIndexReplyCodec,
 };

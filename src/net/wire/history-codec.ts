@@ -1,5 +1,5 @@
 /** Codecs that convert the requests and responses of the History service to and from their raft.proto messages. */
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 import type {
   HistoryChange,
   ChangesPage,
@@ -29,9 +29,9 @@ export const HISTORY_CHANGES_RPC: ServedRpc<ChangesQuery, ChangesPage> = {
   requestDeserialize: (bytes) => {
     const { key, rangeEnd, ...rest } = raftCodecOf("raft.ChangesArgs").decode(bytes);
     for (const name of ["firstRevision", "lastRevision", "limit"] as const)
-      if (rest[name] < 0) throw invalid(`${name} must not be negative`);
+      if (rest[name] < 0) throw invalidArgumentError(`${name} must not be negative`);
     if (key.length + rangeEnd.length === 0)
-      throw invalid("key is empty: give a key, or a range with rangeEnd");
+      throw invalidArgumentError("key is empty: give a key, or a range with rangeEnd");
     return { ...rest, range: keyRangeFromEtcd(key.toString("latin1"), rangeEnd.toString("latin1")) };
   },
   responseSerialize: ({ changes, isPartial, ...rest }) =>
@@ -51,8 +51,8 @@ export const REVISION_TIME_RPC: ServedRpc<RevisionTimeQuery, RevisionTime> = {
   requestSerialize: (query) => raftCodecOf("raft.MomentArgs").encode(query),
   requestDeserialize: (bytes) => {
     const { revision, timeMs } = raftCodecOf("raft.MomentArgs").decode(bytes);
-    if (revision < 0) throw invalid("revision must not be negative");
-    if (revision > 0 && timeMs !== 0) throw invalid("give either revision or timeMs");
+    if (revision < 0) throw invalidArgumentError("revision must not be negative");
+    if (revision > 0 && timeMs !== 0) throw invalidArgumentError("give either revision or timeMs");
     return revision > 0 ? { revision } : { timeMs };
   },
   responseSerialize: (moment) => raftCodecOf("raft.MomentReply").encode(moment),

@@ -1,6 +1,6 @@
 /** Codecs that convert the requests and responses of the Limits service to and from their raft.proto messages. */
 import { decodeUtf8OrNull } from "../../base/byte-string.ts";
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 import { LIMIT_MEASURES, type Limit, type LimitMeasure } from "../../engine/kv/limits.ts";
 import { raftCodecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
@@ -44,10 +44,10 @@ function limitChangeRpc(path: string): ServedRpc<Limit, LimitChange> {
   };
 }
 
-export const SET_LIMIT: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/SetLimit");
-export const REMOVE_LIMIT: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/RemoveLimit");
+export const SET_LIMIT_RPC: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/SetLimit");
+export const REMOVE_LIMIT_RPC: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/RemoveLimit");
 
-export const LIST_LIMITS: ServedRpc<ListLimitsArgs, LimitList> = {
+export const LIST_LIMITS_RPC: ServedRpc<ListLimitsArgs, LimitList> = {
   path: "/raft.Limits/ListLimits",
   requestSerialize: (request) => raftCodecOf("raft.ListLimitsArgs").encode(request),
   requestDeserialize: (bytes) => raftCodecOf("raft.ListLimitsArgs").decode(bytes),
@@ -75,7 +75,8 @@ function limitToWire({ scope, name, isDryRun, ...numbers }: Limit): Outgoing<Lim
 
 function limitFromWire(message: LimitMessage): Limit {
   const { prefix, user, dryRun } = message;
-  if (user !== "" && prefix.length > 0) throw invalid("a limit is for a prefix or for a user, not for both");
+  if (user !== "" && prefix.length > 0)
+    throw invalidArgumentError("a limit is for a prefix or for a user, not for both");
   const given = LIMIT_MEASURES.filter((measure) => message[measure] !== undefined);
   return {
     scope: user === "" ? "prefix" : "user",

@@ -9,17 +9,17 @@ import { assert, defined } from "../../base/assert.ts";
 import type { ByteChain } from "../../base/byte-chain.ts";
 import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { writePrefix } from "../grpc/message.ts";
+import { writeLengthPrefix } from "../grpc/message.ts";
 import { type FastCodec, FAST_CODECS } from "./fast-codecs.ts";
 import type { ListWriter, Outgoing } from "./wire.ts";
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 
 /** The two protobuf wire types that the schemas use. */
 const VARINT_WIRE_TYPE = 0;
 const LENGTH_DELIMITED = 2;
 
 /** The name of a schema option for bytes fields. A field with this option is decoded as a MessageCursor, which avoids a copy. */
-export const AS_CURSOR = "asCursor";
+export const AS_CURSOR_OPTION = "asCursor";
 
 type Message = Record<string, unknown>;
 
@@ -34,7 +34,7 @@ type IntegerKind = (typeof INTEGER_KINDS)[number];
 
 export interface CodecOptions {
   /** The kind for each scalar type of protobuf, and for "enum". */
-  readonly kinds: Readonly<Record<string, FieldRepresentation>>;
+  readonly representationByType: Readonly<Record<string, FieldRepresentation>>;
   /** The decoder refuses a message with more fields. Each element of a repeated field counts. */
   readonly maxFields: number;
   /** Hand-written fast codecs for frequent messages, by full message name. */
@@ -46,7 +46,7 @@ export interface CodecOptions {
  * could hold 8 million empty entries, and decoding each million would take 0.7 s and 370 MB.
  */
 export const RAFT_PROTO_CODEC_OPTIONS: CodecOptions = {
-  kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
+  representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFields: 10_000,
   shortcuts: FAST_CODECS,
 };
@@ -77,7 +77,7 @@ interface Field {
   readonly enumNames: Readonly<Record<number, string>>;
   readonly enumNumbers: Readonly<Record<string, number>>;
   /** The codec of a nested message. */
-  readonly message: MessageCodec | null;
+  readonly nestedCodec: MessageCodec | null;
 }
 
 /** One writer is shared by all messages, which is safe because encoding is never re-entered. */
@@ -88,7 +88,7 @@ const codecs = new Map<CodecOptions, Map<protobuf.Type, MessageCodec>>();
 export class MessageCodec<M extends object = object> {
   /** The fields in descending order of their numbers, because messages are written back to front. */
   readonly #fields: readonly Field[];
-  readonly #byNumber: readonly (Field | undefined)[];
+  readonly #fieldsByNumber: readonly (Field | undefined)[];
   readonly #defaults: Readonly<Message>;
   readonly #maxFields: number;
   readonly #fastCodec: FastCodec<M> | undefined;
@@ -112,7 +112,7 @@ export class MessageCodec<M extends object = object> {
       .toSorted((a, b) => b.tag - a.tag);
     const byNumber: Field[] = [];
     for (const field of this.#fields) byNumber[field.tag >>> 3] = field;
-    this.#byNumber = byNumber;
+    this.#fieldsByNumber = byNumber;
     this.#defaults = Object.fromEntries(
       this.#fields
         .filter(({ defaultValue }) => defaultValue !== undefined)
@@ -132,7 +132,7 @@ export class MessageCodec<M extends object = object> {
    */
   frameZeroCopy(message: Outgoing<M>): Buffer | ByteChain {
     this.#writeTopLevelMessage(message);
-    writePrefix(writer);
+    writeLengthPrefix(writer);
     return writer.toChain();
   }
 
@@ -145,10 +145,10 @@ export class MessageCodec<M extends object = object> {
   /** Decodes the message at a cursor, which may limit the work. If a field occurs twice, the last value counts. */
   read(cursor: MessageCursor): M {
     const message: Message = { ...this.#defaults };
-    for (let fields = 0; cursor.at < cursor.end; fields++) {
-      if (fields === this.#maxFields) throw invalid(`a message has more than ${fields} fields`);
-      const tag = cursor.integer();
-      const field = this.#byNumber[tag >>> 3];
+    for (let fields = 0; cursor.offset < cursor.end; fields++) {
+      if (fields === this.#maxFields) throw invalidArgumentError(`a message has more than ${fields} fields`);
+      const tag = cursor.readInteger();
+      const field = this.#fieldsByNumber[tag >>> 3];
       if (field?.tag !== tag) cursor.skip(tag & 7);
       else if (!field.isRepeated) message[field.name] = readValue(field, cursor);
       else if (message[field.name] === field.defaultValue) message[field.name] = [readValue(field, cursor)];
@@ -158,10 +158,10 @@ export class MessageCodec<M extends object = object> {
   }
 
   /** Decodes the first occurrence of a field that is not repeated, and reads no further. */
-  readFirst<Name extends keyof M>(cursor: MessageCursor, name: Name): M[Name] {
+  readFirstOccurrence<Name extends keyof M>(cursor: MessageCursor, name: Name): M[Name] {
     const field = this.#fieldByName(name);
     assert(!field.isRepeated, "a repeated field needs the whole message");
-    return (cursor.find(field.tag) ? readValue(field, cursor) : field.defaultValue) as M[Name];
+    return (cursor.seekToTag(field.tag) ? readValue(field, cursor) : field.defaultValue) as M[Name];
   }
 
   fieldNumber(name: keyof M): number {
@@ -194,67 +194,67 @@ export class MessageCodec<M extends object = object> {
     const before = writer.byteLength;
     switch (field.kind) {
       case "number":
-        writer.integer(value as number);
+        writer.writeInteger(value as number);
         break;
       case "bigint":
       case "unsigned":
       case "decimal":
         if (value === 0 && field.defaultValue !== undefined) return;
-        if (typeof value === "number") writer.integer(value);
-        else writer.bigInteger(BigInt(value as bigint | string));
+        if (typeof value === "number") writer.writeInteger(value);
+        else writer.writeBigInt(BigInt(value as bigint | string));
         break;
       case "bool":
-        writer.integer(value === true ? 1 : 0);
+        writer.writeInteger(value === true ? 1 : 0);
         break;
       case "enum":
-        writer.integer(field.enumNumbers[value as string] ?? Number(value));
+        writer.writeInteger(field.enumNumbers[value as string] ?? Number(value));
         break;
       case "string":
-        writer.text(value as string);
+        writer.writeText(value as string);
         break;
       case "byteString":
       case "bytes":
       case "cursor":
-        if (typeof value === "string") writer.byteString(value);
-        else writer.bytes(value as Uint8Array);
+        if (typeof value === "string") writer.writeByteString(value);
+        else writer.writeBytes(value as Uint8Array);
         break;
       case "message":
-        if (field.message !== null) field.message.#write(value as Message);
+        if (field.nestedCodec !== null) field.nestedCodec.#write(value as Message);
     }
-    if ((field.tag & 7) === LENGTH_DELIMITED) writer.integer(writer.byteLength - before);
-    writer.integer(field.tag);
+    if ((field.tag & 7) === LENGTH_DELIMITED) writer.writeInteger(writer.byteLength - before);
+    writer.writeInteger(field.tag);
   }
 }
 
 function readValue(field: Field, cursor: MessageCursor): unknown {
   switch (field.kind) {
     case "number":
-      return cursor.integer();
+      return cursor.readInteger();
     case "bool":
-      return cursor.integer() !== 0;
+      return cursor.readInteger() !== 0;
     case "bytes":
-      return cursor.view();
+      return cursor.readBytes();
     case "cursor":
-      return cursor.message();
+      return cursor.readMessage();
     case "enum": {
-      const value = cursor.integer();
+      const value = cursor.readInteger();
       return field.enumNames[value] ?? value;
     }
     case "string": {
-      const length = cursor.integer();
+      const length = cursor.readInteger();
       cursor.advance(length);
-      return cursor.bytes.toString("utf8", cursor.at - length, cursor.at);
+      return cursor.bytes.toString("utf8", cursor.offset - length, cursor.offset);
     }
     case "message":
-      return field.message?.read(cursor.message());
+      return field.nestedCodec?.read(cursor.readMessage());
     case "byteString":
-      return cursor.byteString();
+      return cursor.readByteString();
     case "bigint":
-      return cursor.bigInteger();
+      return cursor.readBigInt();
     case "unsigned":
-      return BigInt.asUintN(64, cursor.bigInteger());
+      return BigInt.asUintN(64, cursor.readBigInt());
     case "decimal":
-      return String(cursor.exactInteger());
+      return String(cursor.readNumberOrBigInt());
   }
 }
 
@@ -262,9 +262,9 @@ function describeField(field: protobuf.Field, options: CodecOptions): Field {
   const type = field.resolve().resolvedType;
   const values = type instanceof protobuf.Enum ? type : null;
   const message = type instanceof protobuf.Type ? MessageCodec.of(type, options) : null;
-  let kind = options.kinds[values === null ? field.type : "enum"];
+  let kind = options.representationByType[values === null ? field.type : "enum"];
   if (message !== null) kind = "message";
-  if (field.getOption(AS_CURSOR) === true) kind = "cursor";
+  if (field.getOption(AS_CURSOR_OPTION) === true) kind = "cursor";
   assert(kind !== undefined, `${field.fullName} has an unsupported type`);
   const hasLength = !INTEGER_KINDS.includes(kind as IntegerKind);
   // Packed repeated fields are not supported. The only one is `filters` of a watch request, which servers decode by
@@ -283,7 +283,7 @@ function describeField(field: protobuf.Field, options: CodecOptions): Field {
     defaultValue: absent,
     enumNames: names,
     enumNumbers: values?.values ?? {},
-    message,
+    nestedCodec: message,
   };
 }
 

@@ -1,9 +1,9 @@
 /** Codecs that convert the request and response of the Sizes service to and from their raft.proto messages. */
-import { invalid } from "../../base/received.ts";
+import { invalidArgumentError } from "../../base/received.ts";
 import {
   DEFAULT_LISTED_CHILDREN,
   MAX_LISTED_CHILDREN,
-  type Sizes,
+  type PrefixSizes,
   type SizesQuery,
 } from "../../engine/kv/sizes/size-types.ts";
 import { raftCodecOf } from "./definition.ts";
@@ -18,7 +18,7 @@ const MAX_SEARCH_PATTERN_BYTES = 1024;
 const REQUEST_CODEC = raftCodecOf("raft.ChildrenArgs");
 const REPLY_CODEC = raftCodecOf("raft.ChildrenReply");
 
-export const CHILD_SIZES_RPC: ServedRpc<SizesQuery, Sizes> = {
+export const CHILD_SIZES_RPC: ServedRpc<SizesQuery, PrefixSizes> = {
   path: "/raft.Sizes/Children",
   requestSerialize: ({ range, ...rest }) =>
     REQUEST_CODEC.encode({ ...rest, start: range.start, end: range.end ?? "" }),
@@ -26,10 +26,10 @@ export const CHILD_SIZES_RPC: ServedRpc<SizesQuery, Sizes> = {
     const args = REQUEST_CODEC.decode(bytes);
     const { limit, byName, withoutDeleted } = args;
     if (limit < 0 || limit > MAX_LISTED_CHILDREN)
-      throw invalid(`limit must be from 0 to ${MAX_LISTED_CHILDREN}`);
+      throw invalidArgumentError(`limit must be from 0 to ${MAX_LISTED_CHILDREN}`);
     for (const name of ["containing", "separator"] as const) {
       if (args[name].length > MAX_SEARCH_PATTERN_BYTES)
-        throw invalid(`${name} must have at most ${MAX_SEARCH_PATTERN_BYTES} bytes`);
+        throw invalidArgumentError(`${name} must have at most ${MAX_SEARCH_PATTERN_BYTES} bytes`);
     }
     return {
       prefix: args.prefix.toString("latin1"),

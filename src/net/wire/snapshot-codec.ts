@@ -7,7 +7,7 @@ import {
   type SnapshotChunk,
   type SnapshotChunkReply,
 } from "../../engine/node/peer-message.ts";
-import { requireUnsignedInteger, invalid } from "../../base/received.ts";
+import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import type { InstallSnapshotArgs, WireInstallSnapshotReply, WireSnapshotInfo, Outgoing } from "./wire.ts";
 
 type SnapshotInfo = SnapshotChunk["info"];
@@ -46,13 +46,19 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
   });
   const offset = requireUnsignedInteger("offset", args.offset);
   if (info.position.term > term) {
-    throw invalid(`lastIncludedTerm is ${lastIncludedTerm}, above the leader's term, which is ${term}`);
+    throw invalidArgumentError(
+      `lastIncludedTerm is ${lastIncludedTerm}, above the leader's term, which is ${term}`,
+    );
   }
   if (data.length > MAX_CHECKPOINT_CHUNK_BYTES) {
-    throw invalid(`the chunk has ${data.length} bytes; the maximum is ${MAX_CHECKPOINT_CHUNK_BYTES}`);
+    throw invalidArgumentError(
+      `the chunk has ${data.length} bytes; the maximum is ${MAX_CHECKPOINT_CHUNK_BYTES}`,
+    );
   }
   if (offset + data.length > totalBytes) {
-    throw invalid(`the chunk ends at byte ${offset + data.length}, but the snapshot has ${totalBytes}`);
+    throw invalidArgumentError(
+      `the chunk ends at byte ${offset + data.length}, but the snapshot has ${totalBytes}`,
+    );
   }
   // Copy the data: the decoder returns a view of the message buffer.
   const own = new Uint8Array(data);
@@ -88,10 +94,11 @@ export function snapshotInfoFromWire({ index, term, totalBytes, checksum }: Wire
     term: requireUnsignedInteger("snapshot term", term),
   };
   if (position.index === 0 || position.term === 0)
-    throw invalid("the index and term of a snapshot must be at least 1");
+    throw invalidArgumentError("the index and term of a snapshot must be at least 1");
   if (requireUnsignedInteger("totalBytes", totalBytes) < 1 || totalBytes > MAX_SNAPSHOT_BYTES) {
-    throw invalid(`totalBytes is ${totalBytes}; it must be from 1 to ${MAX_SNAPSHOT_BYTES}`);
+    throw invalidArgumentError(`totalBytes is ${totalBytes}; it must be from 1 to ${MAX_SNAPSHOT_BYTES}`);
   }
-  if (!CHECKSUM_PATTERN.test(checksum)) throw invalid("the checksum must be 8 lowercase hex digits");
+  if (!CHECKSUM_PATTERN.test(checksum))
+    throw invalidArgumentError("the checksum must be 8 lowercase hex digits");
   return { position, totalBytes, checksum };
 }

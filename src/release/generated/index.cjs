@@ -287,25 +287,25 @@ var import_protobufjs2 = __toESM(require("protobufjs"), 1);
 class ByteChain {
   length;
   #ranges;
-  #rangeIndex = 0;
-  #rangeOffset = 0;
+  #currentRangeIndex = 0;
+  #currentRangeStart = 0;
   constructor(links) {
     this.#ranges = links;
     this.length = links.reduce((sum, { length }) => sum + length, 0);
   }
   copy(target, at, from, end) {
-    if (from < this.#rangeOffset)
-      [this.#rangeIndex, this.#rangeOffset] = [0, 0];
+    if (from < this.#currentRangeStart)
+      [this.#currentRangeIndex, this.#currentRangeStart] = [0, 0];
     for (let next = from;next < end; ) {
-      const { bytes, start, length } = this.#ranges[this.#rangeIndex];
-      const shift = start - this.#rangeOffset;
-      const until = Math.min(end, this.#rangeOffset + length);
+      const { bytes, start, length } = this.#ranges[this.#currentRangeIndex];
+      const shift = start - this.#currentRangeStart;
+      const until = Math.min(end, this.#currentRangeStart + length);
       if (next < until)
         next += bytes.copy(target, at + next - from, next + shift, until + shift);
       if (next === end)
         return;
-      this.#rangeIndex += 1;
-      this.#rangeOffset += length;
+      this.#currentRangeIndex += 1;
+      this.#currentRangeStart += length;
     }
   }
 }
@@ -386,7 +386,7 @@ function describeError(error) {
   return (error instanceof Error ? error.message : String(error)).split(`
 `, 1)[0] ?? "";
 }
-var UNSUPPORTED_ERROR_CODES = new Set([
+var UNSUPPORTED_SYSCALL_ERRNOS = new Set([
   "EPERM",
   "EINVAL",
   "ENOSYS",
@@ -395,9 +395,9 @@ var UNSUPPORTED_ERROR_CODES = new Set([
 ]);
 
 // src/base/slice-or-copy.ts
-var MAX_INLINE_BYTES = 1000;
+var MAX_BYTES_TO_COPY = 1000;
 function sliceOrCopy(bytes, start, end) {
-  if (end - start > MAX_INLINE_BYTES)
+  if (end - start > MAX_BYTES_TO_COPY)
     return bytes.subarray(start, end);
   const copy = Buffer.allocUnsafe(end - start);
   bytes.copy(copy, 0, start, end);
@@ -424,16 +424,16 @@ function bytesTag(field) {
 class MessageCursor {
   bytes;
   end;
-  at;
+  offset;
   constructor(bytes, start = 0, end = bytes.length) {
     this.bytes = bytes;
-    this.at = start;
+    this.offset = start;
     this.end = end;
   }
   nextTag() {
-    return this.at === this.end ? null : this.integer();
+    return this.offset === this.end ? null : this.readInteger();
   }
-  find(tag) {
+  seekToTag(tag) {
     for (let next = this.nextTag();next !== null; next = this.nextTag()) {
       if (next === tag)
         return true;
@@ -441,28 +441,28 @@ class MessageCursor {
     }
     return false;
   }
-  integer() {
-    const { at } = this;
-    const first = at < this.end ? this.bytes[at] : 128;
+  readInteger() {
+    const { offset } = this;
+    const first = offset < this.end ? this.bytes[offset] : 128;
     if (first >= 128)
       return this.#readMultiByteVarint();
-    this.at = at + 1;
+    this.offset = offset + 1;
     return first;
   }
   #readMultiByteVarint() {
     const { bytes, end } = this;
     let value = 0;
-    for (let at = this.at, shift = 0;shift < 28 && at < end; shift += 7) {
+    for (let at = this.offset, shift = 0;shift < 28 && at < end; shift += 7) {
       const byte = bytes[at++];
       value |= (byte & 127) << shift;
       if (byte >= 128)
         continue;
-      this.at = at;
+      this.offset = at;
       return value;
     }
-    return this.wideInteger();
+    return this.readLongVarint();
   }
-  wideInteger() {
+  readLongVarint() {
     let value = 0;
     let complement = 0;
     for (let scale = 1;scale < 2 ** 63; scale *= 128) {
@@ -478,22 +478,22 @@ class MessageCursor {
       throw malformedMessageError("an integer has more than 64 bits");
     return sign === 0 ? Math.min(value, MAX_INT64_AS_DOUBLE) : -complement - 1;
   }
-  text() {
-    const start = this.#skipBytes();
-    const text = decodeTextAt(this.bytes, start, this.at);
+  readText() {
+    const start = this.#skipLengthDelimited();
+    const text = decodeTextAt(this.bytes, start, this.offset);
     if (text === null)
       throw malformedMessageError("a string is not valid UTF-8");
     return text;
   }
-  byteString() {
-    const start = this.#skipBytes();
-    return this.bytes.toString("latin1", start, this.at);
+  readByteString() {
+    const start = this.#skipLengthDelimited();
+    return this.bytes.toString("latin1", start, this.offset);
   }
-  message() {
-    const start = this.#skipBytes();
-    return new MessageCursor(this.bytes, start, this.at);
+  readMessage() {
+    const start = this.#skipLengthDelimited();
+    return new MessageCursor(this.bytes, start, this.offset);
   }
-  bigInteger() {
+  readBigInt() {
     let low = 0;
     let high = 0;
     for (let shift = 0;shift < 70; shift += 7) {
@@ -511,32 +511,32 @@ class MessageCursor {
     }
     throw malformedMessageError("an integer has more than 64 bits");
   }
-  exactInteger() {
-    const start = this.at;
-    const value = this.integer();
+  readNumberOrBigInt() {
+    const start = this.offset;
+    const value = this.readInteger();
     if (Number.isSafeInteger(value))
       return value;
-    this.at = start;
-    return this.bigInteger();
+    this.offset = start;
+    return this.readBigInt();
   }
-  view() {
-    const start = this.#skipBytes();
-    return sliceOrCopy(this.bytes, start, this.at);
+  readBytes() {
+    const start = this.#skipLengthDelimited();
+    return sliceOrCopy(this.bytes, start, this.offset);
   }
   advance(byteLength) {
-    if (byteLength < 0 || byteLength > this.end - this.at)
+    if (byteLength < 0 || byteLength > this.end - this.offset)
       throw malformedMessageError("a field ends after the message");
-    this.at = this.at + byteLength | 0;
+    this.offset = this.offset + byteLength | 0;
   }
   skip(wireType) {
     let openGroups = 0;
-    for (let type = wireType;; type = this.integer() & 7) {
+    for (let type = wireType;; type = this.readInteger() & 7) {
       if (type === WIRE_VARINT)
-        this.wideInteger();
+        this.readLongVarint();
       else if (type === WIRE_FIXED64)
         this.advance(8);
       else if (type === WIRE_LENGTH_DELIMITED)
-        this.#skipBytes();
+        this.#skipLengthDelimited();
       else if (type === WIRE_FIXED32)
         this.advance(4);
       else if (type === WIRE_START_GROUP)
@@ -549,16 +549,16 @@ class MessageCursor {
         return;
     }
   }
-  #skipBytes() {
-    const length = this.integer();
-    const start = this.at;
+  #skipLengthDelimited() {
+    const length = this.readInteger();
+    const start = this.offset;
     this.advance(length);
     return start;
   }
   #readByte() {
-    if (this.at >= this.end)
+    if (this.offset >= this.end)
       throw malformedMessageError("it ends within a field");
-    return this.bytes[this.at++] ?? 0;
+    return this.bytes[this.offset++] ?? 0;
   }
 }
 
@@ -569,45 +569,45 @@ function malformedMessageError(why) {
 }
 
 // src/base/protobuf/message-writer.ts
-var INITIAL_CAPACITY = 16 * 1024;
-var MAX_RETAINED_BYTES = 1024 * 1024;
+var INITIAL_BUFFER_BYTES = 16 * 1024;
+var MAX_REUSED_BUFFER_BYTES = 1024 * 1024;
 
 class MessageWriter {
   #bytes;
-  #start;
-  constructor(capacity = INITIAL_CAPACITY) {
+  #startOffset;
+  constructor(capacity = INITIAL_BUFFER_BYTES) {
     this.#bytes = Buffer.allocUnsafe(capacity);
-    this.#start = this.#bytes.length;
+    this.#startOffset = this.#bytes.length;
   }
   get byteLength() {
-    return this.#bytes.length - this.#start;
+    return this.#bytes.length - this.#startOffset;
   }
   get buffer() {
     return this.#bytes;
   }
-  get start() {
-    return this.#start;
+  get startOffset() {
+    return this.#startOffset;
   }
   truncateTo(byteLength) {
-    this.#start = this.#bytes.length - byteLength;
+    this.#startOffset = this.#bytes.length - byteLength;
   }
   clear() {
-    if (this.#bytes.length > MAX_RETAINED_BYTES)
-      this.#bytes = Buffer.allocUnsafe(INITIAL_CAPACITY);
-    this.#start = this.#bytes.length;
+    if (this.#bytes.length > MAX_REUSED_BUFFER_BYTES)
+      this.#bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
+    this.#startOffset = this.#bytes.length;
   }
-  moveTo(target, end) {
+  redirectInto(target, end) {
     this.#bytes = target;
-    this.#start = end;
+    this.#startOffset = end;
   }
   toBuffer(freeBytes) {
-    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#start);
-    this.#bytes.copy(copy, freeBytes, this.#start);
+    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#startOffset);
+    this.#bytes.copy(copy, freeBytes, this.#startOffset);
     return copy;
   }
-  integer(value) {
-    if (value >= 0 && value < 128 && this.#start > 0)
-      this.#bytes[--this.#start] = value;
+  writeInteger(value) {
+    if (value >= 0 && value < 128 && this.#startOffset > 0)
+      this.#bytes[--this.#startOffset] = value;
     else if (value >= 0 && value < 2 ** 31)
       this.#writeVarint32(value | 0);
     else
@@ -636,59 +636,59 @@ class MessageWriter {
     }
     this.#bytes[at] = rest < 0 ? 1 : rest;
   }
-  bytes(value) {
+  writeBytes(value) {
     const at = this.reserve(value.length);
     this.#bytes.set(value, at);
   }
-  range({ bytes, start, length }) {
+  writeRange({ bytes, start, length }) {
     const at = this.reserve(length);
     bytes.copy(this.#bytes, at, start, start + length);
   }
-  byteString(value) {
+  writeByteString(value) {
     const at = this.reserve(value.length);
     writeByteString(value, this.#bytes, at);
   }
-  text(value) {
+  writeText(value) {
     const at = this.reserve(Buffer.byteLength(value));
     this.#bytes.write(value, at);
   }
-  messageField(number, writeFields) {
+  writeMessageField(number, writeFields) {
     const before = this.byteLength;
     writeFields();
     this.prependFieldHeader(number, before);
   }
   prependFieldHeader(number, before) {
-    this.integer(this.byteLength - before);
-    this.integer(bytesTag(number));
+    this.writeInteger(this.byteLength - before);
+    this.writeInteger(bytesTag(number));
   }
-  field(number, value) {
+  writeField(number, value) {
     if (value === 0 || value === 0n || value === "")
       return;
     if (typeof value === "bigint") {
-      this.bigInteger(value);
-      this.integer(integerTag(number));
+      this.writeBigInt(value);
+      this.writeInteger(integerTag(number));
       return;
     }
     if (typeof value === "number") {
-      this.integer(value);
-      this.integer(integerTag(number));
+      this.writeInteger(value);
+      this.writeInteger(integerTag(number));
       return;
     }
     const before = this.byteLength;
     if (typeof value === "string")
-      this.byteString(value);
+      this.writeByteString(value);
     else
-      this.bytes(value);
+      this.writeBytes(value);
     this.prependFieldHeader(number, before);
   }
-  rangeField(number, range) {
+  writeRangeField(number, range) {
     if (range.length === 0)
       return;
-    this.range(range);
-    this.integer(range.length);
-    this.integer(bytesTag(number));
+    this.writeRange(range);
+    this.writeInteger(range.length);
+    this.writeInteger(bytesTag(number));
   }
-  bigInteger(value) {
+  writeBigInt(value) {
     INT64_SCRATCH[0] = value;
     let low = INT64_SCRATCH_HALVES[0];
     let high = INT64_SCRATCH_HALVES[1];
@@ -703,22 +703,22 @@ class MessageWriter {
     this.#bytes[at] = low;
   }
   reserve(byteLength) {
-    if (byteLength > this.#start) {
-      const usedBytes = this.#bytes.length - this.#start;
+    if (byteLength > this.#startOffset) {
+      const usedBytes = this.#bytes.length - this.#startOffset;
       const larger = Buffer.allocUnsafe(2 * (usedBytes + byteLength));
       const start = larger.length - usedBytes;
-      this.#bytes.copy(larger, start, this.#start);
+      this.#bytes.copy(larger, start, this.#startOffset);
       this.#bytes = larger;
-      this.#start = start;
+      this.#startOffset = start;
     }
-    this.#start -= byteLength;
-    return this.#start;
+    this.#startOffset -= byteLength;
+    return this.#startOffset;
   }
 }
-var writer = new MessageWriter;
+var sharedWriter = new MessageWriter;
 
 // src/base/protobuf/chain-writer.ts
-var MIN_REFERENCED_FIELD_BYTES = 1024;
+var MIN_ZERO_COPY_FIELD_BYTES = 1024;
 
 class ChainWriter extends MessageWriter {
   #referencedFields = [];
@@ -727,29 +727,29 @@ class ChainWriter extends MessageWriter {
     return this.#bufferedBytes + this.#referencedBytes;
   }
   get #bufferedBytes() {
-    return this.buffer.length - this.start;
+    return this.buffer.length - this.startOffset;
   }
   clear() {
     super.clear();
     if (this.#referencedBytes > 0)
       [this.#referencedFields, this.#referencedBytes] = [[], 0];
   }
-  bytes(value) {
-    if (value.length < MIN_REFERENCED_FIELD_BYTES || !Buffer.isBuffer(value))
-      super.bytes(value);
+  writeBytes(value) {
+    if (value.length < MIN_ZERO_COPY_FIELD_BYTES || !Buffer.isBuffer(value))
+      super.writeBytes(value);
     else
-      this.range({ bytes: value, start: 0, length: value.length });
+      this.writeRange({ bytes: value, start: 0, length: value.length });
   }
-  range(range) {
-    if (range.length < MIN_REFERENCED_FIELD_BYTES)
-      return super.range(range);
-    this.#referencedFields.push({ range, followingBytes: this.#bufferedBytes });
+  writeRange(range) {
+    if (range.length < MIN_ZERO_COPY_FIELD_BYTES)
+      return super.writeRange(range);
+    this.#referencedFields.push({ range, bufferedBytesAfter: this.#bufferedBytes });
     this.#referencedBytes += range.length;
   }
   toBuffer(freeBytes) {
     if (this.#referencedBytes === 0)
       return super.toBuffer(freeBytes);
-    const chain = this.#interleaveReferencedFields(this.buffer, this.start);
+    const chain = this.#interleaveReferencedFields(this.buffer, this.startOffset);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
     chain.copy(copy, freeBytes, 0, chain.length);
     return copy;
@@ -761,8 +761,8 @@ class ChainWriter extends MessageWriter {
   #interleaveReferencedFields(bytes, first) {
     const ranges = [];
     let start = first;
-    for (const { range, followingBytes } of this.#referencedFields.toReversed()) {
-      const end = bytes.length - followingBytes;
+    for (const { range, bufferedBytesAfter } of this.#referencedFields.toReversed()) {
+      const end = bytes.length - bufferedBytesAfter;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;
     }
@@ -785,14 +785,14 @@ var FRAME = {
   windowUpdate: 8,
   continuation: 9
 };
-var STREAM_FRAMES = new Set([
+var STREAM_FRAME_TYPES = new Set([
   FRAME.data,
   FRAME.headers,
   FRAME.priority,
   FRAME.resetStream,
   FRAME.continuation
 ]);
-var CONNECTION_FRAMES = new Set([FRAME.settings, FRAME.ping, FRAME.goAway]);
+var CONNECTION_FRAME_TYPES = new Set([FRAME.settings, FRAME.ping, FRAME.goAway]);
 var PRIORITY_BYTES = 5;
 var FIXED_PAYLOAD_SIZES = new Map([
   [FRAME.priority, PRIORITY_BYTES],
@@ -842,21 +842,21 @@ var CORRUPT_MEMBER_ERROR = new GrpcError(STATUS.dataLoss, "this member stops, be
 var HTTP2_REQUIRED_ERROR = new GrpcError(STATUS.unavailable, "a proxy forwards gRPC calls as HTTP/1, but they need HTTP/2: configure it to forward TCP or HTTP/2");
 
 // src/net/grpc/message.ts
-var PREFIX_BYTES = 5;
-var MAX_COPIED_BYTES = 16 * 1024;
+var LENGTH_PREFIX_BYTES = 5;
+var MAX_COPIED_MESSAGE_BYTES = 16 * 1024;
 function lengthPrefixOf(byteLength) {
-  const prefix = Buffer.alloc(PREFIX_BYTES);
+  const prefix = Buffer.alloc(LENGTH_PREFIX_BYTES);
   prefix.writeUInt32BE(byteLength, 1);
   return prefix;
 }
-function writePrefix(writer) {
-  writer.bytes(lengthPrefixOf(writer.byteLength));
+function writeLengthPrefix(writer) {
+  writer.writeBytes(lengthPrefixOf(writer.byteLength));
 }
-var MIN_ZERO_COPY_FRACTION = 7 / 8;
+var MIN_FILL_RATIO_FOR_ZERO_COPY = 7 / 8;
 
 // src/net/wire/fast-codecs.ts
 var CLUSTER_ID_FIELD = 16;
-var MAX_FIELDS = 2048;
+var MAX_SCANNED_FIELDS = 2048;
 var NO_BYTES = Buffer.alloc(0);
 var EMPTY_LIST = [];
 
@@ -864,30 +864,30 @@ class ScannedFields {
   clusterId = "";
   repeatedField = [];
   #integers = Array.from({ length: 32 }, () => 0);
-  #presentBits = 0;
+  #presentFieldMask = 0;
   #cachedClusterId = "";
   #cachedClusterIdBytes = NO_BYTES;
   scan(cursor, integerBits, listTag = -1) {
     this.clusterId = "";
-    this.#presentBits = 0;
+    this.#presentFieldMask = 0;
     if (this.repeatedField.length > 0)
       this.repeatedField = [];
-    for (let fields = 0;cursor.at < cursor.end; fields++) {
-      if (fields === MAX_FIELDS)
+    for (let fields = 0;cursor.offset < cursor.end; fields++) {
+      if (fields === MAX_SCANNED_FIELDS)
         return false;
-      const tag = cursor.integer();
+      const tag = cursor.readInteger();
       const number = tag >>> 3;
       if (tag === listTag)
-        this.repeatedField.push(cursor.message());
-      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & HAS_CLUSTER_ID) !== 0)
+        this.repeatedField.push(cursor.readMessage());
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & CLUSTER_ID_MASK_BIT) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number))
         return false;
       else if ((integerBits & 1 << number) === 0)
         return false;
       else {
-        this.#integers[number] = cursor.integer();
-        this.#presentBits |= 1 << number;
+        this.#integers[number] = cursor.readInteger();
+        this.#presentFieldMask |= 1 << number;
       }
     }
     return true;
@@ -899,57 +899,57 @@ class ScannedFields {
     this.repeatedField = [];
     return repeatedField;
   }
-  optional(number) {
-    return (this.#presentBits & 1 << number) === 0 ? undefined : this.#integers[number];
+  optionalInteger(number) {
+    return (this.#presentFieldMask & 1 << number) === 0 ? undefined : this.#integers[number];
   }
   integer(number) {
-    return this.optional(number) ?? 0;
+    return this.optionalInteger(number) ?? 0;
   }
-  flag(number) {
+  boolean(number) {
     return this.integer(number) !== 0;
   }
   writeClusterId(out, clusterId = "") {
     if (clusterId !== this.#cachedClusterId)
       this.#cacheClusterId(clusterId);
     if (clusterId !== "")
-      out.field(CLUSTER_ID_FIELD, this.#cachedClusterIdBytes);
+      out.writeField(CLUSTER_ID_FIELD, this.#cachedClusterIdBytes);
   }
   #readClusterId(cursor) {
-    const length = cursor.integer();
-    const { bytes, at } = cursor;
+    const length = cursor.readInteger();
+    const { bytes, offset } = cursor;
     cursor.advance(length);
     const known = this.#cachedClusterIdBytes;
     let same = 0;
-    while (same < length && bytes[at + same] === known[same])
+    while (same < length && bytes[offset + same] === known[same])
       same++;
     const isKnown = same === length && length === known.length;
-    this.clusterId = isKnown ? this.#cachedClusterId : bytes.toString("utf8", at, at + length);
+    this.clusterId = isKnown ? this.#cachedClusterId : bytes.toString("utf8", offset, offset + length);
   }
   #cacheClusterId(clusterId) {
     this.#cachedClusterId = clusterId;
     this.#cachedClusterIdBytes = Buffer.from(clusterId);
   }
 }
-var scanned = new ScannedFields;
-var HAS_CLUSTER_ID = 1;
+var scannedFields = new ScannedFields;
+var CLUSTER_ID_MASK_BIT = 1;
 function fieldMaskOf(numbers) {
   return Object.values(numbers).reduce((bits, number) => bits | 1 << number, 0);
 }
-function writeOptional(out, number, value) {
+function writeOptionalInteger(out, number, value) {
   if (value === undefined)
     return;
-  out.integer(value);
-  out.integer(integerTag(number));
+  out.writeInteger(value);
+  out.writeInteger(integerTag(number));
 }
 function writeInteger(out, number, value = 0) {
   if (value !== 0)
-    writeOptional(out, number, value);
+    writeOptionalInteger(out, number, value);
 }
-function writeFlag(out, number, value = false) {
+function writeBoolean(out, number, value = false) {
   if (value)
-    writeOptional(out, number, 1);
+    writeOptionalInteger(out, number, 1);
 }
-var APPEND = {
+var APPEND_FIELDS = {
   term: 1,
   leaderId: 2,
   prevLogIndex: 3,
@@ -959,44 +959,44 @@ var APPEND = {
   toIncarnation: 18,
   runId: 31
 };
-var APPEND_FIELD_MASK = fieldMaskOf(APPEND) | HAS_CLUSTER_ID;
+var APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | CLUSTER_ID_MASK_BIT;
 var ENTRIES_FIELD = 5;
-var appendEntries = {
+var appendEntriesCodec = {
   write(out, message) {
     const { entries } = message;
     if (message.history !== undefined || typeof entries !== "function")
       return false;
-    writeOptional(out, APPEND.runId, message.runId);
-    writeOptional(out, APPEND.toIncarnation, message.toIncarnation);
-    writeOptional(out, APPEND.to, message.to);
-    scanned.writeClusterId(out, message.clusterId);
-    writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
+    writeOptionalInteger(out, APPEND_FIELDS.runId, message.runId);
+    writeOptionalInteger(out, APPEND_FIELDS.toIncarnation, message.toIncarnation);
+    writeOptionalInteger(out, APPEND_FIELDS.to, message.to);
+    scannedFields.writeClusterId(out, message.clusterId);
+    writeInteger(out, APPEND_FIELDS.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
-    writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
-    writeInteger(out, APPEND.prevLogIndex, message.prevLogIndex);
-    writeInteger(out, APPEND.leaderId, message.leaderId);
-    writeInteger(out, APPEND.term, message.term);
+    writeInteger(out, APPEND_FIELDS.prevLogTerm, message.prevLogTerm);
+    writeInteger(out, APPEND_FIELDS.prevLogIndex, message.prevLogIndex);
+    writeInteger(out, APPEND_FIELDS.leaderId, message.leaderId);
+    writeInteger(out, APPEND_FIELDS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD)))
+    if (!scannedFields.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD)))
       return null;
     return {
-      term: scanned.integer(APPEND.term),
-      leaderId: scanned.integer(APPEND.leaderId),
-      prevLogIndex: scanned.integer(APPEND.prevLogIndex),
-      prevLogTerm: scanned.integer(APPEND.prevLogTerm),
-      entries: scanned.takeRepeatedField(),
-      leaderCommit: scanned.integer(APPEND.leaderCommit),
-      clusterId: scanned.clusterId,
-      to: scanned.optional(APPEND.to),
-      toIncarnation: scanned.optional(APPEND.toIncarnation),
+      term: scannedFields.integer(APPEND_FIELDS.term),
+      leaderId: scannedFields.integer(APPEND_FIELDS.leaderId),
+      prevLogIndex: scannedFields.integer(APPEND_FIELDS.prevLogIndex),
+      prevLogTerm: scannedFields.integer(APPEND_FIELDS.prevLogTerm),
+      entries: scannedFields.takeRepeatedField(),
+      leaderCommit: scannedFields.integer(APPEND_FIELDS.leaderCommit),
+      clusterId: scannedFields.clusterId,
+      to: scannedFields.optionalInteger(APPEND_FIELDS.to),
+      toIncarnation: scannedFields.optionalInteger(APPEND_FIELDS.toIncarnation),
       history: null,
-      runId: scanned.optional(APPEND.runId)
+      runId: scannedFields.optionalInteger(APPEND_FIELDS.runId)
     };
   }
 };
-var APPEND_REPLY = {
+var APPEND_REPLY_FIELDS = {
   term: 1,
   success: 2,
   conflictIndex: 16,
@@ -1009,92 +1009,92 @@ var APPEND_REPLY = {
   isWatched: 27,
   electionTimeoutMs: 28
 };
-var APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY);
-var appendEntriesReply = {
+var APPEND_REPLY_FIELD_MASK = fieldMaskOf(APPEND_REPLY_FIELDS);
+var appendEntriesReplyCodec = {
   write(out, message) {
     if (message.history !== undefined)
       return false;
-    writeOptional(out, APPEND_REPLY.electionTimeoutMs, message.electionTimeoutMs);
-    writeFlag(out, APPEND_REPLY.isWatched, message.isWatched);
-    writeOptional(out, APPEND_REPLY.timeOfDayMs, message.timeOfDayMs);
-    writeOptional(out, APPEND_REPLY.roomBytes, message.roomBytes);
-    writeFlag(out, APPEND_REPLY.isWritingSlowly, message.isWritingSlowly);
-    writeFlag(out, APPEND_REPLY.cannotCallLeader, message.cannotCallLeader);
-    writeFlag(out, APPEND_REPLY.diskFull, message.diskFull);
-    writeInteger(out, APPEND_REPLY.conflictTerm, message.conflictTerm);
-    writeInteger(out, APPEND_REPLY.conflictIndex, message.conflictIndex);
-    writeFlag(out, APPEND_REPLY.success, message.success);
-    writeInteger(out, APPEND_REPLY.term, message.term);
+    writeOptionalInteger(out, APPEND_REPLY_FIELDS.electionTimeoutMs, message.electionTimeoutMs);
+    writeBoolean(out, APPEND_REPLY_FIELDS.isWatched, message.isWatched);
+    writeOptionalInteger(out, APPEND_REPLY_FIELDS.timeOfDayMs, message.timeOfDayMs);
+    writeOptionalInteger(out, APPEND_REPLY_FIELDS.roomBytes, message.roomBytes);
+    writeBoolean(out, APPEND_REPLY_FIELDS.isWritingSlowly, message.isWritingSlowly);
+    writeBoolean(out, APPEND_REPLY_FIELDS.cannotCallLeader, message.cannotCallLeader);
+    writeBoolean(out, APPEND_REPLY_FIELDS.diskFull, message.diskFull);
+    writeInteger(out, APPEND_REPLY_FIELDS.conflictTerm, message.conflictTerm);
+    writeInteger(out, APPEND_REPLY_FIELDS.conflictIndex, message.conflictIndex);
+    writeBoolean(out, APPEND_REPLY_FIELDS.success, message.success);
+    writeInteger(out, APPEND_REPLY_FIELDS.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, APPEND_REPLY_FIELD_MASK))
+    if (!scannedFields.scan(cursor, APPEND_REPLY_FIELD_MASK))
       return null;
     return {
-      term: scanned.integer(APPEND_REPLY.term),
-      success: scanned.flag(APPEND_REPLY.success),
-      conflictIndex: scanned.integer(APPEND_REPLY.conflictIndex),
-      conflictTerm: scanned.integer(APPEND_REPLY.conflictTerm),
-      diskFull: scanned.flag(APPEND_REPLY.diskFull),
-      cannotCallLeader: scanned.flag(APPEND_REPLY.cannotCallLeader),
-      isWritingSlowly: scanned.flag(APPEND_REPLY.isWritingSlowly),
-      roomBytes: scanned.optional(APPEND_REPLY.roomBytes),
-      timeOfDayMs: scanned.optional(APPEND_REPLY.timeOfDayMs),
-      isWatched: scanned.flag(APPEND_REPLY.isWatched),
-      electionTimeoutMs: scanned.optional(APPEND_REPLY.electionTimeoutMs),
+      term: scannedFields.integer(APPEND_REPLY_FIELDS.term),
+      success: scannedFields.boolean(APPEND_REPLY_FIELDS.success),
+      conflictIndex: scannedFields.integer(APPEND_REPLY_FIELDS.conflictIndex),
+      conflictTerm: scannedFields.integer(APPEND_REPLY_FIELDS.conflictTerm),
+      diskFull: scannedFields.boolean(APPEND_REPLY_FIELDS.diskFull),
+      cannotCallLeader: scannedFields.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
+      isWritingSlowly: scannedFields.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
+      roomBytes: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
+      timeOfDayMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
+      isWatched: scannedFields.boolean(APPEND_REPLY_FIELDS.isWatched),
+      electionTimeoutMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
       history: null
     };
   }
 };
-var FORWARD = { checkedIndex: 2, from: 3, to: 17 };
-var FORWARD_FIELD_MASK = fieldMaskOf(FORWARD) | HAS_CLUSTER_ID;
+var FORWARD_FIELDS = { checkedIndex: 2, from: 3, to: 17 };
+var FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | CLUSTER_ID_MASK_BIT;
 var COMMANDS_FIELD = 1;
-var forward = {
+var forwardCodec = {
   write(out, message) {
     const { commands } = message;
     if (typeof commands !== "function")
       return false;
-    writeOptional(out, FORWARD.to, message.to);
-    scanned.writeClusterId(out, message.clusterId);
-    writeOptional(out, FORWARD.from, message.from);
-    writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
+    writeOptionalInteger(out, FORWARD_FIELDS.to, message.to);
+    scannedFields.writeClusterId(out, message.clusterId);
+    writeOptionalInteger(out, FORWARD_FIELDS.from, message.from);
+    writeInteger(out, FORWARD_FIELDS.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
+    if (!scannedFields.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
       return null;
     return {
-      commands: scanned.takeRepeatedField().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
-      checkedIndex: scanned.integer(FORWARD.checkedIndex),
-      from: scanned.optional(FORWARD.from),
-      clusterId: scanned.clusterId,
-      to: scanned.optional(FORWARD.to)
+      commands: scannedFields.takeRepeatedField().map(({ bytes, offset, end }) => sliceOrCopy(bytes, offset, end)),
+      checkedIndex: scannedFields.integer(FORWARD_FIELDS.checkedIndex),
+      from: scannedFields.optionalInteger(FORWARD_FIELDS.from),
+      clusterId: scannedFields.clusterId,
+      to: scannedFields.optionalInteger(FORWARD_FIELDS.to)
     };
   }
 };
-var FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
-var FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY);
-var leaderReply = {
+var FORWARD_REPLY_FIELDS = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
+var FORWARD_REPLY_FIELD_MASK = fieldMaskOf(FORWARD_REPLY_FIELDS);
+var leaderReplyCodec = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
     if (refusal !== "" || (answer ?? status ?? error ?? reason ?? withheld) !== undefined)
       return false;
-    writeInteger(out, FORWARD_REPLY.committedTerm, message.committedTerm);
-    writeInteger(out, FORWARD_REPLY.committedIndex, message.committedIndex);
-    writeInteger(out, FORWARD_REPLY.rightsIndex, message.rightsIndex);
-    writeInteger(out, FORWARD_REPLY.accepted, message.accepted);
+    writeInteger(out, FORWARD_REPLY_FIELDS.committedTerm, message.committedTerm);
+    writeInteger(out, FORWARD_REPLY_FIELDS.committedIndex, message.committedIndex);
+    writeInteger(out, FORWARD_REPLY_FIELDS.rightsIndex, message.rightsIndex);
+    writeInteger(out, FORWARD_REPLY_FIELDS.accepted, message.accepted);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, FORWARD_REPLY_FIELD_MASK))
+    if (!scannedFields.scan(cursor, FORWARD_REPLY_FIELD_MASK))
       return null;
     return {
-      accepted: scanned.integer(FORWARD_REPLY.accepted),
+      accepted: scannedFields.integer(FORWARD_REPLY_FIELDS.accepted),
       refusal: "",
-      rightsIndex: scanned.integer(FORWARD_REPLY.rightsIndex),
-      committedIndex: scanned.integer(FORWARD_REPLY.committedIndex),
-      committedTerm: scanned.integer(FORWARD_REPLY.committedTerm),
+      rightsIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.rightsIndex),
+      committedIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.committedIndex),
+      committedTerm: scannedFields.integer(FORWARD_REPLY_FIELDS.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -1103,72 +1103,72 @@ var leaderReply = {
     };
   }
 };
-var READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 };
-var READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX) | HAS_CLUSTER_ID;
-var readIndex = {
+var READ_INDEX_FIELDS = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 };
+var READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | CLUSTER_ID_MASK_BIT;
+var readIndexCodec = {
   write(out, message) {
-    writeOptional(out, READ_INDEX.runId, message.runId);
-    writeInteger(out, READ_INDEX.askerTerm, message.askerTerm);
-    writeInteger(out, READ_INDEX.askerId, message.askerId);
-    writeOptional(out, READ_INDEX.supportedVersion, message.supportedVersion);
-    scanned.writeClusterId(out, message.clusterId);
+    writeOptionalInteger(out, READ_INDEX_FIELDS.runId, message.runId);
+    writeInteger(out, READ_INDEX_FIELDS.askerTerm, message.askerTerm);
+    writeInteger(out, READ_INDEX_FIELDS.askerId, message.askerId);
+    writeOptionalInteger(out, READ_INDEX_FIELDS.supportedVersion, message.supportedVersion);
+    scannedFields.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_FIELD_MASK))
+    if (!scannedFields.scan(cursor, READ_INDEX_FIELD_MASK))
       return null;
     return {
-      clusterId: scanned.clusterId,
-      supportedVersion: scanned.optional(READ_INDEX.supportedVersion),
-      askerId: scanned.integer(READ_INDEX.askerId),
-      askerTerm: scanned.integer(READ_INDEX.askerTerm),
-      runId: scanned.optional(READ_INDEX.runId)
+      clusterId: scannedFields.clusterId,
+      supportedVersion: scannedFields.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
+      askerId: scannedFields.integer(READ_INDEX_FIELDS.askerId),
+      askerTerm: scannedFields.integer(READ_INDEX_FIELDS.askerTerm),
+      runId: scannedFields.optionalInteger(READ_INDEX_FIELDS.runId)
     };
   }
 };
-var READ_INDEX_REPLY = { index: 1, indexTerm: 24 };
-var READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY);
-var readIndexReply = {
+var READ_INDEX_REPLY_FIELDS = { index: 1, indexTerm: 24 };
+var READ_INDEX_REPLY_FIELD_MASK = fieldMaskOf(READ_INDEX_REPLY_FIELDS);
+var readIndexReplyCodec = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined)
       return false;
-    writeInteger(out, READ_INDEX_REPLY.indexTerm, message.indexTerm);
-    writeInteger(out, READ_INDEX_REPLY.index, message.index);
+    writeInteger(out, READ_INDEX_REPLY_FIELDS.indexTerm, message.indexTerm);
+    writeInteger(out, READ_INDEX_REPLY_FIELDS.index, message.index);
     return true;
   },
   read(cursor) {
-    if (!scanned.scan(cursor, READ_INDEX_REPLY_FIELD_MASK))
+    if (!scannedFields.scan(cursor, READ_INDEX_REPLY_FIELD_MASK))
       return null;
     return {
-      index: scanned.integer(READ_INDEX_REPLY.index),
+      index: scannedFields.integer(READ_INDEX_REPLY_FIELDS.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: scanned.integer(READ_INDEX_REPLY.indexTerm)
+      indexTerm: scannedFields.integer(READ_INDEX_REPLY_FIELDS.indexTerm)
     };
   }
 };
 var FAST_CODECS = {
-  ".raft.AppendEntriesArgs": appendEntries,
-  ".raft.AppendEntriesReply": appendEntriesReply,
-  ".raft.ForwardArgs": forward,
-  ".raft.LeaderReply": leaderReply,
-  ".raft.ReadIndexArgs": readIndex,
-  ".raft.ReadIndexReply": readIndexReply
+  ".raft.AppendEntriesArgs": appendEntriesCodec,
+  ".raft.AppendEntriesReply": appendEntriesReplyCodec,
+  ".raft.ForwardArgs": forwardCodec,
+  ".raft.LeaderReply": leaderReplyCodec,
+  ".raft.ReadIndexArgs": readIndexCodec,
+  ".raft.ReadIndexReply": readIndexReplyCodec
 };
 
 // src/base/received.ts
-function invalid(message) {
+function invalidArgumentError(message) {
   return new RaftKvError("invalidArgument", message);
 }
 
 // src/net/wire/message-codec.ts
 var VARINT_WIRE_TYPE = 0;
 var LENGTH_DELIMITED = 2;
-var AS_CURSOR = "asCursor";
+var AS_CURSOR_OPTION = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
 var RAFT_PROTO_CODEC_OPTIONS = {
-  kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
+  representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFields: 1e4,
   shortcuts: FAST_CODECS
 };
@@ -1185,12 +1185,12 @@ var DEFAULT_VALUES = {
   cursor: null,
   message: null
 };
-var writer2 = new ChainWriter;
+var writer = new ChainWriter;
 var codecs = new Map;
 
 class MessageCodec {
   #fields;
-  #byNumber;
+  #fieldsByNumber;
   #defaults;
   #maxFields;
   #fastCodec;
@@ -1205,17 +1205,17 @@ class MessageCodec {
     const byNumber = [];
     for (const field of this.#fields)
       byNumber[field.tag >>> 3] = field;
-    this.#byNumber = byNumber;
+    this.#fieldsByNumber = byNumber;
     this.#defaults = Object.fromEntries(this.#fields.filter(({ defaultValue }) => defaultValue !== undefined).map(({ name, defaultValue }) => [name, defaultValue]));
   }
   encode(message, freeBytes = 0) {
     this.#writeTopLevelMessage(message);
-    return writer2.toBuffer(freeBytes);
+    return writer.toBuffer(freeBytes);
   }
   frameZeroCopy(message) {
     this.#writeTopLevelMessage(message);
-    writePrefix(writer2);
-    return writer2.toChain();
+    writeLengthPrefix(writer);
+    return writer.toChain();
   }
   decode(bytes) {
     const usual = this.#fastCodec?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
@@ -1223,11 +1223,11 @@ class MessageCodec {
   }
   read(cursor) {
     const message = { ...this.#defaults };
-    for (let fields = 0;cursor.at < cursor.end; fields++) {
+    for (let fields = 0;cursor.offset < cursor.end; fields++) {
       if (fields === this.#maxFields)
-        throw invalid(`a message has more than ${fields} fields`);
-      const tag = cursor.integer();
-      const field = this.#byNumber[tag >>> 3];
+        throw invalidArgumentError(`a message has more than ${fields} fields`);
+      const tag = cursor.readInteger();
+      const field = this.#fieldsByNumber[tag >>> 3];
       if (field?.tag !== tag)
         cursor.skip(tag & 7);
       else if (!field.isRepeated)
@@ -1239,10 +1239,10 @@ class MessageCodec {
     }
     return message;
   }
-  readFirst(cursor, name) {
+  readFirstOccurrence(cursor, name) {
     const field = this.#fieldByName(name);
     assert(!field.isRepeated, "a repeated field needs the whole message");
-    return cursor.find(field.tag) ? readValue(field, cursor) : field.defaultValue;
+    return cursor.seekToTag(field.tag) ? readValue(field, cursor) : field.defaultValue;
   }
   fieldNumber(name) {
     return this.#fieldByName(name).tag >>> 3;
@@ -1251,8 +1251,8 @@ class MessageCodec {
     return defined(this.#fields.find((field) => field.name === name), "the generated types are stale");
   }
   #writeTopLevelMessage(message) {
-    writer2.clear();
-    if (this.#fastCodec?.write(writer2, message) !== true)
+    writer.clear();
+    if (this.#fastCodec?.write(writer, message) !== true)
       this.#write(message);
   }
   #write(message) {
@@ -1263,17 +1263,17 @@ class MessageCodec {
       if (!field.isRepeated)
         this.#writeField(field, value);
       else if (typeof value === "function")
-        value(writer2, field.tag >>> 3);
+        value(writer, field.tag >>> 3);
       else
         for (const element of value.toReversed())
           this.#writeField(field, element);
     }
   }
   #writeField(field, value) {
-    const before = writer2.byteLength;
+    const before = writer.byteLength;
     switch (field.kind) {
       case "number":
-        writer2.integer(value);
+        writer.writeInteger(value);
         break;
       case "bigint":
       case "unsigned":
@@ -1281,75 +1281,75 @@ class MessageCodec {
         if (value === 0 && field.defaultValue !== undefined)
           return;
         if (typeof value === "number")
-          writer2.integer(value);
+          writer.writeInteger(value);
         else
-          writer2.bigInteger(BigInt(value));
+          writer.writeBigInt(BigInt(value));
         break;
       case "bool":
-        writer2.integer(value === true ? 1 : 0);
+        writer.writeInteger(value === true ? 1 : 0);
         break;
       case "enum":
-        writer2.integer(field.enumNumbers[value] ?? Number(value));
+        writer.writeInteger(field.enumNumbers[value] ?? Number(value));
         break;
       case "string":
-        writer2.text(value);
+        writer.writeText(value);
         break;
       case "byteString":
       case "bytes":
       case "cursor":
         if (typeof value === "string")
-          writer2.byteString(value);
+          writer.writeByteString(value);
         else
-          writer2.bytes(value);
+          writer.writeBytes(value);
         break;
       case "message":
-        if (field.message !== null)
-          field.message.#write(value);
+        if (field.nestedCodec !== null)
+          field.nestedCodec.#write(value);
     }
     if ((field.tag & 7) === LENGTH_DELIMITED)
-      writer2.integer(writer2.byteLength - before);
-    writer2.integer(field.tag);
+      writer.writeInteger(writer.byteLength - before);
+    writer.writeInteger(field.tag);
   }
 }
 function readValue(field, cursor) {
   switch (field.kind) {
     case "number":
-      return cursor.integer();
+      return cursor.readInteger();
     case "bool":
-      return cursor.integer() !== 0;
+      return cursor.readInteger() !== 0;
     case "bytes":
-      return cursor.view();
+      return cursor.readBytes();
     case "cursor":
-      return cursor.message();
+      return cursor.readMessage();
     case "enum": {
-      const value = cursor.integer();
+      const value = cursor.readInteger();
       return field.enumNames[value] ?? value;
     }
     case "string": {
-      const length = cursor.integer();
+      const length = cursor.readInteger();
       cursor.advance(length);
-      return cursor.bytes.toString("utf8", cursor.at - length, cursor.at);
+      return cursor.bytes.toString("utf8", cursor.offset - length, cursor.offset);
     }
     case "message":
-      return field.message?.read(cursor.message());
+      return field.nestedCodec?.read(cursor.readMessage());
     case "byteString":
-      return cursor.byteString();
+      return cursor.readByteString();
     case "bigint":
-      return cursor.bigInteger();
+      return cursor.readBigInt();
     case "unsigned":
-      return BigInt.asUintN(64, cursor.bigInteger());
+      return BigInt.asUintN(64, cursor.readBigInt());
     case "decimal":
-      return String(cursor.exactInteger());
+      return String(cursor.readNumberOrBigInt());
   }
 }
 function describeField(field, options) {
   const type = field.resolve().resolvedType;
   const values = type instanceof import_protobufjs2.default.Enum ? type : null;
   const message = type instanceof import_protobufjs2.default.Type ? MessageCodec.of(type, options) : null;
-  let kind = options.kinds[values === null ? field.type : "enum"];
+  let kind = options.representationByType[values === null ? field.type : "enum"];
   if (message !== null)
     kind = "message";
-  if (field.getOption(AS_CURSOR) === true)
+  if (field.getOption(AS_CURSOR_OPTION) === true)
     kind = "cursor";
   assert(kind !== undefined, `${field.fullName} has an unsupported type`);
   const hasLength = !INTEGER_KINDS.includes(kind);
@@ -1368,7 +1368,7 @@ function describeField(field, options) {
     defaultValue: absent,
     enumNames: names,
     enumNumbers: values?.values ?? {},
-    message
+    nestedCodec: message
   };
 }
 var EMPTY_LIST2 = [];
@@ -1382,11 +1382,11 @@ var SCALAR_FIELD_KINDS = {
   bytes: "bytes"
 };
 var ETCD_CODEC_OPTIONS = {
-  kinds: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
+  representationByType: { ...SCALAR_FIELD_KINDS, int64: "bigint", uint64: "unsigned" },
   maxFields: Infinity
 };
 var NATIVE_CODEC_OPTIONS = {
-  kinds: { ...SCALAR_FIELD_KINDS, int64: "number" },
+  representationByType: { ...SCALAR_FIELD_KINDS, int64: "number" },
   maxFields: Infinity
 };
 var cachedNativeSchema = null;
@@ -1430,7 +1430,7 @@ function responseRevision({
 // src/sdk/lease.ts
 var DEFAULT_TTL_SECONDS = 15;
 var RENEWALS_PER_TTL = 6;
-var SAFE_TTL_FRACTION = 2 / 3;
+var TTL_FRACTION_UNTIL_LOST = 2 / 3;
 async function requestLease(connection, ttl, budget) {
   try {
     return await connection.write(RPCS.grant, { TTL: integerArgument(ttl, "ttl") }, budget);
@@ -1456,24 +1456,24 @@ class HeldLease {
     this.#endController = linkedAbortController(connection.closed);
     this.signal = this.#endController.signal;
     [this.id, this.#ttlMs, this.#lastRenewalSentAtMs] = [ID, Number(TTL) * 1000, sentMs];
-    this.checkExpiry();
+    this.abortIfRenewalOverdue();
     this.#keepRenewing();
   }
   static async grant(connection, ttl, budget) {
     for (;; ) {
       const sentMs = performance.now();
       const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
-      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * SAFE_TTL_FRACTION / 2)
+      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * TTL_FRACTION_UNTIL_LOST / 2)
         return new HeldLease(connection, granted, sentMs);
     }
   }
   get remainingMs() {
     return timeLeftMs({ deadline: this.#lastRenewalSentAtMs + this.#ttlMs });
   }
-  get disposed() {
+  get disposedSignal() {
     return this.#disposeController.signal;
   }
-  get lost() {
+  get lostSignal() {
     return this.#lossController.signal;
   }
   toJSON() {
@@ -1482,13 +1482,15 @@ class HeldLease {
   stopRenewing() {
     this.#abortWithReason("is no longer renewed");
   }
-  checkExpiry() {
+  abortIfRenewalOverdue() {
     clearTimeout(this.#expiryTimer);
-    const trustedMs = timeLeftMs({ deadline: this.#lastRenewalSentAtMs + SAFE_TTL_FRACTION * this.#ttlMs });
+    const trustedMs = timeLeftMs({
+      deadline: this.#lastRenewalSentAtMs + TTL_FRACTION_UNTIL_LOST * this.#ttlMs
+    });
     if (trustedMs === 0)
       this.#markLost("could not be renewed in time");
     else if (!this.signal.aborted)
-      this.#expiryTimer = setTimeout(() => this.checkExpiry(), trustedMs).unref();
+      this.#expiryTimer = setTimeout(() => this.abortIfRenewalOverdue(), trustedMs).unref();
   }
   async revoke(options = {}) {
     requireKnownOptions(options);
@@ -1513,7 +1515,7 @@ class HeldLease {
   }
   async #keepRenewing() {
     const { signal } = this;
-    for (let sentMs = this.#lastRenewalSentAtMs;!signal.aborted; this.checkExpiry()) {
+    for (let sentMs = this.#lastRenewalSentAtMs;!signal.aborted; this.abortIfRenewalOverdue()) {
       await sleep(sentMs + this.#ttlMs / RENEWALS_PER_TTL - performance.now(), { signal });
       sentMs = performance.now();
       const budget = { deadline: sentMs + this.#ttlMs, signal };
@@ -1554,24 +1556,24 @@ var DEFAULT_CLOSE_TIMEOUT_MS = 5000;
 class ClientResources {
   #connection;
   #closeController = new AbortController;
-  #renewedLeases = new Set;
-  #unrenewedLeases = new Set;
-  #manualLocks = new WeakMap;
-  #lockCallbacks = new Set;
+  #keptAliveLeases = new Set;
+  #leasesLeftToExpire = new Set;
+  #manuallyHeldLocksByLease = new WeakMap;
+  #runningLockCallbacks = new Set;
   #lockCallbackContext = new import_node_async_hooks.AsyncLocalStorage;
   #inFlightWrites = 0;
   #refusesWrites = false;
   #writesDrainedController = new AbortController;
   #closePromise = null;
-  #closeDeadline;
+  #closeDeadlineMs;
   constructor(connection) {
     this.#connection = connection;
   }
-  get closing() {
+  get closingSignal() {
     return this.#closeController.signal;
   }
   async runUntilClose(budget, call) {
-    const stop = linkedAbortController(budget.signal, this.closing);
+    const stop = linkedAbortController(budget.signal, this.closingSignal);
     try {
       return await call({ ...budget, signal: stop.signal });
     } finally {
@@ -1594,64 +1596,64 @@ class ClientResources {
   }
   async newLease(ttl, budget, connection = this.#connection) {
     const lease = await this.runUntilClose(budget, (step) => HeldLease.grant(connection, ttl, step));
-    for (const work of this.#enclosingCallbacks())
+    for (const work of this.#enclosingLockCallbacks())
       work.leases.add(lease);
-    for (const old of this.#unrenewedLeases)
+    for (const old of this.#leasesLeftToExpire)
       if (old.remainingMs === 0)
-        this.#unrenewedLeases.delete(old);
-    this.#renewedLeases.add(lease);
+        this.#leasesLeftToExpire.delete(old);
+    this.#keptAliveLeases.add(lease);
     onAbort(lease.signal, () => {
-      this.#renewedLeases.delete(lease);
-      this.#unrenewedLeases.add(lease);
+      this.#keptAliveLeases.delete(lease);
+      this.#leasesLeftToExpire.add(lease);
     });
-    onAbort(lease.disposed, () => this.#unrenewedLeases.delete(lease));
-    this.closing.throwIfAborted();
+    onAbort(lease.disposedSignal, () => this.#leasesLeftToExpire.delete(lease));
+    this.closingSignal.throwIfAborted();
     return lease;
   }
-  holdLock(lock) {
-    this.closing.throwIfAborted();
-    this.#manualLocks.set(lock.lease, lock);
+  trackManuallyHeldLock(lock) {
+    this.closingSignal.throwIfAborted();
+    this.#manuallyHeldLocksByLease.set(lock.lease, lock);
     onAbort(lock.signal, () => {
-      if (this.closing.aborted)
+      if (this.closingSignal.aborted)
         return;
-      if (lock.lost.aborted && !lock.released.aborted)
-        warn(lock.lost.reason.message);
+      if (lock.lostSignal.aborted && !lock.releasedSignal.aborted)
+        warn(lock.lostSignal.reason.message);
       lock.lease.stopRenewing();
     });
     return lock;
   }
   async holdLockDuring(lock, run) {
-    this.closing.throwIfAborted();
+    this.closingSignal.throwIfAborted();
     const work = {
       leases: new WeakSet([lock.lease]),
-      closeWaitController: new AbortController
+      unblockCloseController: new AbortController
     };
-    this.#lockCallbacks.add(work);
+    this.#runningLockCallbacks.add(work);
     try {
-      const result = await this.#lockCallbackContext.run([...this.#enclosingCallbacks(), work], run, lock);
-      lock.lease.checkExpiry();
-      lock.lost.throwIfAborted();
+      const result = await this.#lockCallbackContext.run([...this.#enclosingLockCallbacks(), work], run, lock);
+      lock.lease.abortIfRenewalOverdue();
+      lock.lostSignal.throwIfAborted();
       return result;
     } finally {
-      this.#lockCallbacks.delete(work);
-      if (this.#lockCallbacks.size === 0)
+      this.#runningLockCallbacks.delete(work);
+      if (this.#runningLockCallbacks.size === 0)
         this.#lockCallbackContext.disable();
-      work.closeWaitController.abort();
+      work.unblockCloseController.abort();
       await lock.release();
     }
   }
   close(deadline) {
-    this.#closeDeadline ??= deadline;
-    if (this.#closeDeadline === Infinity)
-      for (const { closeWaitController } of this.#enclosingCallbacks())
-        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: closeWaitController.signal }).then(() => closeWaitController.abort());
+    this.#closeDeadlineMs ??= deadline;
+    if (this.#closeDeadlineMs === Infinity)
+      for (const { unblockCloseController } of this.#enclosingLockCallbacks())
+        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: unblockCloseController.signal }).then(() => unblockCloseController.abort());
     this.#closePromise ??= this.#releaseAll(deadline);
     this.#closeController.abort(new KvError("closed", "the client is closed"));
     return this.#closePromise;
   }
   async #releaseAll(deadline) {
-    const works = Array.from(this.#lockCallbacks, ({ closeWaitController }) => closeWaitController.signal);
-    const locks = this.#unexpiredLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
+    const works = Array.from(this.#runningLockCallbacks, ({ unblockCloseController }) => unblockCloseController.signal);
+    const locks = this.#unexpiredLeases().flatMap((lease) => this.#manuallyHeldLocksByLease.get(lease)?.releasedSignal ?? []);
     await Promise.all([
       waitForAllAborted(works, deadline),
       waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS))
@@ -1659,19 +1661,19 @@ class ClientResources {
     this.#refusesWrites = true;
     if (this.#inFlightWrites > 0)
       await waitForAllAborted([this.#writesDrainedController.signal], deadline);
-    await this.#connection.finishWrites({ deadline });
-    const running = [...this.#lockCallbacks];
-    for (const { closeWaitController } of running)
-      closeWaitController.abort();
+    await this.#connection.drainWrites({ deadline });
+    const running = [...this.#runningLockCallbacks];
+    for (const { unblockCloseController } of running)
+      unblockCloseController.abort();
     const unused = this.#unexpiredLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();
   }
   #unexpiredLeases() {
-    return [...this.#renewedLeases, ...this.#unrenewedLeases].filter((lease) => lease.remainingMs > 0);
+    return [...this.#keptAliveLeases, ...this.#leasesLeftToExpire].filter((lease) => lease.remainingMs > 0);
   }
-  #enclosingCallbacks() {
-    return (this.#lockCallbackContext.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
+  #enclosingLockCallbacks() {
+    return (this.#lockCallbackContext.getStore() ?? []).filter((work) => this.#runningLockCallbacks.has(work));
   }
 }
 async function waitForAllAborted(signals, deadline) {
@@ -1759,7 +1761,7 @@ function backoffMs({ firstMs, maxMs = Infinity }, failures) {
 
 // src/net/wire/etcd-errors.ts
 var STANDBY_ERROR_TEXT = "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
-var STALE_USERS_ERROR_TEXT = "this standby serves only root until it has the latest users and roles of its source";
+var STANDBY_STALE_AUTH_ERROR_TEXT = "this standby serves only root until it has the latest users and roles of its source";
 var ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],
   "key not found": [STATUS.invalidArgument, "verdict"],
@@ -1810,7 +1812,7 @@ var ETCD_ERRORS = {
   "request timed out, possibly due to connection lost": [STATUS.unavailable],
   "server stopped": [STATUS.unavailable],
   [STANDBY_ERROR_TEXT]: [STATUS.failedPrecondition],
-  [STALE_USERS_ERROR_TEXT]: [STATUS.unavailable],
+  [STANDBY_STALE_AUTH_ERROR_TEXT]: [STATUS.unavailable],
   "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
   "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
   "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"]
@@ -1822,13 +1824,13 @@ function etcdError(text) {
 function grpcErrorWithReason(reason, status, message) {
   return new GrpcError(status, message, [], reason);
 }
-var NOT_PROPOSED = grpcErrorWithReason("notProposed", STATUS.deadlineExceeded, "context deadline exceeded");
-var DISKS_FULL = grpcErrorWithReason("diskFull", STATUS.resourceExhausted, "etcdserver: mvcc: database space exceeded");
+var NOT_PROPOSED_ERROR = grpcErrorWithReason("notProposed", STATUS.deadlineExceeded, "context deadline exceeded");
+var DISKS_FULL_ERROR = grpcErrorWithReason("diskFull", STATUS.resourceExhausted, "etcdserver: mvcc: database space exceeded");
 function userFacingErrorText(message, reason) {
   const text = message.replace(/^etcdserver: /, "");
   return reason === "diskFull" ? `${text}: the disk is full. Delete keys and compact, or free disk space` : text;
 }
-var ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");
+var ANSWER_LOST_ERROR = etcdError("request timed out, possibly due to previous leader failure");
 var ETCD_TEXT_BY_REFUSAL = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
@@ -1886,7 +1888,7 @@ function errorNameOf(message) {
 
 // src/net/legacy/error-texts.ts
 var ETCD_ERROR_PREFIX = "etcdserver: ";
-var ETCD_TEXTS = new Map(Object.entries(ETCD_ERRORS));
+var ETCD_ERRORS_BY_TEXT = new Map(Object.entries(ETCD_ERRORS));
 var REASON_BY_MESSAGE = new Map([
   ["context deadline exceeded", "notProposed"],
   ["this member stops, because a file of it is damaged", "damaged"],
@@ -1897,7 +1899,7 @@ var REASON_BY_MESSAGE = new Map([
 function reasonOfText(message) {
   if (!message.startsWith(ETCD_ERROR_PREFIX))
     return REASON_BY_MESSAGE.get(message) ?? null;
-  return ETCD_TEXTS.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
+  return ETCD_ERRORS_BY_TEXT.get(message.slice(ETCD_ERROR_PREFIX.length))?.[1] ?? "other";
 }
 
 // src/net/wire/error-codes.ts
@@ -1992,13 +1994,13 @@ function toAttemptFailure(cause, { address, isRaftKv }) {
     remedy
   };
 }
-function foreignClusterFailure(address) {
+function otherClusterFailure(address) {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
   return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
 }
 
 // src/sdk/reading/progress.ts
-var progressSupport = new WeakMap;
+var hasReliableProgressByEndpoint = new WeakMap;
 function sendsProgressAfterEvents(version) {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || major === 3 && (minor > 5 || minor === 5 && patch >= 13);
@@ -2006,18 +2008,18 @@ function sendsProgressAfterEvents(version) {
 async function hasReliableProgressNotify(connection, endpoint, options) {
   if (endpoint.isRaftKv)
     return true;
-  if (!progressSupport.has(endpoint)) {
+  if (!hasReliableProgressByEndpoint.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.newBudget(options)).then(({ version }) => sendsProgressAfterEvents(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
     if (verdict !== undefined && connection.endpoint === endpoint)
-      progressSupport.set(endpoint, verdict);
+      hasReliableProgressByEndpoint.set(endpoint, verdict);
   }
-  return progressSupport.get(endpoint) === true;
+  return hasReliableProgressByEndpoint.get(endpoint) === true;
 }
 
 // src/sdk/watch.ts
 var MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 var EVENT_OVERHEAD_BYTES = 400;
-var PROGRESS_INTERVAL_MS = 5000;
+var PROGRESS_REQUEST_INTERVAL_MS = 5000;
 var RETRY_BACKOFF = { firstMs: 10, maxMs: 1000 };
 var ERRORS_FIXED_BY_LOGIN = new Set(["invalidToken", "noUser", "oldToken"]);
 
@@ -2027,19 +2029,19 @@ class ResumingWatch {
   #options;
   #initialRevisionRead;
   #nextRevision;
-  #highestRevision;
+  #highestSeenRevision;
   #clusterId;
-  #queue = [];
+  #undeliveredRevisions = [];
   #queuedBytes = 0;
   #stream = null;
   constructor(connection, range, options) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
-    this.#highestRevision = options.after ?? 0;
+    this.#highestSeenRevision = options.after ?? 0;
     this.#nextRevision = options.after === undefined ? integerArgument(options.fromRevision, "fromRevision") : options.after + 1;
     this.#initialRevisionRead = this.#readStoreRevision(options.startsLocally);
     if (this.#nextRevision === 0)
-      connection.startingWatches.add(this.#initialRevisionRead);
-    this.#initialRevisionRead.catch(() => {}).then(() => connection.startingWatches.delete(this.#initialRevisionRead));
+      connection.pendingWatchStarts.add(this.#initialRevisionRead);
+    this.#initialRevisionRead.catch(() => {}).then(() => connection.pendingWatchStarts.delete(this.#initialRevisionRead));
   }
   get isStopped() {
     return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
@@ -2054,12 +2056,12 @@ class ResumingWatch {
     return canAsk;
   }
   async* [Symbol.asyncIterator]() {
-    for await (const { events } of this.revisions())
+    for await (const { events } of this.eventsByRevision())
       for (const { kv } of events)
         if (!this.isStopped)
           yield kv;
   }
-  async* revisions() {
+  async* eventsByRevision() {
     const stop = linkedAbortController(this.#connection.newBudget(this.#options).signal, this.#connection.closed);
     const { signal } = stop;
     try {
@@ -2086,17 +2088,17 @@ class ResumingWatch {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.newBudget(this.#options));
     this.#clusterId = response.header?.cluster_id;
-    if (responseRevision(response) < this.#highestRevision)
+    if (responseRevision(response) < this.#highestSeenRevision)
       throw clusterChanged();
-    this.#highestRevision = responseRevision(response);
-    this.#nextRevision ||= this.#highestRevision + 1;
+    this.#highestSeenRevision = responseRevision(response);
+    this.#nextRevision ||= this.#highestSeenRevision + 1;
   }
   async* #readOneStream(endpoint, signal) {
     const stream = endpoint.stream(RPCS.watch);
     const state = {};
     const askForProgress = () => void stream.write({ progress_request: {} });
     this.#stream = { endpoint, askForProgress };
-    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_INTERVAL_MS) : undefined;
+    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_REQUEST_INTERVAL_MS) : undefined;
     const finish = (error = null) => {
       if (state.end !== undefined)
         return;
@@ -2141,11 +2143,11 @@ class ResumingWatch {
     });
     const forget = onAbort(signal, finish);
     try {
-      while (state.end === undefined || this.#queue.length > 0) {
-        if (this.#queue.length === 0)
+      while (state.end === undefined || this.#undeliveredRevisions.length > 0) {
+        if (this.#undeliveredRevisions.length === 0)
           await new Promise((resolve) => state.wake = resolve);
         this.#queuedBytes = 0;
-        for (const whole of this.#queue.splice(0))
+        for (const whole of this.#undeliveredRevisions.splice(0))
           if (!signal.aborted)
             yield whole;
       }
@@ -2177,13 +2179,13 @@ class ResumingWatch {
       this.#queueRevision(Number(events[0].kv.mod_revision), events);
   }
   #queueRevision(revision, events) {
-    this.#highestRevision = Math.max(this.#highestRevision, revision);
+    this.#highestSeenRevision = Math.max(this.#highestSeenRevision, revision);
     if (revision < this.#nextRevision)
       return;
     this.#nextRevision = revision + 1;
-    if (this.#queue.at(-1)?.events.length === 0)
-      this.#queue.pop();
-    this.#queue.push({ revision, events });
+    if (this.#undeliveredRevisions.at(-1)?.events.length === 0)
+      this.#undeliveredRevisions.pop();
+    this.#undeliveredRevisions.push({ revision, events });
   }
 }
 function estimatedMemoryBytes(kv) {
@@ -2219,7 +2221,7 @@ async function acquireIfFree(contender, budget) {
   if (kvs.length > 0)
     return;
   try {
-    return await acquireWithStrategy(joinEmptyQueue, contender, budget);
+    return await acquireWithStrategy(joinQueueIfEmpty, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict"))
       return;
@@ -2243,7 +2245,7 @@ async function acquireWithStrategy(takeTurn, contender, budget) {
         ...budget,
         signal: waiting.signal
       });
-      lease.checkExpiry();
+      lease.abortIfRenewalOverdue();
       waiting.signal.throwIfAborted();
       return newHeldLock(connection, lease, guard, revision);
     } catch (error) {
@@ -2260,7 +2262,7 @@ async function acquireWithStrategy(takeTurn, contender, budget) {
     }
   }
 }
-async function joinEmptyQueue({ connection, name, value }, queue, lease, budget) {
+async function joinQueueIfEmpty({ connection, name, value }, queue, lease, budget) {
   const key = contenderKey(name, lease);
   const isEmpty = { ...queue, target: "CREATE", create_revision: 0 };
   const request = {
@@ -2326,8 +2328,8 @@ function newHeldLock(connection, lease, guard, revision) {
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
-    lost: signal,
-    released: released.signal,
+    lostSignal: signal,
+    releasedSignal: released.signal,
     guard,
     lease,
     fencingToken: guard.fencingToken,
@@ -2335,7 +2337,7 @@ function newHeldLock(connection, lease, guard, revision) {
     [Symbol.asyncDispose]: release
   };
 }
-async function readQueueHead(connection, name, options) {
+async function readLockQueueHead(connection, name, options) {
   requireLockName(name);
   requireKnownOptions(options);
   const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 };
@@ -2349,7 +2351,7 @@ async function* observe(connection, name, options) {
   let yieldedRevision = null;
   for (;; ) {
     try {
-      const [first, revision] = await readQueueHead(connection, name, options);
+      const [first, revision] = await readLockQueueHead(connection, name, options);
       if (first?.mod_revision !== yieldedRevision)
         yield electionLeaderOf(first);
       yieldedRevision = first?.mod_revision;
@@ -2394,7 +2396,7 @@ class HeldRegistration {
   #endController;
   #ownLeasesById = new Map;
   #currentLease;
-  #keyLeaseId;
+  #lastSeenKeyLeaseId;
   #connection;
   #overwritesForeignKey = false;
   #lastWarning;
@@ -2403,7 +2405,7 @@ class HeldRegistration {
     this.#connection = registrant.connection;
     this.#endController = linkedAbortController(registrant.connection.closed);
     this.#currentLease = lease;
-    this.#keyLeaseId = lease.id;
+    this.#lastSeenKeyLeaseId = lease.id;
     this.#ownLeasesById.set(lease.id, lease);
     this.#keepRegistered().catch((error) => {
       if (error.code !== "closed")
@@ -2430,8 +2432,8 @@ class HeldRegistration {
     }
   }
   get isRegistered() {
-    this.#currentLease.checkExpiry();
-    return this.#keyLeaseId === this.#currentLease.id && !this.#currentLease.signal.aborted && !this.signal.aborted;
+    this.#currentLease.abortIfRenewalOverdue();
+    return this.#lastSeenKeyLeaseId === this.#currentLease.id && !this.#currentLease.signal.aborted && !this.signal.aborted;
   }
   get signal() {
     return this.#endController.signal;
@@ -2451,9 +2453,9 @@ class HeldRegistration {
     const { signal } = this;
     for (let failures = 0;; ) {
       signal.throwIfAborted();
-      const { clusterReplaced } = this.#connection;
-      const attempt = linkedAbortController(signal, clusterReplaced);
-      const forget = onAbort(clusterReplaced, () => this.#currentLease.stopRenewing());
+      const { clusterReplacedSignal } = this.#connection;
+      const attempt = linkedAbortController(signal, clusterReplacedSignal);
+      const forget = onAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
       try {
         if (this.#currentLease.signal.aborted) {
           const budget = this.#connection.newBudget({ signal: attempt.signal });
@@ -2461,10 +2463,10 @@ class HeldRegistration {
         }
         this.#ownLeasesById.set(this.#currentLease.id, this.#currentLease);
         attempt.signal.throwIfAborted();
-        await this.#putOrWatch(this.#currentLease);
+        await this.#putKeyOrAwaitChange(this.#currentLease);
         failures = 0;
       } catch (error) {
-        if (clusterReplaced.aborted || hasCode(error, "clusterChanged"))
+        if (clusterReplacedSignal.aborted || hasCode(error, "clusterChanged"))
           this.#switchToLatestCluster();
         else if (hasCode(error, "leaseExpired"))
           this.#currentLease.stopRenewing();
@@ -2483,7 +2485,7 @@ class HeldRegistration {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#currentLease.stopRenewing();
     this.#connection = this.#connection.latestConnection;
-    this.#overwritesForeignKey ||= this.#keyLeaseId === undefined || this.#ownLeasesById.has(this.#keyLeaseId);
+    this.#overwritesForeignKey ||= this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
   }
   #warn(what) {
     if (what === this.#lastWarning || this.signal.aborted)
@@ -2491,15 +2493,15 @@ class HeldRegistration {
     this.#lastWarning = what;
     warn(`the registration of ${JSON.stringify(this.#params.key.toString())} ${what}`);
   }
-  async #putOrWatch(lease) {
+  async #putKeyOrAwaitChange(lease) {
     const connection = this.#connection;
     const { key, value } = this.#params;
     const budget = connection.newBudget({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
-    this.#keyLeaseId = stored?.lease;
+    this.#lastSeenKeyLeaseId = stored?.lease;
     for (const id of this.#ownLeasesById.keys())
-      if (id !== lease.id && id !== this.#keyLeaseId)
+      if (id !== lease.id && id !== this.#lastSeenKeyLeaseId)
         this.#ownLeasesById.delete(id);
     if (stored === undefined || stored.lease !== lease.id && (this.#overwritesForeignKey || this.#ownLeasesById.has(stored.lease))) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 };
@@ -2515,14 +2517,14 @@ class HeldRegistration {
 
 // src/sdk/values.ts
 var import_node_buffer = require("node:buffer");
-var utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+var strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 var BYTES_CODEC = {
   encode: (value) => bytesArgument(value, "a value"),
   decode: (bytes) => new Uint8Array(bytes)
 };
 var TEXT_CODEC = {
   encode: BYTES_CODEC.encode,
-  decode: (bytes) => utf8.decode(bytes)
+  decode: (bytes) => strictUtf8Decoder.decode(bytes)
 };
 function jsonCodec(schema) {
   const parse = async (json) => {
@@ -2538,7 +2540,7 @@ function jsonCodec(schema) {
     throw new Error(issues.join("; "), { cause: result.issues });
   };
   return {
-    decode: (bytes) => parse(utf8.decode(bytes)),
+    decode: (bytes) => parse(strictUtf8Decoder.decode(bytes)),
     async encode(value) {
       try {
         const json = JSON.stringify(value, rejectLossyJson);
@@ -2624,7 +2626,7 @@ function watch(connection, options, codec, closing) {
 }
 async function* decodeWatchEvents(source, options, codec) {
   const decode = (event) => options.previous === true ? decodeWithPreviousValue(event, codec) : decodeKeyChange(event.kv, codec);
-  for await (const { events } of source.revisions()) {
+  for await (const { events } of source.eventsByRevision()) {
     const changes = [];
     let failure;
     try {
@@ -2698,16 +2700,16 @@ async function* pastChanges(connection, options, codec) {
 }
 
 // src/sdk/reading/pages.ts
-var FIRST_PAGE_KEYS = 32;
+var FIRST_PAGE_KEY_LIMIT = 32;
 var MAX_PAGE_KEYS = 2048;
 var MAX_PAGE_GROWTH_FACTOR = 4;
 var MAX_PAGE_BYTES = 2 * 1024 * 1024;
 var MIN_PAGE_BYTES = 64 * 1024;
-var TARGET_TIMEOUT_FRACTION = 1 / 4;
+var TIMEOUT_FRACTION_PER_PAGE = 1 / 4;
 async function readPage(connection, request, options) {
   const { endpoint } = connection;
   const budget = connection.newBudget(options);
-  const wantedMs = timeLeftMs(budget) * TARGET_TIMEOUT_FRACTION;
+  const wantedMs = timeLeftMs(budget) * TIMEOUT_FRACTION_PER_PAGE;
   const startMs = performance.now();
   const response = await connection.read(RPCS.range, request, budget).catch((error) => {
     const isConnected = endpoint !== null && endpoint === connection.endpoint;
@@ -2720,11 +2722,11 @@ async function readPage(connection, request, options) {
   const { kvs, more } = response;
   const revision = request.revision || responseRevision(response);
   if (!more)
-    return { kvs, revision, next: null };
+    return { kvs, revision, nextPageRequest: null };
   const { key } = defined(kvs.at(-1), "a page has keys");
   const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
   const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
-  return { kvs, revision, next: { ...request, ...rest, revision, limit } };
+  return { kvs, revision, nextPageRequest: { ...request, ...rest, revision, limit } };
 }
 function nextPageKeyLimit(kvs, timeFactor) {
   const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
@@ -2760,7 +2762,7 @@ function firstPageRequest(options) {
   const range = start === undefined ? all : rangeStartingAt(all, bytesArgument(start, "start"), reverse);
   return {
     ...range ?? { key: all.key, count_only: true },
-    limit: Math.min(FIRST_PAGE_KEYS, integerArgument(options.limit, "limit") || Infinity),
+    limit: Math.min(FIRST_PAGE_KEY_LIMIT, integerArgument(options.limit, "limit") || Infinity),
     revision: integerArgument(options.revision, "revision"),
     sort_order: reverse ? "DESCEND" : undefined
   };
@@ -2802,9 +2804,9 @@ function paginatedListing(connection, request, options, itemOf) {
         left -= 1;
         yield item;
       }
-      if (page.next === null || left === 0)
+      if (page.nextPageRequest === null || left === 0)
         return;
-      const next = { ...page.next, limit: Math.min(page.next.limit, left) };
+      const next = { ...page.nextPageRequest, limit: Math.min(page.nextPageRequest.limit, left) };
       page = await readPage(connection, next, { timeoutMs, signal });
     }
   }
@@ -2820,7 +2822,7 @@ var STAGED_DELETION = /* @__PURE__ */ Symbol("absent");
 class MirrorEntries {
   entries = new Map;
   decodeErrorsByKey = new Map;
-  keyCount = 0;
+  totalKeyCount = 0;
   #stagedChanges = new Map;
   #codec;
   #onInvalid;
@@ -2847,7 +2849,7 @@ class MirrorEntries {
         this.#stagedChanges.set(key, value);
     }
   }
-  publish() {
+  applyStagedChanges() {
     const hasChanges = this.#stagedChanges.size > 0;
     for (const [key, value] of this.#stagedChanges)
       if (value === STAGED_DELETION)
@@ -2855,7 +2857,7 @@ class MirrorEntries {
       else
         this.entries.set(key, value);
     this.#stagedChanges.clear();
-    this.keyCount = this.entries.size + this.decodeErrorsByKey.size;
+    this.totalKeyCount = this.entries.size + this.decodeErrorsByKey.size;
     return hasChanges;
   }
 }
@@ -2865,9 +2867,9 @@ var FRESHNESS_POLL_MS = 1000;
 var MAX_STALENESS_MS = 5000;
 var RETRY_BACKOFF3 = { firstMs: 10, maxMs: 1000 };
 var RESTART_DELAY_MS = 100;
-var PROGRESS_BACKOFF = { firstMs: 4, maxMs: 250 };
+var PROGRESS_REQUEST_BACKOFF = { firstMs: 4, maxMs: 250 };
 var MAX_INITIAL_LIST_ATTEMPTS = 10;
-var SCAN_PAUSE_FACTOR = 10;
+var PAUSE_TO_SCAN_TIME_RATIO = 10;
 var NEVER = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 class LiveMirror {
@@ -2877,20 +2879,20 @@ class LiveMirror {
   #codec;
   #onInvalid;
   #stopController;
-  #sessionController;
+  #clusterSessionController;
   #timeoutMs;
   #listeners = new Set;
   #revisionWaiters = new Set;
   #replica;
   #revision = 0;
-  #sessionRevision = 0;
+  #revisionInCurrentCluster = 0;
   #error;
   #watch = null;
   #lastKnownFreshAt = NEVER;
   #stalenessTimer;
   #lastNotifiedStatus = { isInTouch: false, error: undefined };
   #isRequestingProgress = false;
-  #nextScanAtMs = 0;
+  #nextKeyScanAtMs = 0;
   constructor(connection, options, codec) {
     this.#connection = connection;
     this.#range = rangeArgument(options);
@@ -2899,7 +2901,7 @@ class LiveMirror {
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
     this.#stopController = linkedAbortController(connection.closed);
-    this.#sessionController = linkedAbortController(this.#stopController.signal);
+    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
     this.#timeoutMs = options.timeoutMs;
     onAbort(this.#stopController.signal, () => {
       clearTimeout(this.#stalenessTimer);
@@ -2933,7 +2935,7 @@ class LiveMirror {
     return this.#error;
   }
   get isInTouch() {
-    return !this.#sessionController.signal.aborted && this.#error === undefined && ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS;
+    return !this.#clusterSessionController.signal.aborted && this.#error === undefined && ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS;
   }
   get size() {
     return this.#replica.entries.size;
@@ -2985,18 +2987,18 @@ class LiveMirror {
     return this.close();
   }
   get #callOptions() {
-    return { timeoutMs: this.#timeoutMs, signal: this.#sessionController.signal };
+    return { timeoutMs: this.#timeoutMs, signal: this.#clusterSessionController.signal };
   }
   #isStopped() {
     return this.#stopController.signal.aborted;
   }
   #newReplica() {
-    return new MirrorEntries(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
+    return new MirrorEntries(this.#codec, (error) => void callAndWarnOnError(() => this.#onInvalid?.(error)));
   }
   async #start() {
     let source;
     for (let lists = 1;source === undefined; lists++)
-      source = await this.#load().catch((error) => {
+      source = await this.#loadAllKeys().catch((error) => {
         if (hasCode(error, "compacted") && lists < MAX_INITIAL_LIST_ATTEMPTS)
           return;
         throw error;
@@ -3005,58 +3007,58 @@ class LiveMirror {
       throw abortError(this.#stopController.signal);
     if (this.#error !== undefined)
       throw this.#error;
-    this.#runSessions(source);
+    this.#runClusterSessions(source);
   }
-  async #runSessions(first) {
+  async #runClusterSessions(first) {
     for (let source = first;!this.#isStopped(); source = null) {
-      const session = this.#sessionController;
+      const session = this.#clusterSessionController;
       const fail = (error) => this.#fail(error, session);
-      const forget = onAbort(this.#connection.clusterReplaced, () => session.abort());
-      await Promise.all([this.#applyWatchEvents(source).catch(fail), this.#pollFreshness().catch(fail)]);
+      const forget = onAbort(this.#connection.clusterReplacedSignal, () => session.abort());
+      await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollFreshness().catch(fail)]);
       forget();
       if (!this.#isStopped())
-        await this.#startNewSession();
+        await this.#startNewClusterSession();
     }
   }
-  async #startNewSession() {
-    if (this.#sessionRevision > 0)
+  async #startNewClusterSession() {
+    if (this.#revisionInCurrentCluster > 0)
       warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
-    this.#sessionController = linkedAbortController(this.#stopController.signal);
+    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
-    this.#sessionRevision = 0;
+    this.#revisionInCurrentCluster = 0;
     this.#lastKnownFreshAt = NEVER;
     this.#notifyListeners();
     await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
     this.#connection = this.#connection.latestConnection;
   }
-  async #load() {
+  async #loadAllKeys() {
     const began = now();
     const source = { replica: this.#newReplica(), revision: 0 };
-    const least = this.#sessionRevision;
-    let request = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
+    const least = this.#revisionInCurrentCluster;
+    let request = { ...this.#range, limit: FIRST_PAGE_KEY_LIMIT, revision: 0 };
     while (request !== null) {
       const page = await readPage(this.#connection, request, this.#callOptions);
       if (page.revision < least)
         throw clusterChanged();
       await source.replica.stage(page.kvs);
-      source.replica.publish();
+      source.replica.applyStagedChanges();
       source.revision = page.revision;
-      request = page.next;
+      request = page.nextPageRequest;
     }
     this.#publish(source);
     if (this.#error === undefined)
       this.#markFreshAt(began);
     return source;
   }
-  async #applyWatchEvents(source) {
-    for (let failures = 0;!this.#sessionController.signal.aborted; failures++) {
+  async #runWatchLoop(source) {
+    for (let failures = 0;!this.#clusterSessionController.signal.aborted; failures++) {
       try {
-        source ??= await this.#load();
+        source ??= await this.#loadAllKeys();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
           ...this.#callOptions,
           after: source.revision
         });
-        for await (const { revision, events } of this.#watch.revisions()) {
+        for await (const { revision, events } of this.#watch.eventsByRevision()) {
           await source.replica.stage(events.map(({ kv }) => kv));
           source.revision = revision;
           this.#publish(source);
@@ -3073,23 +3075,23 @@ class LiveMirror {
     }
   }
   #publish({ replica, revision }) {
-    if (this.#sessionController.signal.aborted || revision < this.#sessionRevision)
+    if (this.#clusterSessionController.signal.aborted || revision < this.#revisionInCurrentCluster)
       return;
     this.#setError(this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined);
     if (this.#error !== undefined)
       return this.#notifyListeners();
-    const hasChanges = replica.publish() || replica !== this.#replica;
+    const hasChanges = replica.applyStagedChanges() || replica !== this.#replica;
     this.#replica = replica;
-    this.#sessionRevision = revision;
+    this.#revisionInCurrentCluster = revision;
     this.#revision = revision;
     this.#notifyListeners(hasChanges);
   }
   async #pollFreshness() {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#lastKnownFreshAt;!this.#sessionController.signal.aborted; ) {
+    for (let began = this.#lastKnownFreshAt;!this.#clusterSessionController.signal.aborted; ) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
-      const least = this.#sessionRevision;
+      const least = this.#revisionInCurrentCluster;
       const budget = this.#connection.newBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false)
@@ -3108,14 +3110,14 @@ class LiveMirror {
   #resetStalenessTimer() {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
-    if (remainingMs > 0 && !this.#sessionController.signal.aborted)
+    if (remainingMs > 0 && !this.#clusterSessionController.signal.aborted)
       this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
   async #catchUpTo(revision, budget) {
-    const session = this.#sessionController;
+    const session = this.#clusterSessionController;
     let movedMs = performance.now();
-    for (let waits = 1;this.#sessionRevision < revision || session !== this.#sessionController; waits++) {
+    for (let waits = 1;this.#revisionInCurrentCluster < revision || session !== this.#clusterSessionController; waits++) {
       if (budget.signal?.aborted === true)
         throw abortError(budget.signal);
       if (this.#isStopped())
@@ -3124,19 +3126,19 @@ class LiveMirror {
         throw new KvError("clusterChanged", `the cluster was restored or replaced before the mirror had revision ${revision}`);
       if (timeLeftMs(budget) === 0)
         throw this.#error ?? new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`);
-      const before = this.#sessionRevision;
+      const before = this.#revisionInCurrentCluster;
       if (waits > 1)
         this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
-      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
+      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_REQUEST_BACKOFF, waits));
       await this.#waitForRevision(revision, { ...budget, deadline });
-      if (this.#sessionRevision > before)
+      if (this.#revisionInCurrentCluster > before)
         movedMs = performance.now();
     }
   }
   async #waitForRevision(revision, budget) {
     let wake;
     const waiter = () => {
-      if (this.#sessionRevision >= revision || this.#sessionController.signal.aborted)
+      if (this.#revisionInCurrentCluster >= revision || this.#clusterSessionController.signal.aborted)
         wake?.();
     };
     this.#revisionWaiters.add(waiter);
@@ -3146,31 +3148,31 @@ class LiveMirror {
   async #askForProgress(isOverdue) {
     if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined)
       return;
-    const session = this.#sessionController;
+    const session = this.#clusterSessionController;
     this.#isRequestingProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
       const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
-      if (needsScan && performance.now() >= this.#nextScanAtMs)
+      if (needsScan && performance.now() >= this.#nextKeyScanAtMs)
         await this.#advanceIfScanUnchanged().catch(falseIfTransient);
-      await sleep(PROGRESS_BACKOFF.firstMs, this.#callOptions);
+      await sleep(PROGRESS_REQUEST_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error, session);
     }
     this.#isRequestingProgress = false;
   }
   async #advanceIfScanUnchanged() {
-    const before = this.#sessionRevision;
+    const before = this.#revisionInCurrentCluster;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.newBudget(this.#callOptions));
-    const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
-    this.#nextScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
-    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
-    if (!isUnchanged || this.#sessionRevision !== before || this.#error !== undefined || this.#watch === null)
+    const pauseMs = (performance.now() - startMs) * PAUSE_TO_SCAN_TIME_RATIO;
+    this.#nextKeyScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
+    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.totalKeyCount;
+    if (!isUnchanged || this.#revisionInCurrentCluster !== before || this.#error !== undefined || this.#watch === null)
       return;
-    this.#sessionRevision = Math.max(before, responseRevision(response));
-    this.#revision = this.#sessionRevision;
+    this.#revisionInCurrentCluster = Math.max(before, responseRevision(response));
+    this.#revision = this.#revisionInCurrentCluster;
     this.#notifyListeners();
   }
   #fail(error, session) {
@@ -3196,7 +3198,7 @@ class LiveMirror {
     this.#lastNotifiedStatus = { isInTouch, error };
     for (const listener of Array.from(this.#listeners))
       if (this.#listeners.has(listener))
-        callSafely(listener);
+        callAndWarnOnError(listener);
   }
 }
 function now() {
@@ -3205,7 +3207,7 @@ function now() {
 function ageMs({ monotonicMs, wallMs }) {
   return Math.max(performance.now() - monotonicMs, Date.now() - wallMs);
 }
-async function callSafely(callback) {
+async function callAndWarnOnError(callback) {
   try {
     await callback();
   } catch (error) {
@@ -3215,10 +3217,10 @@ async function callSafely(callback) {
 
 // src/sdk/update.ts
 var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
-var MAX_COMPARED_BYTES = 256 * 1024;
-var MAX_COMPARED_KEYS = 63;
+var MAX_BYTES_FOR_VALUE_COMPARE = 256 * 1024;
+var MAX_KEYS_FOR_VALUE_COMPARE = 63;
 function createUpdateMethod(connection, codec, queues) {
-  const view = queues.allocateViewId();
+  const view = queues.allocateStoreViewId();
   const queueUpdate = (given, change, options) => {
     requireKnownOptions(options, "guard");
     const keys = Array.from(given, keyArgument);
@@ -3243,7 +3245,7 @@ function createUpdateMethod(connection, codec, queues) {
 async function update({ connection, codec, keys, guard, budget }, change) {
   for (let conflicts = 1;; conflicts++) {
     const startMs = performance.now();
-    const old = await readAll(connection, keys, budget);
+    const old = await readKeysAtOneRevision(connection, keys, budget);
     const { values, encoded } = await runWithinBudget(connection, budget, async () => {
       const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
       const changed = await change(entries.map((entry) => entry?.value));
@@ -3264,7 +3266,7 @@ async function update({ connection, codec, keys, guard, budget }, change) {
     }
   }
 }
-async function readAll(connection, keys, budget) {
+async function readKeysAtOneRevision(connection, keys, budget) {
   if (keys.length === 1)
     return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
   const success = keys.map((key) => ({ request_range: { key } }));
@@ -3278,7 +3280,7 @@ function compareAndSwapTxn(keys, old, values) {
     mod_revision: old[at]?.mod_revision ?? 0
   }));
   const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
-  if (bytes <= MAX_COMPARED_BYTES && keys.length <= MAX_COMPARED_KEYS) {
+  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_KEYS_FOR_VALUE_COMPARE) {
     for (const kv of old)
       if (kv !== undefined)
         compare.push({ key: kv.key, target: "VALUE", value: kv.value });
@@ -3353,7 +3355,7 @@ function newStore(connection, codec, resources, updateQueues) {
     keys: (options) => listKeyNames(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec, resources.closing),
+    watch: (options) => watch(connection, options, codec, resources.closingSignal),
     history: (options) => history(connection, options, codec)
   };
   return {
@@ -3373,9 +3375,9 @@ class UpdateQueues {
   #queueTails = new Map;
   #unfinishedUpdates = new Set;
   #enclosingUpdate = new import_node_async_hooks2.AsyncLocalStorage;
-  #lastViewId = 0;
-  allocateViewId() {
-    return ++this.#lastViewId;
+  #lastStoreViewId = 0;
+  allocateStoreViewId() {
+    return ++this.#lastStoreViewId;
   }
   async runQueued(view, keys, budget, update) {
     const outer = this.#enclosingUpdate.getStore();
@@ -3418,7 +3420,7 @@ class UpdateQueues {
 // src/sdk/client.ts
 function newClient(connection) {
   const resources = new ClientResources(connection);
-  const { closing } = resources;
+  const { closingSignal } = resources;
   const updateQueues = new UpdateQueues;
   const contenderOf = (name, value, { ttl }) => {
     requireLockName(name);
@@ -3429,8 +3431,8 @@ function newClient(connection) {
       if (signal?.reason?.name !== "TimeoutError")
         lock.abort(signal?.reason);
     });
-    const forgetClosing = onAbort(closing, () => lock.abort(new KvError("lockLost", `the client of the lock ${lock.guard.key} is closing`, {
-      cause: closing.reason
+    const forgetClosing = onAbort(closingSignal, () => lock.abort(new KvError("lockLost", `the client of the lock ${lock.guard.key} is closing`, {
+      cause: closingSignal.reason
     })));
     onAbort(lock.signal, forgetCaller);
     onAbort(lock.signal, forgetClosing);
@@ -3443,7 +3445,7 @@ function newClient(connection) {
   };
   const campaign = async (name, value, options = {}) => {
     requireKnownOptions(options, "ttl");
-    return resources.holdLock(await waitForLock(name, value, options));
+    return resources.trackManuallyHeldLock(await waitForLock(name, value, options));
   };
   const close = async (options) => resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
   return {
@@ -3453,7 +3455,7 @@ function newClient(connection) {
     async lease(options = {}) {
       requireKnownOptions(options, "ttl");
       const lease = await resources.newLease(options.ttl, connection.newBudget(options));
-      onAbort(lease.lost, () => warn(lease.lost.reason.message));
+      onAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
@@ -3471,15 +3473,15 @@ function newClient(connection) {
       requireKnownOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
       const lock = await resources.runUntilClose(connection.newBudget(options), (budget) => acquireIfFree(contender, budget));
-      return lock && resources.holdLock(forwardAborts(lock, options));
+      return lock && resources.trackManuallyHeldLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
       requireKnownOptions(options, "ttl", "value");
       return resources.holdLockDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,
-    leader: async (name, options = {}) => electionLeaderOf((await readQueueHead(connection, name, options))[0]),
-    observe: (name, options = {}) => abortableGenerator(options.signal, (signal) => observe(connection, name, { ...options, signal }), closing),
+    leader: async (name, options = {}) => electionLeaderOf((await readLockQueueHead(connection, name, options))[0]),
+    observe: (name, options = {}) => abortableGenerator(options.signal, (signal) => observe(connection, name, { ...options, signal }), closingSignal),
     close,
     [Symbol.asyncDispose]: close
   };
@@ -3529,7 +3531,7 @@ class Login {
   get token() {
     return this.#token;
   }
-  get pending() {
+  get pendingLogin() {
     return this.#pendingLogin;
   }
   credentials(otherwise) {
@@ -3596,8 +3598,14 @@ function isPermanentError(error) {
 
 // src/net/wire/client-call.ts
 var RETRY_IDS_HEADER = "raftkv-client-call";
-function formatRetryIdsHeader({ secret, user, call, pending, sinceRevision }) {
-  return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
+function formatRetryIdsHeader({
+  secret,
+  user,
+  callNumber,
+  oldestPendingCall,
+  sinceRevision
+}) {
+  return `${secret}/${user}/${callNumber}/${oldestPendingCall}/${sinceRevision ?? ""}`;
 }
 
 // src/client-core/unary.ts
@@ -3652,7 +3660,7 @@ class SilenceDetector {
   #timeoutMs;
   #silentMs = 0;
   #inFlightUploadBytes = 0;
-  #endedUploadBytes = 0;
+  #unansweredEndedUploadBytes = 0;
   #partialResponseBytes = 0;
   #receivedBytes = 0;
   #callsSinceCheck = 0;
@@ -3661,31 +3669,31 @@ class SilenceDetector {
     this.#timeoutMs = timeoutMs;
   }
   get hasTimedOut() {
-    const transitBytes = this.#inFlightUploadBytes + this.#endedUploadBytes + this.#partialResponseBytes;
+    const transitBytes = this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes + this.#partialResponseBytes;
     const timeouts = Math.min(MAX_TIMEOUT_MULTIPLIER, 1 + Math.floor(transitBytes / TRANSIT_BYTES_PER_EXTRA_TIMEOUT));
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
-  callStarted(requestBytes) {
+  recordCallStart(requestBytes) {
     this.#callsSinceCheck += 1;
     if (requestBytes > MAX_SMALL_REQUEST_BYTES)
       this.#inFlightUploadBytes += requestBytes;
   }
-  callEnded(requestBytes) {
+  recordCallEnd(requestBytes) {
     const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
     this.#inFlightUploadBytes -= largeBytes;
-    this.#endedUploadBytes += largeBytes;
+    this.#unansweredEndedUploadBytes += largeBytes;
   }
   recordAnswer() {
     this.#hasAnswerSinceCheck = true;
-    this.#endedUploadBytes = 0;
+    this.#unansweredEndedUploadBytes = 0;
     this.#partialResponseBytes = 0;
   }
-  probeStarted() {
+  recordProbeStart() {
     this.#silentMs = 0;
   }
   updateSilentTime(receivedBytes) {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#endedUploadBytes > 0;
+    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes > 0;
     const isDownloading = newBytes > CONTROL_FRAME_BYTES_PER_CHECK + CONTROL_FRAME_BYTES_PER_CALL * this.#callsSinceCheck;
     if (isDownloading && !this.#hasAnswerSinceCheck)
       this.#partialResponseBytes += newBytes;
@@ -3735,7 +3743,7 @@ class Endpoint {
   address;
   isRaftKv = false;
   retryScope;
-  sourceClusterId;
+  standbySourceClusterId;
   user = "";
   #dialSettings;
   #channel;
@@ -3772,7 +3780,7 @@ class Endpoint {
   async open(signal) {
     const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#livenessTimeoutMs, signal });
     if ("response" in attempt) {
-      this.sourceClusterId = attempt.response.continues;
+      this.standbySourceClusterId = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
         true,
         attempt.response.retryScope,
@@ -3811,17 +3819,17 @@ class Endpoint {
     return new Promise((resolve) => {
       const message = rpc.requestSerialize(request);
       const requestBytes = message.length;
-      const sent = { message, metadata: this.#metadata(headers), timeoutMs: timeLeftMs(budget) };
+      const sent = { message, metadata: this.#toGrpcMetadata(headers), timeoutMs: timeLeftMs(budget) };
       const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget)
           each();
-        this.#silenceDetector.callEnded(requestBytes);
+        this.#silenceDetector.recordCallEnd(requestBytes);
         if ("response" in attempt)
           this.#recordAnswer();
         this.#removeCall(open);
         resolve(attempt);
       });
-      this.#silenceDetector.callStarted(requestBytes);
+      this.#silenceDetector.recordCallStart(requestBytes);
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#inFlightCalls.add(open);
       const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
@@ -3832,7 +3840,7 @@ class Endpoint {
     requestSerialize,
     responseDeserialize
   }) {
-    const stream = this.#channel.client.makeBidiStreamRequest(path, requestSerialize, responseDeserialize, this.#metadata({}));
+    const stream = this.#channel.client.makeBidiStreamRequest(path, requestSerialize, responseDeserialize, this.#toGrpcMetadata({}));
     const open = { sentAtMs: Infinity, cancel: () => stream.cancel() };
     this.#inFlightCalls.add(open);
     stream.on("data", () => this.#recordAnswer());
@@ -3875,7 +3883,7 @@ class Endpoint {
   async #probe() {
     const sentMs = performance.now();
     this.#isProbing = true;
-    this.#silenceDetector.probeStarted();
+    this.#silenceDetector.recordProbeStart();
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
     if ("response" in attempt || toAttemptFailure(attempt.error, this).remedy !== "otherMember")
@@ -3902,7 +3910,7 @@ class Endpoint {
       onTlsFailure(this.address, error);
     return error;
   }
-  #metadata(headers) {
+  #toGrpcMetadata(headers) {
     const metadata = new this.#dialSettings.grpc.Metadata;
     for (const each of [this.#dialSettings.metadataFor(this.address), headers])
       for (const [name, value] of Object.entries(each))
@@ -3912,7 +3920,7 @@ class Endpoint {
 }
 
 // src/client-core/endpoint-picker.ts
-var PROBE_TIMEOUT = { firstMs: 1000, maxMs: 16000 };
+var PROBE_TIMEOUT_BACKOFF = { firstMs: 1000, maxMs: 16000 };
 var MIN_DIAL_INTERVAL_MS = 50;
 
 class EndpointPicker {
@@ -3932,31 +3940,31 @@ class EndpointPicker {
   get lastChosen() {
     return this.#endpoint;
   }
-  get current() {
+  get usableEndpoint() {
     return this.#endpoint?.isUsable === true ? this.#endpoint : null;
   }
   recordAnswer() {
     this.#unansweredDialCount = 0;
     this.#lastDialAtMs = Infinity;
   }
-  openNext(closed) {
+  openNextEndpoint(closed) {
     return this.#joinOrStartDial(async () => {
       this.#endpoint?.abandon();
       const sinceMs = performance.now() - this.#lastDialAtMs;
-      if (sinceMs >= PROBE_TIMEOUT.firstMs)
+      if (sinceMs >= PROBE_TIMEOUT_BACKOFF.firstMs)
         this.#unansweredDialCount += 1;
       else if (sinceMs >= 0)
         await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
       this.#lastDialAtMs = performance.now();
       const silentRounds = Math.floor(this.#unansweredDialCount / this.#addresses.length);
-      const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
+      const endpoint = this.#dial(this.#dialCount++, backoffMs(PROBE_TIMEOUT_BACKOFF, 1 + silentRounds));
       await endpoint.open(closed);
       if (closed.aborted)
         endpoint.abandon();
       return this.#endpoint = endpoint;
     });
   }
-  connectFirst(timeoutMs, errorOf) {
+  connectToFirstReachable(timeoutMs, errorOf) {
     return this.#joinOrStartDial(async () => {
       const failures = [];
       const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
@@ -3983,30 +3991,30 @@ class EndpointPicker {
 }
 
 // src/client-core/replacement.ts
-var REPLACEMENT_WAIT_MS = 5000;
+var ASSUME_REPLACED_AFTER_MS = 5000;
 
 class ClusterReplacementDetector {
   #addresses;
-  memberAddresses = new Set;
+  knownMemberAddresses = new Set;
   #otherClusterSinceMs = new Map;
   constructor(addresses) {
     this.#addresses = addresses;
   }
-  recordOwnCluster(address) {
-    this.memberAddresses.add(address);
+  recordOwnClusterAnswer(address) {
+    this.knownMemberAddresses.add(address);
     if (this.#otherClusterSinceMs.size > 0)
       this.#otherClusterSinceMs.clear();
   }
-  recordFailure(error) {
+  resetIfNoLeaderError(error) {
     if (hasErrorName(error, "noLeader", "leaderUnknown"))
       this.#otherClusterSinceMs.clear();
   }
-  recordOtherCluster(address, nowMs) {
+  recordOtherClusterAnswer(address, nowMs) {
     const sinceMs = this.#otherClusterSinceMs.get(address) ?? nowMs;
     this.#otherClusterSinceMs.set(address, sinceMs);
-    if (!this.memberAddresses.has(address))
+    if (!this.knownMemberAddresses.has(address))
       return false;
-    return nowMs - sinceMs >= REPLACEMENT_WAIT_MS || this.#addresses.every((each) => this.#otherClusterSinceMs.has(each));
+    return nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS || this.#addresses.every((each) => this.#otherClusterSinceMs.has(each));
   }
 }
 
@@ -4022,12 +4030,12 @@ class WriteIdAllocator {
     const ids = {
       secret: this.#sessionSecret,
       user: user && Buffer.from(user).toString("hex"),
-      call,
-      pending: this.#oldestPendingWriteNumber
+      callNumber: call,
+      oldestPendingCall: this.#oldestPendingWriteNumber
     };
     this.#pendingWriteNumbers.add(call);
     return {
-      header: (isRepeated) => formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
+      headerValue: (isRepeated) => formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
         this.#pendingWriteNumbers.delete(call);
         while (this.#oldestPendingWriteNumber <= this.#lastWriteNumber && !this.#pendingWriteNumbers.has(this.#oldestPendingWriteNumber))
@@ -4039,12 +4047,12 @@ class WriteIdAllocator {
 
 // src/client-core/connection.ts
 var RETRY_BACKOFF4 = { firstMs: 10, maxMs: 250 };
-var OVERLOAD_RETRY_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 };
-var OLD_CLUSTER_BACKOFF = { firstMs: 1000, maxMs: 60000 };
+var OVERLOAD_RETRY_TIME_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 };
+var OLD_CLUSTER_POLL_BACKOFF = { firstMs: 1000, maxMs: 60000 };
 var CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 class FailoverConnection {
-  startingWatches = new Set;
+  pendingWatchStarts = new Set;
   #settings;
   #dialSettings;
   #login;
@@ -4052,19 +4060,19 @@ class FailoverConnection {
   #closeController = new AbortController;
   #writeIds = new WriteIdAllocator;
   #picker;
-  #inFlightWrites = 0;
+  #inFlightWriteCount = 0;
   #refusesWrites = false;
   #onWritesDrained = () => {};
   #lastSeenRevision = 0;
   #clusterId;
-  #verifiedEndpoint = null;
+  #clusterIdCheckedEndpoint = null;
   #replacementDetector;
-  #replacedController = new AbortController;
-  #successor = null;
+  #clusterReplacedController = new AbortController;
+  #newClusterConnection = null;
   #originalConnection = this;
   #needsLogin = false;
   constructor(settings) {
-    const { login: account } = settings;
+    const { account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
     this.#replacementDetector = new ClusterReplacementDetector(settings.addresses);
@@ -4078,17 +4086,17 @@ class FailoverConnection {
   get closed() {
     return this.#closeController.signal;
   }
-  get clusterReplaced() {
-    return this.#replacedController.signal;
+  get clusterReplacedSignal() {
+    return this.#clusterReplacedController.signal;
   }
   get latestConnection() {
     let latest = this.#originalConnection;
-    while (latest.#successor !== null)
-      latest = latest.#successor;
+    while (latest.#newClusterConnection !== null)
+      latest = latest.#newClusterConnection;
     return latest;
   }
   get endpoint() {
-    return this.#picker.current;
+    return this.#picker.usableEndpoint;
   }
   newBudget(options = {}) {
     return newTimeBudget(options, this.#settings.timeoutMs);
@@ -4099,9 +4107,9 @@ class FailoverConnection {
   async write(rpc, request, budget) {
     if (this.#refusesWrites)
       throw new KvError("closed", "the client is closed");
-    this.#inFlightWrites += 1;
-    if (this.startingWatches.size > 0)
-      await withinBudget(Promise.allSettled(this.startingWatches), budget);
+    this.#inFlightWriteCount += 1;
+    if (this.pendingWatchStarts.size > 0)
+      await withinBudget(Promise.allSettled(this.pendingWatchStarts), budget);
     const write = { id: null, mayHaveApplied: false, retryScope: undefined };
     try {
       return await this.#call(rpc, request, budget, write);
@@ -4111,13 +4119,13 @@ class FailoverConnection {
       throw new KvError("unknownOutcome", `the write may or may not take effect: ${cause.message}`, { cause });
     } finally {
       write.id?.finish();
-      if (--this.#inFlightWrites === 0)
+      if (--this.#inFlightWriteCount === 0)
         this.#onWritesDrained();
     }
   }
-  async finishWrites(budget) {
+  async drainWrites(budget) {
     this.#refusesWrites = true;
-    if (this.#inFlightWrites > 0)
+    if (this.#inFlightWriteCount > 0)
       await withinBudget(new Promise((resolve) => this.#onWritesDrained = resolve), budget);
   }
   async logIn() {
@@ -4129,7 +4137,7 @@ class FailoverConnection {
     if (addresses.length === 1)
       return;
     const isRaftKv = this.#picker.lastChosen?.isRaftKv === true;
-    const endpoints = addresses.map((address) => new Endpoint(this.#dialSettings, address, PROBE_TIMEOUT.firstMs));
+    const endpoints = addresses.map((address) => new Endpoint(this.#dialSettings, address, PROBE_TIMEOUT_BACKOFF.firstMs));
     await Promise.allSettled(endpoints.map((each) => this.#identifyCluster(each)));
     if (!isRaftKv)
       return;
@@ -4138,7 +4146,7 @@ class FailoverConnection {
       throw new KvError("invalidArgument", `${[...byScope.values()].join(" and ")} belong to different clusters`);
     for (const { address, retryScope } of endpoints)
       if (retryScope !== undefined)
-        this.#replacementDetector.recordOwnCluster(address);
+        this.#replacementDetector.recordOwnClusterAnswer(address);
   }
   close() {
     this.#closeController.abort(new KvError("closed", "the client is closed"));
@@ -4147,9 +4155,9 @@ class FailoverConnection {
   async #identifyCluster(endpoint) {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
-      const attempt = await endpoint.send(RPCS.members, {}, newTimeBudget({ signal: this.closed }, PROBE_TIMEOUT.firstMs));
+      const attempt = await endpoint.send(RPCS.members, {}, newTimeBudget({ signal: this.closed }, PROBE_TIMEOUT_BACKOFF.firstMs));
       if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
-        this.#replacementDetector.recordOwnCluster(endpoint.address);
+        this.#replacementDetector.recordOwnClusterAnswer(endpoint.address);
     }
     endpoint.abandon();
   }
@@ -4164,19 +4172,19 @@ class FailoverConnection {
       endpoint: this.endpoint,
       sentAtMs: 0,
       lastError: null,
-      minTimeLeftMs: 0,
-      foreignAddresses: []
+      minTimeLeftToRetryMs: 0,
+      otherClusterAddresses: []
     };
     try {
       return await callWithRetries({
         login,
         authenticate: this.#authenticate,
         prepare: () => {
-          const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pending;
+          const isReady = call.attemptCount === 0 && call.endpoint !== null && !login?.pendingLogin;
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
-          this.#throwIfEnded(budget, call.lastError);
+          this.#throwIfAbortedOrLate(budget, call.lastError);
           call.attemptCount += 1;
           call.sentAtMs = performance.now();
           const outcome = await this.#attempt(defined(call.endpoint, "a call has an endpoint"), rpc, request, budget, write);
@@ -4188,7 +4196,7 @@ class FailoverConnection {
         retry: (failure) => this.#prepareRetry(call, failure, write)
       });
     } catch (error) {
-      if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsClusterCheck(call.endpoint))
+      if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsClusterIdCheck(call.endpoint))
         call.endpoint.abandon();
       throw error;
     }
@@ -4198,15 +4206,15 @@ class FailoverConnection {
     do {
       if (call.attemptCount > 0)
         await sleep(backoffMs(RETRY_BACKOFF4, call.attemptCount) * (0.5 + Math.random()), budget);
-      if (login?.token === null && login.pending !== null)
-        await withinBudget(login.pending, budget);
-      if (call.minTimeLeftMs > 0 && timeLeftMs(budget) < call.minTimeLeftMs)
+      if (login?.token === null && login.pendingLogin !== null)
+        await withinBudget(login.pendingLogin, budget);
+      if (call.minTimeLeftToRetryMs > 0 && timeLeftMs(budget) < call.minTimeLeftToRetryMs)
         await this.#failAtDeadline(call);
-      this.#throwIfEnded(budget, call.lastError);
+      this.#throwIfAbortedOrLate(budget, call.lastError);
       if (this.endpoint === null)
-        await withinBudget(this.#picker.openNext(this.closed), budget).catch((error) => {
-          this.#replacementDetector.recordFailure(error);
-          if (call.foreignAddresses.length > 0)
+        await withinBudget(this.#picker.openNextEndpoint(this.closed), budget).catch((error) => {
+          this.#replacementDetector.resetIfNoLeaderError(error);
+          if (call.otherClusterAddresses.length > 0)
             return;
           if (error.code === "unauthenticated")
             throw error;
@@ -4221,43 +4229,43 @@ class FailoverConnection {
     const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(timeLeftMs(budget), stop);
     stop.abort();
-    this.#throwIfEnded({ deadline: 0, signal: budget.signal }, lastError);
+    this.#throwIfAbortedOrLate({ deadline: 0, signal: budget.signal }, lastError);
   }
   #prepareRetry(call, { error, remedy }, write) {
-    const { budget, foreignAddresses } = call;
+    const { budget, otherClusterAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      if (this.#successor !== null && foreignAddresses.includes(endpoint.address))
+      if (this.#newClusterConnection !== null && otherClusterAddresses.includes(endpoint.address))
         throw error;
-      foreignAddresses.push(endpoint.address);
+      otherClusterAddresses.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => foreignAddresses.includes(address)))
+    if (this.#settings.addresses.every((address) => otherClusterAddresses.includes(address)))
       throw error;
-    this.#throwIfEnded(budget, error);
+    this.#throwIfAbortedOrLate(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF4.firstMs)
       endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined)
       throw error;
-    const { factor, minMs, maxMs } = OVERLOAD_RETRY_MARGIN;
+    const { factor, minMs, maxMs } = OVERLOAD_RETRY_TIME_MARGIN;
     const tookMs = performance.now() - call.sentAtMs;
-    call.minTimeLeftMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+    call.minTimeLeftToRetryMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
   }
   #withToken(headers) {
     if (this.#login === null)
       return headers;
-    const { token, pending } = this.#login;
+    const { token, pendingLogin } = this.#login;
     if (token !== null)
       return { ...headers, token };
     const { token: _, ...others } = headers;
-    return pending === null ? headers : others;
+    return pendingLogin === null ? headers : others;
   }
   async #attempt(endpoint, rpc, request, budget, write) {
     const isPreliminary = rpc.path === RPCS.members.path || rpc.path === RPCS.authenticate.path;
-    if (this.#needsClusterCheck(endpoint) && !isPreliminary) {
+    if (this.#needsClusterIdCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check))
         return check;
-      this.#throwIfEnded(budget, null);
+      this.#throwIfAbortedOrLate(budget, null);
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
@@ -4269,36 +4277,36 @@ class FailoverConnection {
         return { error: refusal, effect: "none", remedy: "otherMember" };
     }
     const attempt = await endpoint.send(rpc, request, budget, write === null ? {} : this.#prepareWrite(write, endpoint));
-    if ("response" in attempt && this.#verifyCluster(attempt.response, endpoint)) {
+    if ("response" in attempt && this.#verifyClusterId(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
       this.#lastSeenRevision = responseRevision(attempt.response) || this.#lastSeenRevision;
       return attempt;
     }
-    const failure = "error" in attempt ? toAttemptFailure(attempt.error, endpoint) : foreignClusterFailure(endpoint.address);
-    this.#replacementDetector.recordFailure(failure.error);
+    const failure = "error" in attempt ? toAttemptFailure(attempt.error, endpoint) : otherClusterFailure(endpoint.address);
+    this.#replacementDetector.resetIfNoLeaderError(failure.error);
     if (write !== null && failure.effect !== "none")
       write.mayHaveApplied = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
-  #needsClusterCheck(endpoint) {
-    return this.#clusterId !== undefined && endpoint !== this.#verifiedEndpoint;
+  #needsClusterIdCheck(endpoint) {
+    return this.#clusterId !== undefined && endpoint !== this.#clusterIdCheckedEndpoint;
   }
-  #verifyCluster({ header }, endpoint) {
+  #verifyClusterId({ header }, endpoint) {
     const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
     if (clusterId === 0n)
       return true;
     this.#clusterId ??= clusterId;
-    if (endpoint !== this.#verifiedEndpoint && endpoint.sourceClusterId === this.#clusterId.toString(16))
+    if (endpoint !== this.#clusterIdCheckedEndpoint && endpoint.standbySourceClusterId === this.#clusterId.toString(16))
       this.#clusterId = clusterId;
-    this.#verifiedEndpoint = clusterId === this.#clusterId ? endpoint : null;
-    this.#trackReplacement(endpoint.address, clusterId);
-    return this.#verifiedEndpoint !== null;
+    this.#clusterIdCheckedEndpoint = clusterId === this.#clusterId ? endpoint : null;
+    this.#detectClusterReplacement(endpoint.address, clusterId);
+    return this.#clusterIdCheckedEndpoint !== null;
   }
-  #trackReplacement(address, clusterId) {
+  #detectClusterReplacement(address, clusterId) {
     if (clusterId === this.#clusterId) {
-      this.#replacementDetector.recordOwnCluster(address);
-      this.#closeSuccessor();
-    } else if (this.#successor === null && this.#replacementDetector.recordOtherCluster(address, performance.now())) {
+      this.#replacementDetector.recordOwnClusterAnswer(address);
+      this.#closeNewClusterConnection();
+    } else if (this.#newClusterConnection === null && this.#replacementDetector.recordOtherClusterAnswer(address, performance.now())) {
       const successor = new FailoverConnection({
         ...this.#settings,
         firstAddressIndex: this.#settings.addresses.indexOf(address)
@@ -4306,35 +4314,35 @@ class FailoverConnection {
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
       successor.#originalConnection = this.#originalConnection;
-      for (const each of this.#replacementDetector.memberAddresses)
-        successor.#replacementDetector.recordOwnCluster(each);
+      for (const each of this.#replacementDetector.knownMemberAddresses)
+        successor.#replacementDetector.recordOwnClusterAnswer(each);
       onAbort(this.closed, () => successor.close());
-      this.#successor = successor;
-      this.#replacedController.abort();
+      this.#newClusterConnection = successor;
+      this.#clusterReplacedController.abort();
       this.#pollForOldCluster(successor.closed);
     }
   }
   async #pollForOldCluster(signal) {
     for (let polls = 1;; polls++) {
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_BACKOFF, polls)).unref());
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL_BACKOFF, polls)).unref());
       if (signal.aborted)
         return;
       await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
     }
   }
-  #closeSuccessor() {
-    const successor = this.#successor;
+  #closeNewClusterConnection() {
+    const successor = this.#newClusterConnection;
     if (successor === null)
       return;
-    this.#successor = null;
-    this.#replacedController = new AbortController;
-    successor.#closeSuccessor();
-    successor.#replacedController.abort();
+    this.#newClusterConnection = null;
+    this.#clusterReplacedController = new AbortController;
+    successor.#closeNewClusterConnection();
+    successor.#clusterReplacedController.abort();
     successor.close();
   }
   async #awaitRetryScope(write, endpoint, budget) {
     await withinBudget(endpoint.refreshRetryScope(), budget);
-    this.#throwIfEnded(budget, null);
+    this.#throwIfAbortedOrLate(budget, null);
     if (!endpoint.isUsable)
       return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
     if (!write.mayHaveApplied || endpoint.retryScope !== undefined)
@@ -4347,17 +4355,17 @@ class FailoverConnection {
     write.retryScope = retryScope;
     if (retryScope === undefined)
       return { until: this.closed };
-    write.id ??= this.#writeIds.next(this.#settings.login?.name ?? user, this.#lastSeenRevision);
-    return { headers: { [RETRY_IDS_HEADER]: write.id.header(write.mayHaveApplied) } };
+    write.id ??= this.#writeIds.next(this.#settings.account?.name ?? user, this.#lastSeenRevision);
+    return { headers: { [RETRY_IDS_HEADER]: write.id.headerValue(write.mayHaveApplied) } };
   }
-  #throwIfEnded(budget, last) {
+  #throwIfAbortedOrLate(budget, last) {
     if (budget.signal?.aborted === true)
       throw abortError(budget.signal);
     this.closed.throwIfAborted();
     if (timeLeftMs(budget) >= 1)
       return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    const code = this.#successor === null ? "unavailable" : "clusterChanged";
+    const code = this.#newClusterConnection === null ? "unavailable" : "clusterChanged";
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause
     });
@@ -4392,7 +4400,7 @@ class SocketChannel {
   client;
   tlsError = null;
   #settings;
-  #connectAborts = [];
+  #connectAbortControllers = [];
   #sockets = new Set;
   #mayConnect = true;
   #isClosed = false;
@@ -4437,16 +4445,16 @@ class SocketChannel {
     setImmediate(() => {
       for (const socket of this.#sockets)
         socket.destroy();
-      for (const each of this.#connectAborts)
+      for (const each of this.#connectAbortControllers)
         each.abort();
     });
   }
   async #resolve(address) {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.dialRound).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.previousDialCount).map((host) => {
       const connect = new AbortController;
-      this.#connectAborts.push(connect);
+      this.#connectAbortControllers.push(connect);
       return { addresses: [{ host, port, signal: connect.signal }] };
     });
     return { ok: true, value: endpoints };
@@ -4496,11 +4504,11 @@ function withByteCount(socket) {
 }
 
 class ChannelResolver {
-  #resolve;
+  #lookUpAddresses;
   #listener;
   #isStarted = false;
   constructor(_, listener, options) {
-    this.#resolve = options[DNS_LOOKUP_CHANNEL_OPTION];
+    this.#lookUpAddresses = options[DNS_LOOKUP_CHANNEL_OPTION];
     this.#listener = listener;
   }
   static getDefaultAuthority({ path }) {
@@ -4510,7 +4518,7 @@ class ChannelResolver {
     if (this.#isStarted)
       return;
     this.#isStarted = true;
-    this.#resolve().then((result) => this.#isStarted && this.#listener(result, {}, null, ""));
+    this.#lookUpAddresses().then((result) => this.#isStarted && this.#listener(result, {}, null, ""));
   }
   destroy() {
     this.#isStarted = false;
@@ -4539,7 +4547,7 @@ function dialSettingsFor(tls) {
     grpc,
     dial: (address, round) => new SocketChannel(grpc, address, {
       lookUp: resolveHostAddresses,
-      dialRound: round,
+      previousDialCount: round,
       tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
     })
   };
@@ -4606,7 +4614,7 @@ async function connect2(options = {}) {
         connection.close();
     },
     metadataFor: () => ({ hasleader: "true" }),
-    login: user === undefined || password === undefined ? null : { name: user, password },
+    account: user === undefined || password === undefined ? null : { name: user, password },
     timeoutMs
   });
   try {

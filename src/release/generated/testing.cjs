@@ -150,8 +150,8 @@ while read -r line; do groups=$line; done
 for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 [ -z "$groups" ] || sleep 0.2
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
-var START_GATE_SCRIPT = 'read -r line && exec "$@"';
-var IGNORED_VARIABLES = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
+var WAIT_THEN_EXEC_SCRIPT = 'read -r line && exec "$@"';
+var UNINHERITED_ENV_PATTERN = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
 var LOG_TAIL_LINES = 20;
 
 class SandboxProcess {
@@ -159,7 +159,7 @@ class SandboxProcess {
   exitReason = null;
   #exitPromise;
   constructor(script, args, output) {
-    const variables = Object.entries(process.env).filter(([name]) => !IGNORED_VARIABLES.test(name));
+    const variables = Object.entries(process.env).filter(([name]) => !UNINHERITED_ENV_PATTERN.test(name));
     this.process = import_node_child_process.spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
       detached: true,
       env: Object.fromEntries(variables),
@@ -203,11 +203,11 @@ class Sandbox {
     this.#ports.push(reserved);
     return reserved.port;
   }
-  run(name, command, signal) {
+  spawn(name, command, signal) {
     import_node_fs.mkdirSync(this.directory, { recursive: true, mode: 448 });
     const log = import_node_fs.openSync(import_node_path2.join(this.directory, `${name}.log`), "w");
     try {
-      const child = new SandboxProcess(START_GATE_SCRIPT, command, log);
+      const child = new SandboxProcess(WAIT_THEN_EXEC_SCRIPT, command, log);
       if (child.process.pid === undefined)
         return child;
       this.#stopSignalByChild.set(child, signal);
@@ -249,7 +249,7 @@ class Sandbox {
 // src/sdk/testing/index.ts
 var MAX_MEMBERS = 9;
 var WAIT_TIMEOUT_MS = 60000;
-var POLL_MS = 20;
+var POLL_INTERVAL_MS = 20;
 async function startCluster(options = {}) {
   const { members = 1, flags = [], executable = defaultExecutable(), ...others } = options;
   const [unknown] = Object.keys(others);
@@ -297,7 +297,7 @@ class Cluster {
   }
   async start(count) {
     if (this.#executable === packagedExecutablePath())
-      await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").waitForExit();
+      await this.#sandbox.spawn("compile", [this.#executable, "version"], "TERM").waitForExit();
     for (let index = 0;index < count; index += 1)
       this.#members.push(await newMember(this.#sandbox, index));
     for (const member of this.#members)
@@ -346,7 +346,7 @@ class Cluster {
   }
   #launch(member) {
     const flags = testMemberFlags(member, this.#members, this.#sandbox.directory, this.#flags);
-    member.child = this.#sandbox.run(member.name, [this.#executable, "etcd", ...flags], "KILL");
+    member.child = this.#sandbox.spawn(member.name, [this.#executable, "etcd", ...flags], "KILL");
     member.isPaused = false;
   }
   #setPaused(member, isPaused) {
@@ -373,7 +373,7 @@ class Cluster {
     const logOf = ({ name }) => `
 The log of ${name}:
 ${this.#sandbox.logTail(name)}`;
-    for (const endMs = performance.now() + WAIT_TIMEOUT_MS;; await import_promises.setTimeout(POLL_MS)) {
+    for (const endMs = performance.now() + WAIT_TIMEOUT_MS;; await import_promises.setTimeout(POLL_INTERVAL_MS)) {
       this.#checkNotStopped();
       const ended = needed.find(({ child }) => child?.exitReason !== null);
       if (ended !== undefined)

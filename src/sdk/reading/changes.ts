@@ -42,7 +42,7 @@ async function* decodeWatchEvents<Value>(
 ): AsyncGenerator<WatchEvent<Value>> {
   const decode = (event: RawWatchEvent): Promise<Change<Value>> =>
     options.previous === true ? decodeWithPreviousValue(event, codec) : decodeKeyChange(event.kv, codec);
-  for await (const { events } of source.revisions()) {
+  for await (const { events } of source.eventsByRevision()) {
     // Decode all events of the revision before yielding any. Events with invalid values may be skipped, so
     // `isLastOfRevision` is known only at the end.
     const changes: Change<Value>[] = [];

@@ -16,7 +16,7 @@ import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { InvalidOptions, KeyListing, Listing, ListOptions } from "../types.ts";
 import { decodeKeyValue, keyToString, skipIfInvalidValue, type Codec } from "../values.ts";
-import { FIRST_PAGE_KEYS, readPage, type Page, type PageRequest } from "./pages.ts";
+import { FIRST_PAGE_KEY_LIMIT, readPage, type Page, type PageRequest } from "./pages.ts";
 
 const LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "reverse"];
 /** In etcd's API, a `range_end` of one zero byte means no upper bound. */
@@ -62,7 +62,7 @@ function firstPageRequest(options: ListOptions): PageRequest {
   return {
     // An empty range still needs a request, to learn the list's revision.
     ...(range ?? { key: all.key, count_only: true }),
-    limit: Math.min(FIRST_PAGE_KEYS, integerArgument(options.limit, "limit") || Infinity),
+    limit: Math.min(FIRST_PAGE_KEY_LIMIT, integerArgument(options.limit, "limit") || Infinity),
     revision: integerArgument(options.revision, "revision"),
     sort_order: reverse ? "DESCEND" : undefined,
   };
@@ -116,8 +116,8 @@ function paginatedListing<Item>(
         left -= 1;
         yield item;
       }
-      if (page.next === null || left === 0) return;
-      const next = { ...page.next, limit: Math.min(page.next.limit, left) };
+      if (page.nextPageRequest === null || left === 0) return;
+      const next = { ...page.nextPageRequest, limit: Math.min(page.nextPageRequest.limit, left) };
       page = await readPage(connection, next, { timeoutMs, signal });
     }
   }

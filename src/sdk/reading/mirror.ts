@@ -31,7 +31,7 @@ import type { CallOptions, Mirror, MirrorOptions } from "../types.ts";
 import type { Codec } from "../values.ts";
 import { warn } from "../warning.ts";
 import { ResumingWatch, clusterChanged, falseIfTransient } from "../watch.ts";
-import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
+import { FIRST_PAGE_KEY_LIMIT, readPage, type PageRequest } from "./pages.ts";
 import { MirrorEntries } from "./replica.ts";
 
 const FRESHNESS_POLL_MS = 1000;
@@ -42,14 +42,14 @@ const FRESHNESS_POLL_MS = 1000;
 const MAX_STALENESS_MS = 5000;
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
 const RESTART_DELAY_MS = 100;
-const PROGRESS_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
+const PROGRESS_REQUEST_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_INITIAL_LIST_ATTEMPTS = 10;
 /**
  * `#advanceIfScanUnchanged` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
  * scan's duration.
  */
-const SCAN_PAUSE_FACTOR = 10;
+const PAUSE_TO_SCAN_TIME_RATIO = 10;
 
 /**
  * A timestamp from both the monotonic clock and the wall clock. Neither suffices alone: the monotonic clock stops
@@ -76,7 +76,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   readonly #codec: Codec<Value, never>;
   readonly #onInvalid: MirrorOptions["onInvalid"];
   readonly #stopController: AbortController;
-  #sessionController: AbortController;
+  #clusterSessionController: AbortController;
   readonly #timeoutMs: number | undefined;
   readonly #listeners = new Set<() => unknown>();
   /** Callbacks that wake the pending calls of `reach`. */
@@ -87,7 +87,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * The revision reached in the current cluster. It equals `#revision`, but is 0 after a restore until the keys are
    * loaded again.
    */
-  #sessionRevision = 0;
+  #revisionInCurrentCluster = 0;
   #error: KvError | undefined;
   #watch: ResumingWatch | null = null;
   /** The map has every write that was acknowledged before this moment. */
@@ -96,7 +96,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   /** The status that the listeners were last notified of. */
   #lastNotifiedStatus: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
   #isRequestingProgress = false;
-  #nextScanAtMs = 0;
+  #nextKeyScanAtMs = 0;
 
   private constructor(connection: FailoverConnection, options: MirrorOptions, codec: Codec<Value, never>) {
     this.#connection = connection;
@@ -106,7 +106,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
     this.#stopController = linkedAbortController(connection.closed);
-    this.#sessionController = linkedAbortController(this.#stopController.signal);
+    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
     this.#timeoutMs = options.timeoutMs;
     onAbort(this.#stopController.signal, () => {
       clearTimeout(this.#stalenessTimer);
@@ -150,7 +150,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   get isInTouch(): boolean {
     return (
-      !this.#sessionController.signal.aborted &&
+      !this.#clusterSessionController.signal.aborted &&
       this.#error === undefined &&
       ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS
     );
@@ -219,7 +219,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   /** The options of the mirror's own calls. */
   get #callOptions(): CallOptions {
-    return { timeoutMs: this.#timeoutMs, signal: this.#sessionController.signal };
+    return { timeoutMs: this.#timeoutMs, signal: this.#clusterSessionController.signal };
   }
 
   #isStopped(): boolean {
@@ -227,38 +227,38 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   #newReplica(): MirrorEntries<Value> {
-    return new MirrorEntries(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
+    return new MirrorEntries(this.#codec, (error) => void callAndWarnOnError(() => this.#onInvalid?.(error)));
   }
 
   async #start(): Promise<void> {
     let source: StagedReplica<Value> | undefined;
     for (let lists = 1; source === undefined; lists++)
-      source = await this.#load().catch((error: unknown) => {
+      source = await this.#loadAllKeys().catch((error: unknown) => {
         if (hasCode(error, "compacted") && lists < MAX_INITIAL_LIST_ATTEMPTS) return undefined;
         throw error;
       });
     if (this.#isStopped()) throw abortError(this.#stopController.signal);
     if (this.#error !== undefined) throw this.#error;
-    void this.#runSessions(source);
+    void this.#runClusterSessions(source);
   }
 
-  async #runSessions(first: StagedReplica<Value>): Promise<void> {
+  async #runClusterSessions(first: StagedReplica<Value>): Promise<void> {
     for (let source: StagedReplica<Value> | null = first; !this.#isStopped(); source = null) {
-      const session = this.#sessionController;
+      const session = this.#clusterSessionController;
       const fail = (error: KvError): void => this.#fail(error, session);
-      const forget = onAbort(this.#connection.clusterReplaced, () => session.abort());
-      await Promise.all([this.#applyWatchEvents(source).catch(fail), this.#pollFreshness().catch(fail)]);
+      const forget = onAbort(this.#connection.clusterReplacedSignal, () => session.abort());
+      await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollFreshness().catch(fail)]);
       forget();
-      if (!this.#isStopped()) await this.#startNewSession();
+      if (!this.#isStopped()) await this.#startNewClusterSession();
     }
   }
 
-  async #startNewSession(): Promise<void> {
-    if (this.#sessionRevision > 0)
+  async #startNewClusterSession(): Promise<void> {
+    if (this.#revisionInCurrentCluster > 0)
       warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
-    this.#sessionController = linkedAbortController(this.#stopController.signal);
+    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
-    this.#sessionRevision = 0;
+    this.#revisionInCurrentCluster = 0;
     this.#lastKnownFreshAt = NEVER;
     this.#notifyListeners();
     await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
@@ -266,33 +266,33 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   /** Lists the keys into a new map. Readers keep the old one meanwhile. */
-  async #load(): Promise<StagedReplica<Value>> {
+  async #loadAllKeys(): Promise<StagedReplica<Value>> {
     const began = now();
     const source = { replica: this.#newReplica(), revision: 0 };
-    const least = this.#sessionRevision;
-    let request: PageRequest | null = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
+    const least = this.#revisionInCurrentCluster;
+    let request: PageRequest | null = { ...this.#range, limit: FIRST_PAGE_KEY_LIMIT, revision: 0 };
     while (request !== null) {
       const page = await readPage(this.#connection, request, this.#callOptions);
       if (page.revision < least) throw clusterChanged();
       await source.replica.stage(page.kvs);
-      source.replica.publish();
+      source.replica.applyStagedChanges();
       source.revision = page.revision;
-      request = page.next;
+      request = page.nextPageRequest;
     }
     this.#publish(source);
     if (this.#error === undefined) this.#markFreshAt(began);
     return source;
   }
 
-  async #applyWatchEvents(source: StagedReplica<Value> | null): Promise<void> {
-    for (let failures = 0; !this.#sessionController.signal.aborted; failures++) {
+  async #runWatchLoop(source: StagedReplica<Value> | null): Promise<void> {
+    for (let failures = 0; !this.#clusterSessionController.signal.aborted; failures++) {
       try {
-        source ??= await this.#load();
+        source ??= await this.#loadAllKeys();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
           ...this.#callOptions,
           after: source.revision,
         });
-        for await (const { revision, events } of this.#watch.revisions()) {
+        for await (const { revision, events } of this.#watch.eventsByRevision()) {
           await source.replica.stage(events.map(({ kv }) => kv));
           source.revision = revision;
           this.#publish(source);
@@ -314,24 +314,24 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #publish({ replica, revision }: StagedReplica<Value>): void {
     // Never go back to an older revision. The watch can lag behind the mirror, because `#advanceIfScanUnchanged` skips
     // the events of keys that were created and then deleted.
-    if (this.#sessionController.signal.aborted || revision < this.#sessionRevision) return;
+    if (this.#clusterSessionController.signal.aborted || revision < this.#revisionInCurrentCluster) return;
     this.#setError(
       this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined,
     );
     if (this.#error !== undefined) return this.#notifyListeners();
-    const hasChanges = replica.publish() || replica !== this.#replica;
+    const hasChanges = replica.applyStagedChanges() || replica !== this.#replica;
     this.#replica = replica;
-    this.#sessionRevision = revision;
+    this.#revisionInCurrentCluster = revision;
     this.#revision = revision;
     this.#notifyListeners(hasChanges);
   }
 
   async #pollFreshness(): Promise<void> {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#lastKnownFreshAt; !this.#sessionController.signal.aborted;) {
+    for (let began = this.#lastKnownFreshAt; !this.#clusterSessionController.signal.aborted;) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
-      const least = this.#sessionRevision;
+      const least = this.#revisionInCurrentCluster;
       const budget = this.#connection.newBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false) continue;
@@ -349,15 +349,19 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #resetStalenessTimer(): void {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
-    if (remainingMs > 0 && !this.#sessionController.signal.aborted)
+    if (remainingMs > 0 && !this.#clusterSessionController.signal.aborted)
       this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
 
   async #catchUpTo(revision: number, budget: TimeBudget): Promise<void> {
-    const session = this.#sessionController;
+    const session = this.#clusterSessionController;
     let movedMs = performance.now();
-    for (let waits = 1; this.#sessionRevision < revision || session !== this.#sessionController; waits++) {
+    for (
+      let waits = 1;
+      this.#revisionInCurrentCluster < revision || session !== this.#clusterSessionController;
+      waits++
+    ) {
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
       if (this.#isStopped()) throw this.#error ?? abortError(this.#stopController.signal);
       if (session.signal.aborted)
@@ -370,11 +374,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
           this.#error ??
           new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`)
         );
-      const before = this.#sessionRevision;
+      const before = this.#revisionInCurrentCluster;
       if (waits > 1) void this.#askForProgress(performance.now() - movedMs > FRESHNESS_POLL_MS);
-      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
+      const deadline = Math.min(
+        budget.deadline,
+        performance.now() + backoffMs(PROGRESS_REQUEST_BACKOFF, waits),
+      );
       await this.#waitForRevision(revision, { ...budget, deadline });
-      if (this.#sessionRevision > before) movedMs = performance.now();
+      if (this.#revisionInCurrentCluster > before) movedMs = performance.now();
     }
   }
 
@@ -382,7 +389,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
   async #waitForRevision(revision: number, budget: TimeBudget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {
-      if (this.#sessionRevision >= revision || this.#sessionController.signal.aborted) wake?.();
+      if (this.#revisionInCurrentCluster >= revision || this.#clusterSessionController.signal.aborted)
+        wake?.();
     };
     this.#revisionWaiters.add(waiter);
     await withinBudget(new Promise<void>((resolve) => (wake = resolve)), budget);
@@ -396,14 +404,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
    */
   async #askForProgress(isOverdue: boolean): Promise<void> {
     if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined) return;
-    const session = this.#sessionController;
+    const session = this.#clusterSessionController;
     this.#isRequestingProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
       const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
-      if (needsScan && performance.now() >= this.#nextScanAtMs)
+      if (needsScan && performance.now() >= this.#nextKeyScanAtMs)
         await this.#advanceIfScanUnchanged().catch(falseIfTransient);
-      await sleep(PROGRESS_BACKOFF.firstMs, this.#callOptions);
+      await sleep(PROGRESS_REQUEST_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error as KvError, session);
     }
@@ -412,7 +420,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   /** Advances the map to the store's revision without the watch, if a range read shows that no key was changed or deleted. */
   async #advanceIfScanUnchanged(): Promise<void> {
-    const before = this.#sessionRevision;
+    const before = this.#revisionInCurrentCluster;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
     const response = await this.#connection.read(
@@ -420,14 +428,19 @@ export class LiveMirror<Value> implements Mirror<Value> {
       request,
       this.#connection.newBudget(this.#callOptions),
     );
-    const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
+    const pauseMs = (performance.now() - startMs) * PAUSE_TO_SCAN_TIME_RATIO;
     // The pause is capped, because the scan's duration may include an outage.
-    this.#nextScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
-    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
-    if (!isUnchanged || this.#sessionRevision !== before || this.#error !== undefined || this.#watch === null)
+    this.#nextKeyScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
+    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.totalKeyCount;
+    if (
+      !isUnchanged ||
+      this.#revisionInCurrentCluster !== before ||
+      this.#error !== undefined ||
+      this.#watch === null
+    )
       return;
-    this.#sessionRevision = Math.max(before, responseRevision(response));
-    this.#revision = this.#sessionRevision;
+    this.#revisionInCurrentCluster = Math.max(before, responseRevision(response));
+    this.#revision = this.#revisionInCurrentCluster;
     this.#notifyListeners();
   }
 
@@ -458,7 +471,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#lastNotifiedStatus = { isInTouch, error };
     // The set is copied, because a listener may add and remove listeners.
     for (const listener of Array.from(this.#listeners))
-      if (this.#listeners.has(listener)) void callSafely(listener);
+      if (this.#listeners.has(listener)) void callAndWarnOnError(listener);
   }
 }
 
@@ -471,7 +484,7 @@ function ageMs({ monotonicMs, wallMs }: DualClockTime): number {
 }
 
 /** Runs a user callback, and turns its failure into a warning, so that it stops neither the mirror nor other listeners. */
-async function callSafely(callback: () => unknown): Promise<void> {
+async function callAndWarnOnError(callback: () => unknown): Promise<void> {
   try {
     await callback();
   } catch (error) {

@@ -15,13 +15,13 @@ import type { CallOptions } from "../types.ts";
  * The key limit of the first page. etcd cannot limit a response by bytes, so pages begin small, and grow while their
  * size and duration allow.
  */
-export const FIRST_PAGE_KEYS = 32;
+export const FIRST_PAGE_KEY_LIMIT = 32;
 const MAX_PAGE_KEYS = 2048;
 const MAX_PAGE_GROWTH_FACTOR = 4;
 const MAX_PAGE_BYTES = 2 * 1024 * 1024;
 /** Pages do not shrink below this size, because the round trip then dominates their duration. */
 const MIN_PAGE_BYTES = 64 * 1024;
-const TARGET_TIMEOUT_FRACTION = 1 / 4;
+const TIMEOUT_FRACTION_PER_PAGE = 1 / 4;
 
 export interface PageRequest extends Range {
   readonly limit: number;
@@ -36,7 +36,7 @@ export interface Page {
   readonly kvs: readonly KeyValue[];
   readonly revision: number;
   /** The request for the next page; null if this page is the last. */
-  readonly next: PageRequest | null;
+  readonly nextPageRequest: PageRequest | null;
 }
 
 export async function readPage(
@@ -46,7 +46,7 @@ export async function readPage(
 ): Promise<Page> {
   const { endpoint } = connection;
   const budget = connection.newBudget(options);
-  const wantedMs = timeLeftMs(budget) * TARGET_TIMEOUT_FRACTION;
+  const wantedMs = timeLeftMs(budget) * TIMEOUT_FRACTION_PER_PAGE;
   const startMs = performance.now();
   const response = await connection.read(RPCS.range, request, budget).catch((error: unknown) => {
     // If the read timed out although the connection still works, the page may have been too large. It is retried with
@@ -58,11 +58,11 @@ export async function readPage(
   if (response === null) return readPage(connection, { ...request, limit: 1 }, options);
   const { kvs, more } = response;
   const revision = request.revision || responseRevision(response);
-  if (!more) return { kvs, revision, next: null };
+  if (!more) return { kvs, revision, nextPageRequest: null };
   const { key } = defined(kvs.at(-1), "a page has keys");
   const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
   const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
-  return { kvs, revision, next: { ...request, ...rest, revision, limit } };
+  return { kvs, revision, nextPageRequest: { ...request, ...rest, revision, limit } };
 }
 
 /**

@@ -5,7 +5,7 @@ import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
-const progressSupport = new WeakMap<Endpoint, boolean>();
+const hasReliableProgressByEndpoint = new WeakMap<Endpoint, boolean>();
 
 /**
  * Returns whether this etcd version sends a progress notification only after the events that it covers. That holds from
@@ -23,14 +23,15 @@ export async function hasReliableProgressNotify(
   options: CallOptions,
 ): Promise<boolean> {
   if (endpoint.isRaftKv) return true;
-  if (!progressSupport.has(endpoint)) {
+  if (!hasReliableProgressByEndpoint.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.newBudget(options)).then(
       ({ version }) => sendsProgressAfterEvents(version),
       // "permission denied" shows that etcd is new enough, because only releases after 3.5.13 require a permission for
       // Status.
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
     );
-    if (verdict !== undefined && connection.endpoint === endpoint) progressSupport.set(endpoint, verdict);
+    if (verdict !== undefined && connection.endpoint === endpoint)
+      hasReliableProgressByEndpoint.set(endpoint, verdict);
   }
-  return progressSupport.get(endpoint) === true;
+  return hasReliableProgressByEndpoint.get(endpoint) === true;
 }

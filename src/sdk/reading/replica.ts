@@ -11,7 +11,7 @@ export class MirrorEntries<Value> {
   /** The keys whose latest value is not valid. */
   readonly decodeErrorsByKey = new Map<string, KvError>();
   /** The number of mirrored keys at the published revision, including keys with invalid values. */
-  keyCount = 0;
+  totalKeyCount = 0;
   readonly #stagedChanges = new Map<string, Value | typeof STAGED_DELETION>();
   readonly #codec: Codec<Value, never>;
   readonly #onInvalid: (error: KvError) => void;
@@ -41,13 +41,13 @@ export class MirrorEntries<Value> {
   }
 
   /** Applies the staged changes to `entries`. Returns whether there were any. */
-  publish(): boolean {
+  applyStagedChanges(): boolean {
     const hasChanges = this.#stagedChanges.size > 0;
     for (const [key, value] of this.#stagedChanges)
       if (value === STAGED_DELETION) this.entries.delete(key);
       else this.entries.set(key, value);
     this.#stagedChanges.clear();
-    this.keyCount = this.entries.size + this.decodeErrorsByKey.size;
+    this.totalKeyCount = this.entries.size + this.decodeErrorsByKey.size;
     return hasChanges;
   }
 }

@@ -13,7 +13,7 @@ import { Sandbox } from "./sandbox.ts";
 
 const MAX_MEMBERS = 9;
 const WAIT_TIMEOUT_MS = 60_000;
-const POLL_MS = 20;
+const POLL_INTERVAL_MS = 20;
 
 export interface ClusterOptions {
   /** The number of members, from 1 to 9. Default: 1. */
@@ -109,7 +109,7 @@ class Cluster implements TestCluster {
     // count towards the members' startup timeout. Its stop signal is SIGTERM, so that it can clean up. A failure is
     // ignored here, because starting the members reports it again.
     if (this.#executable === packagedExecutablePath())
-      await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").waitForExit();
+      await this.#sandbox.spawn("compile", [this.#executable, "version"], "TERM").waitForExit();
     for (let index = 0; index < count; index += 1) this.#members.push(await newMember(this.#sandbox, index));
     for (const member of this.#members) this.#launch(member);
     for (const member of this.#members)
@@ -166,7 +166,7 @@ class Cluster implements TestCluster {
 
   #launch(member: TestMember): void {
     const flags = testMemberFlags(member, this.#members, this.#sandbox.directory, this.#flags);
-    member.child = this.#sandbox.run(member.name, [this.#executable, "etcd", ...flags], "KILL");
+    member.child = this.#sandbox.spawn(member.name, [this.#executable, "etcd", ...flags], "KILL");
     member.isPaused = false;
   }
 
@@ -198,7 +198,7 @@ class Cluster implements TestCluster {
     isDone: () => Promise<boolean>,
   ): Promise<void> {
     const logOf = ({ name }: TestMember): string => `\nThe log of ${name}:\n${this.#sandbox.logTail(name)}`;
-    for (const endMs = performance.now() + WAIT_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+    for (const endMs = performance.now() + WAIT_TIMEOUT_MS; ; await sleep(POLL_INTERVAL_MS)) {
       this.#checkNotStopped();
       const ended = needed.find(({ child }) => child?.exitReason !== null);
       if (ended !== undefined)

@@ -24,10 +24,10 @@ rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
  * A shell script that waits for a line on stdin before it runs a program, so that WATCHDOG_SCRIPT learns the pid before
  * the program starts.
  */
-const START_GATE_SCRIPT = 'read -r line && exec "$@"';
+const WAIT_THEN_EXEC_SCRIPT = 'read -r line && exec "$@"';
 
 /** Environment variables that children do not inherit, because they would change a member's configuration. */
-const IGNORED_VARIABLES = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
+const UNINHERITED_ENV_PATTERN = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
 const LOG_TAIL_LINES = 20;
 
 /** A shell script in a process group of its own. It does not keep this process alive. */
@@ -38,7 +38,7 @@ export class SandboxProcess {
   readonly #exitPromise: Promise<void>;
 
   constructor(script: string, args: readonly string[], output: number | "ignore") {
-    const variables = Object.entries(process.env).filter(([name]) => !IGNORED_VARIABLES.test(name));
+    const variables = Object.entries(process.env).filter(([name]) => !UNINHERITED_ENV_PATTERN.test(name));
     this.process = spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
       detached: true,
       env: Object.fromEntries(variables),
@@ -87,11 +87,11 @@ export class Sandbox {
   }
 
   /** Starts a program. Its output overwrites the file `name`.log. */
-  run(name: string, command: readonly string[], signal: "KILL" | "TERM"): SandboxProcess {
+  spawn(name: string, command: readonly string[], signal: "KILL" | "TERM"): SandboxProcess {
     mkdirSync(this.directory, { recursive: true, mode: 0o700 });
     const log = openSync(join(this.directory, `${name}.log`), "w");
     try {
-      const child = new SandboxProcess(START_GATE_SCRIPT, command, log);
+      const child = new SandboxProcess(WAIT_THEN_EXEC_SCRIPT, command, log);
       if (child.process.pid === undefined) return child;
       this.#stopSignalByChild.set(child, signal);
       this.#sendPidsToWatchdog(() => child.process.stdin?.end("\n"));

@@ -18,7 +18,7 @@ import type { ServerStatus } from "../../net/wire/wire.ts";
  * Returns the initial state of the rejoining member `id`, given the statuses of all other voters. Returns an error
  * message instead if a rejoin is not safe now.
  */
-export function rejoinByTerm(
+export function legacyRejoinState(
   id: MemberId,
   statuses: readonly ServerStatus[],
 ): { readonly hardState: HardState; readonly membersFrom: number } | string {

@@ -4,7 +4,7 @@
  */
 import type { Handlers } from "../../api/rpc-server.ts";
 import { defined, unreachable } from "../../base/assert.ts";
-import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { ADVISED_REVISION_BUMP } from "../../health/advice.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -28,7 +28,7 @@ import {
 } from "./model/intent.ts";
 import type { RecoveryOrder } from "./model/order.ts";
 import { isActiveMembership } from "./model/own-peer-state.ts";
-import type { PeerName } from "./model/platform.ts";
+import type { NamedPeer } from "./model/platform.ts";
 import type { Action } from "./model/step.ts";
 import { type StartingMember, bootstrapMemberId } from "./starting-member.ts";
 import { bootstrap } from "./steps/bootstrap.ts";
@@ -59,7 +59,7 @@ export class StepRunner {
     this.#member = member;
     this.#options = member.options;
     this.#backupReceiver = new RestoreReceiver(
-      member.options.system.fileSystem(),
+      member.options.system.createFileSystem(),
       member.options.stateDirectory,
     );
   }
@@ -101,10 +101,10 @@ export class StepRunner {
 
   async bootstrap(step: BootstrapStep, stop: AbortSignal, isHeld: () => boolean): Promise<void> {
     const calls = prefersExistingCluster(this.#options.intent)
-      ? { handlers: this.#member.incomingClusterHandlers(), isBootstrapPaused: isHeld }
+      ? { handlers: this.#member.clusterDetectionHandlers(), isBootstrapPaused: isHeld }
       : null;
-    const calledBy = this.#member.incomingClusterCalls.lastCallingClusterId;
-    const { log } = this.#member.processComponents(step.id);
+    const calledBy = this.#member.incomingClusterCalls.lastRaftSenderClusterId;
+    const { log } = this.#member.getOrCreateComponents(step.id);
     if (calledBy !== null)
       log.warn("another cluster has called this address: check the data directory and DNS", { calledBy });
     await this.#createMemberFiles(step.id, (server) => bootstrap(server, step, stop, calls));
@@ -114,7 +114,7 @@ export class StepRunner {
   restoreRpcHandlers(): Partial<Handlers<"KeyValueStore">> {
     return {
       Restore: async (args, call) => {
-        if (!this.#member.processComponents().authenticator.isFromServer(call))
+        if (!this.#member.getOrCreateComponents().authenticator.isFromServer(call))
           throw new RaftKvError("permissionDenied", "only a member's certificate may send a backup");
         await this.#backupReceiver.receive(args);
         return {};
@@ -131,7 +131,7 @@ export class StepRunner {
   async #convertEtcdFiles(conversion: PendingEtcdConversion): Promise<void> {
     const { intent, stop, stateDirectory } = this.#options;
     const server = this.#member.stepDependencies(conversion.serverId);
-    if (intent.kind === "manual" && intent.force !== null)
+    if (intent.kind === "manual" && intent.forceNewCluster !== null)
       await new ForcedStartMarker(server.fs, stateDirectory, server.id).throwIfRefusedBefore();
     await convert(server, conversion, stop);
     await markPlaceholderDbNeeded(server.fs, stateDirectory);
@@ -143,7 +143,7 @@ export class StepRunner {
   }
 
   async #rejoin(step: RejoinStep): Promise<void> {
-    const { intent, asksForRestore } = this.#options;
+    const { intent, hasRestoreFlag } = this.#options;
     const { id, clusterId, members } = step;
     const isVoter = memberOf(members, id) !== null;
     this.#warnOfUnrequestedJoin(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
@@ -152,8 +152,8 @@ export class StepRunner {
         await writeMembershipRecord(server, { clusterId, id, standing: isVoter ? "member" : "new" });
       await rejoin(server, step);
     });
-    if (asksForRestore && intent.kind === "manual")
-      this.#member.processComponents().incidents.recordIgnoredRestore("flag");
+    if (hasRestoreFlag && intent.kind === "manual")
+      this.#member.getOrCreateComponents().incidents.recordIgnoredRestore("flag");
   }
 
   /**
@@ -161,11 +161,11 @@ export class StepRunner {
    * learner: it is expected to have no data, so it needs no such warning.
    */
   #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
-    const { intent, asksForRestore } = this.#options;
+    const { intent, hasRestoreFlag } = this.#options;
     if (!prefersExistingCluster(intent)) return;
-    const { log } = this.#member.processComponents(id);
+    const { log } = this.#member.getOrCreateComponents(id);
     if (way !== null) log.warn(`this member has no data, and will ${way} its cluster`, { id });
-    if (asksForRestore) log.warn("nothing was restored: the data comes from the running cluster");
+    if (hasRestoreFlag) log.warn("nothing was restored: the data comes from the running cluster");
   }
 
   async #requestToJoinAsLearner(clusterId: string, leader: string): Promise<void> {
@@ -182,7 +182,7 @@ export class StepRunner {
         ADD_LEARNER_TIMEOUT_MS,
       );
     } catch (error) {
-      const { code, message } = expectedError(error);
+      const { code, message } = raftKvErrorOrRethrow(error);
       throw new RaftKvError(
         code,
         `the leader, which needs --auto-join too, has not added this member: ${message}`,
@@ -193,7 +193,7 @@ export class StepRunner {
 
   async #bootstrapAlone(order: RecoveryOrder | null, facts: Facts): Promise<void> {
     const intent = asAutomaticIntent(facts.intent);
-    const { backupPath, bump } = intent.origin;
+    const { backupPath, revisionBump } = intent.origin;
     const found = (origin: ClusterOrigin): Promise<void> => {
       const id = bootstrapMemberId(intent);
       // `#createMemberFiles` is a callback, so that the current files are set aside only after the backup has been opened.
@@ -207,16 +207,16 @@ export class StepRunner {
     if (backupPath === null) await this.#requireBackup(text, intent.self);
     const origin = {
       ...intent.origin,
-      backupPath: backupPath ?? this.#backupReceiver.path,
-      bump: bump || ADVISED_REVISION_BUMP,
+      backupPath: backupPath ?? this.#backupReceiver.backupPath,
+      revisionBump: revisionBump || ADVISED_REVISION_BUMP,
     };
     await this.#attemptRecoveryOrder(text, () => found(origin)).finally(() =>
-      this.#backupReceiver.expectBackupFor("").catch(nullIfExpected),
+      this.#backupReceiver.expectBackupFor("").catch(nullIfRaftKvError),
     );
   }
 
-  async #requireBackup(order: string, { address }: PeerName): Promise<void> {
-    this.#throwRecentFailure(order);
+  async #requireBackup(order: string, { address }: NamedPeer): Promise<void> {
+    this.#throwIfOrderFailedRecently(order);
     await checkDiskIsWritable(this.#member.stepDependencies());
     await this.#backupReceiver.expectBackupFor(order);
     if (this.#backupReceiver.isComplete) return;
@@ -241,9 +241,9 @@ export class StepRunner {
         );
       if (intent.kind === "automatic")
         return forceClusterForRecovery(server, intent, isCopy, server.system.randomId(), announce);
-      const { bump } = defined(intent.force, "the operator has asked for a force");
+      const { revisionBump } = defined(intent.forceNewCluster, "the operator has asked for a force");
       const mark = new ForcedStartMarker(server.fs, server.stateDirectory, id);
-      await forceNewCluster(server, mark, bump, server.system.randomId(), announce);
+      await forceNewCluster(server, mark, revisionBump, server.system.randomId(), announce);
     };
     return intent.kind === "automatic"
       ? this.#attemptRecoveryOrder(recoveryOrderText(facts), force)
@@ -253,11 +253,11 @@ export class StepRunner {
   async #setFilesAside(facts: Facts): Promise<void> {
     const own = requireOwnFiles(facts);
     const server = this.#member.stepDependencies();
-    const { backupPath, archive, bump } = asAutomaticIntent(facts.intent).origin;
+    const { backupPath, archive, revisionBump } = asAutomaticIntent(facts.intent).origin;
     // These files are still in use, so check that the backup is readable before they are set aside for a restore.
     if (isActiveMembership(own) && backupPath !== null) {
       await this.#attemptRecoveryOrder(recoveryOrderText(facts), async () => {
-        const backup = await openBackup(server, archive ?? backupPath, bump, this.#options.stop);
+        const backup = await openBackup(server, archive ?? backupPath, revisionBump, this.#options.stop);
         await backup[Symbol.asyncDispose]();
       });
     }
@@ -273,7 +273,7 @@ export class StepRunner {
 
   /** Prepares the directory for the files of member `id`, which `create` writes. */
   async #createMemberFiles(id: MemberId, create: (server: NewServer) => Promise<void>): Promise<void> {
-    const { intent, stateDirectory, hasPlaceholderDb } = this.#options;
+    const { intent, stateDirectory, writesPlaceholderDb } = this.#options;
     const server = this.#member.stepDependencies(id);
     const { fs } = server;
     this.#member.stopReportingState();
@@ -283,22 +283,22 @@ export class StepRunner {
       if ((await listServers(fs, stateDirectory)).length > 0)
         await setMemberFilesAside(server, local.kind === "files" ? local : null);
       await checkDiskIsWritable(server);
-      if (hasPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
-    } else if (intent.force !== null) {
+      if (writesPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
+    } else if (intent.forceNewCluster !== null) {
       // Ignore --force-new-cluster on a member without data. Its flags may have been copied from the member that forced
       // the new cluster.
       await new ForcedStartMarker(fs, stateDirectory, id).ignoreFlagAtFirstStart(server.log);
     }
     await create(server);
-    if (hasPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
+    if (writesPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
   }
 
   async #attemptRecoveryOrder(order: string, act: () => Promise<void>): Promise<void> {
-    this.#throwRecentFailure(order);
+    this.#throwIfOrderFailedRecently(order);
     try {
       await act();
     } catch (cause) {
-      const why = expectedError(cause).message;
+      const why = raftKvErrorOrRethrow(cause).message;
       const error = new RaftKvError(
         "unavailable",
         `the order ${order} has failed, and is tried again: ${why}`,
@@ -308,7 +308,7 @@ export class StepRunner {
     }
   }
 
-  #throwRecentFailure(order: string): void {
+  #throwIfOrderFailedRecently(order: string): void {
     const failed = this.#failedRecoveryOrder;
     if (failed?.text === order && this.#options.system.clock.nowMs() < failed.atMs + RECOVERY_ORDER_RETRY_MS)
       throw failed.error;
@@ -316,5 +316,5 @@ export class StepRunner {
 }
 
 function recoveryOrderText({ intent, survey }: Facts): string {
-  return survey?.platformState?.order || asAutomaticIntent(intent).order;
+  return survey?.platformState?.recoveryOrderText || asAutomaticIntent(intent).recoveryOrderText;
 }

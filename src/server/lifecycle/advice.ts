@@ -7,7 +7,7 @@ import { manualRestoreInstructions } from "../../health/advice.ts";
 import {
   type ArchiveRestoreInstructions,
   type SurvivingLog,
-  forceOrRestoreText,
+  survivorOrArchiveAdvice,
 } from "../../health/archive-choice.ts";
 import { quotedCommand, offlineBackupCommand } from "../../health/command-text.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
@@ -29,7 +29,7 @@ import {
   parseRecoveryOrder,
 } from "./model/order.ts";
 import { isFromOtherInstallation } from "./model/own-peer-state.ts";
-import type { PeerName, PlatformState } from "./model/platform.ts";
+import type { NamedPeer, PlatformState } from "./model/platform.ts";
 import type { RecoveryAdvice, WaitStep } from "./model/step.ts";
 import { LEADERLESS_THRESHOLD_MS, PARTITION_GRACE_MS, hasUnknownDiskState } from "./model/verdict.ts";
 
@@ -38,27 +38,27 @@ import { LEADERLESS_THRESHOLD_MS, PARTITION_GRACE_MS, hasUnknownDiskState } from
  * opening the files, if any.
  */
 export function waitingText(
-  { obstacle, advice }: WaitStep,
+  { waitReason, advice }: WaitStep,
   facts: Facts,
   directory: string,
   failure: Error | null,
 ): string {
   const { local, rememberedFacts } = facts;
-  const { platformState, peers, desiredMembers, lookupFailure } = facts.survey ?? EMPTY_SURVEY;
+  const { platformState, peers, desiredMembers, memberLookupFailure } = facts.survey ?? EMPTY_SURVEY;
   const own = local.kind === "files" ? local : null;
   const running = groupPeersByCluster(peers)
     .map(({ clusterId }) => clusterId)
     .join(" and ");
   const meant = platformState?.record?.clusterId ?? running;
   const remedy = advice === null ? "" : adviceText(advice, facts);
-  switch (obstacle) {
+  switch (waitReason) {
     case "listening":
     case "searching":
       return "it is looking for its cluster";
     case "called":
-      return `cluster ${rememberedFacts.callingClusterId} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
+      return `cluster ${rememberedFacts.raftSenderClusterId} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
     case "noPlatform":
-      return `the StatefulSet and the record of the cluster cannot be read: ${lookupFailure}. Check the API server and the Role of this pod`;
+      return `the StatefulSet and the record of the cluster cannot be read: ${memberLookupFailure}. Check the API server and the Role of this pod`;
     case "notWanted":
       return `the wanted size is ${platformState?.wantedSize}, which leaves this member out. It joins when the size rises`;
     case "notAllEmpty": {
@@ -71,7 +71,7 @@ export function waitingText(
       if (platformState !== null)
         return `no cluster answers yet. ${desiredMembers[0]?.name} begins it: see its log`;
       return (
-        `no cluster answers yet. ${lookupFailure && `${lookupFailure}. `}If one exists, start its members, and name one of them in --initial-cluster ` +
+        `no cluster answers yet. ${memberLookupFailure && `${memberLookupFailure}. `}If one exists, start its members, and name one of them in --initial-cluster ` +
         `unless it has had this member. Only for a new cluster without data, start ${joinMemberNames(desiredMembers) || "its first members"}`
       );
     case "earlierCluster": {
@@ -84,7 +84,7 @@ export function waitingText(
     }
     case "noLeader": {
       if (advice !== null && remedy !== "") return leaderlessText(advice, facts);
-      const known = meant || (own ?? rememberedFacts.cluster)?.clusterId;
+      const known = meant || (own ?? rememberedFacts.lastSeenCluster)?.clusterId;
       return `${known ? `cluster ${known}` : "its cluster"} has no leader that answers. Start its members`;
     }
     case "severalClusters":
@@ -100,7 +100,7 @@ export function waitingText(
           : "")
       );
     case "namedAsLost":
-      return `the order ${advice?.order} names this member as lost, so its files do not run. It joins the new cluster when the survivor answers. ${remedy}`;
+      return `the order ${advice?.orderText} names this member as lost, so its files do not run. It joins the new cluster when the survivor answers. ${remedy}`;
     case "copy":
       return `${directory} is a copy from the installation at ${own?.savedMemberAddresses[0]}, which this member leaves alone. ${remedy}`;
     case "cannotRun": {
@@ -112,7 +112,7 @@ export function waitingText(
       return `cluster ${own?.clusterId} has no leader. ${remedy} (The files of this member cannot run: ${why}. ${retry}.)`;
     }
     default:
-      return unreachable(obstacle);
+      return unreachable(waitReason);
   }
 }
 
@@ -138,18 +138,18 @@ export function adviceText(advice: RecoveryAdvice, facts: Facts): string {
 
 /** Explains why the recovery order has no effect. Returns "" if there is no order, or if it can take effect. */
 export function ignoredRecoveryOrderText(
-  { order, whyOrderIsIgnored }: RecoveryAdvice,
+  { orderText, whyOrderIsIgnored }: RecoveryAdvice,
   { survey, local }: Facts,
 ): string {
   const replaced =
     survey?.platformState?.record?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
-  if (replaced.includes(parseRecoveryOrder(order)?.clusterId ?? ""))
-    return `The order ${order} has been carried out, and does not act again.`;
-  return whyOrderIsIgnored === "" ? "" : `The order ${order} has no effect: ${whyOrderIsIgnored}.`;
+  if (replaced.includes(parseRecoveryOrder(orderText)?.clusterId ?? ""))
+    return `The order ${orderText} has been carried out, and does not act again.`;
+  return whyOrderIsIgnored === "" ? "" : `The order ${orderText} has no effect: ${whyOrderIsIgnored}.`;
 }
 
 function remedyText(advice: RecoveryAdvice, facts: Facts): string {
-  const { remedy, order } = advice;
+  const { remedy, orderText } = advice;
   const intent = asAutomaticIntent(facts.intent);
   const view = facts.survey?.platformState ?? null;
   const rollout = stuckRolloutAdvice(facts);
@@ -158,9 +158,9 @@ function remedyText(advice: RecoveryAdvice, facts: Facts): string {
     case undefined:
       return unreachableMembersText(advice);
     case "awaitMember":
-      if (view?.archive?.length && parseRecoveryOrder(order)?.kind === "restore")
-        return `The order ${order} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${sendBackupInstructions(intent, view, order)}.`;
-      return `The order ${order} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
+      if (view?.archive?.length && parseRecoveryOrder(orderText)?.kind === "restore")
+        return `The order ${orderText} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${sendBackupInstructions(intent, view, orderText)}.`;
+      return `The order ${orderText} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
     case "removeOrder":
       return "Start the survivor with the same order. Only if it has never carried the order out, or is lost for good, remove the order from all members: they then go on with their files.";
     case "chooseCluster":
@@ -226,15 +226,19 @@ function unreachableMembersText({ members, isMajorityUnreachable, remedy }: Reco
 export function manualRecoveryAdviceText({ local, leaderlessMs }: Facts): string {
   const own = ownReplicaState(local);
   if (!own?.archives?.length || leaderlessMs < LEADERLESS_THRESHOLD_MS) return "";
-  const choice = forceOrRestoreText(summarizeSurvivorLog("this member", own), own.archives, (location) => ({
-    ...manualRestoreInstructions(location, null),
-    restoreSteps: 'follow "raftkv check"',
-  }));
+  const choice = survivorOrArchiveAdvice(
+    summarizeSurvivorLog("this member", own),
+    own.archives,
+    (location) => ({
+      ...manualRestoreInstructions(location, null),
+      restoreSteps: 'follow "raftkv check"',
+    }),
+  );
   return `cluster ${own.clusterId} has no leader. Run "raftkv check" before you force a new one. ${choice}`;
 }
 
 function summarizeSurvivorLog(name: string, { last, commitIndex = 0 }: ReplicaState): SurvivingLog {
-  return { name, lastIndex: last.index, commitIndex };
+  return { memberLabel: name, lastIndex: last.index, commitIndex };
 }
 
 function forceOrRestoreAdvice(
@@ -279,7 +283,7 @@ function forceOrRestoreAdvice(
         `and run ${kubectlCommand(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
     };
   };
-  return forceOrRestoreText(
+  return survivorOrArchiveAdvice(
     summarizeSurvivorLog(survivor.name, survivor),
     reports.length > 0 ? reports : unreported,
     stepsFor,
@@ -293,10 +297,10 @@ function allFilesLostText(
 ): string {
   const how = restoreInstructions(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
-  const anew = ` To restore the source of ${view.order} instead, run ${kubectlCommand(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
+  const anew = ` To restore the source of ${view.recoveryOrderText} instead, run ${kubectlCommand(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
-    `Go on only if they are lost for good. ${how}${view.order === `${NO_CLUSTER_ID}:restore` ? anew : ""}`
+    `Go on only if they are lost for good. ${how}${view.recoveryOrderText === `${NO_CLUSTER_ID}:restore` ? anew : ""}`
   );
 }
 
@@ -358,7 +362,7 @@ function statefulSetName({ self }: AutomaticIntent): string {
 }
 
 /** Builds a kubectl command. The namespace comes from the pod's host name, STATEFULSET-N.SERVICE.NAMESPACE.svc. */
-function kubectlCommand({ address }: PeerName, action: string, ...args: readonly string[]): string {
+function kubectlCommand({ address }: NamedPeer, action: string, ...args: readonly string[]): string {
   const namespace = address.replace(/:\d+$/, "").split(".")[2];
   const location = namespace === undefined ? [] : ["-n", namespace];
   return quotedCommand("kubectl", ...action.split(" "), ...location, ...args);

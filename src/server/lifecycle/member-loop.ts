@@ -3,7 +3,7 @@
  * keeps calling `decide`.
  */
 import { assert } from "../../base/assert.ts";
-import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { pause } from "../../base/clock.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
@@ -22,14 +22,14 @@ import { type BootstrapStep, type ManualIntent, prefersExistingCluster } from ".
 import { UNKNOWN_PEER_STATE, peerStateWhileWaiting } from "./model/own-peer-state.ts";
 import type { Action, ServeStep, WaitStep } from "./model/step.ts";
 import { appendOperatorAdvice } from "./next-step.ts";
-import { RepeatingLog } from "./repeating-log.ts";
+import { RepeatSuppressingLog } from "./repeating-log.ts";
 import { ServingLoop } from "./serving-loop.ts";
 import { StartingMember } from "./starting-member.ts";
 import { checkFlagsAgainstFiles } from "./steps/refusing.ts";
 
-const RETRY_MS = 1000;
+const STEP_RETRY_DELAY_MS = 1000;
 /** The poll interval for waits that end by themselves within seconds. */
-const SHORT_RETRY_MS = 200;
+const SHORT_WAIT_POLL_INTERVAL_MS = 200;
 /**
  * How often `decide` is called again while a startup action waits for other members. The action is aborted if the
  * decision has changed.
@@ -59,12 +59,12 @@ class MemberLoop {
   readonly #options: MemberOptions;
   readonly #factCollector: FactCollector;
   readonly #stepRunner: StepRunner;
-  readonly #log: RepeatingLog;
+  readonly #log: RepeatSuppressingLog;
   /** What this process has learned about its files beyond what `readLocalState` reports. */
-  #learnedFileState: Partial<Pick<OwnFiles, "log" | "condition" | "standing">> = {};
+  #learnedFileState: Partial<Pick<OwnFiles, "logSummary" | "condition" | "standing">> = {};
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
   #hasEtcdFiles: boolean;
-  #hasCheckedFlags = false;
+  #hasCheckedFlagsAgainstFiles = false;
 
   constructor(member: StartingMember) {
     const { options } = member;
@@ -72,11 +72,11 @@ class MemberLoop {
     this.#options = options;
     this.#factCollector = new FactCollector(
       options,
-      () => member.processComponents(),
+      () => member.getOrCreateComponents(),
       member.incomingClusterCalls,
     );
     this.#stepRunner = new StepRunner(member);
-    this.#log = new RepeatingLog(options.system.createLogger("server"), options.system.clock);
+    this.#log = new RepeatSuppressingLog(options.system.createLogger("server"), options.system.clock);
     this.#hasEtcdFiles = options.conversion !== null;
   }
 
@@ -88,7 +88,7 @@ class MemberLoop {
         const running = this.#options.stop.aborted ? null : await this.#runStep(decision);
         if (running !== null) return running;
       } catch (error) {
-        await this.#handleFailedStep(decision, expectedError(error));
+        await this.#handleFailedStep(decision, raftKvErrorOrRethrow(error));
       }
     }
     throw new RaftKvError("unavailable", "stopped before the member had started");
@@ -98,12 +98,12 @@ class MemberLoop {
     if (this.#hasEtcdFiles) return this.#factCollector.decide({ kind: "etcd" });
     const local = await this.#readLocalState();
     const { intent } = this.#options;
-    if (local.kind === "files" && !this.#hasCheckedFlags) {
-      await loadSavedAddresses(this.#member.processComponents(local.id));
+    if (local.kind === "files" && !this.#hasCheckedFlagsAgainstFiles) {
+      await loadSavedAddresses(this.#member.getOrCreateComponents(local.id));
       if (intent.kind === "manual")
         await checkFlagsAgainstFiles(this.#member.stepDependencies(local.id), intent, local);
     }
-    this.#hasCheckedFlags = true;
+    this.#hasCheckedFlagsAgainstFiles = true;
     // Open the ports and report an empty directory first, because other starting members may be surveying this one at
     // the same time.
     if (intent.kind === "automatic" && local.kind === "empty")
@@ -113,7 +113,7 @@ class MemberLoop {
 
   async #readLocalState(): Promise<NoFiles | OwnFiles> {
     const { intent, system, stateDirectory } = this.#options;
-    const location = { fs: system.fileSystem(), stateDirectory };
+    const location = { fs: system.createFileSystem(), stateDirectory };
     if (intent.kind === "automatic") await finishSettingAside(location);
     const local = await readLocalState(location, intent);
     return local.kind === "files" ? { ...local, ...this.#learnedFileState } : local;
@@ -125,7 +125,7 @@ class MemberLoop {
     await this.#stepRunner.dropObsoleteBackup(facts);
     if (step.kind === "serve") return this.#serve(requireOwnFiles(facts), step, facts);
     if (step.kind === "wait") await this.#wait(step, facts);
-    else if (step.kind === "examine") await this.#readLogSummary(requireOwnFiles(facts));
+    else if (step.kind === "examine") await this.#loadLogSummary(requireOwnFiles(facts));
     else if (step.kind === "bootstrap") await this.#bootstrap(step, facts);
     else await this.#runAction(step, facts);
     return null;
@@ -142,25 +142,25 @@ class MemberLoop {
     }
   }
 
-  async #readLogSummary(local: OwnFiles): Promise<void> {
+  async #loadLogSummary(local: OwnFiles): Promise<void> {
     this.#learnedFileState = {
       ...this.#learnedFileState,
-      log: await readLogSummary(this.#member.stepDependencies(), local),
+      logSummary: await readLogSummary(this.#member.stepDependencies(), local),
     };
   }
 
   async #wait(step: WaitStep, facts: Facts): Promise<void> {
     const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
-    const isShort = step.obstacle === "listening" || step.obstacle === "searching";
-    this.#member.servesFilesToPeers = step.obstacle === "namedAsLost";
+    const isShort = step.waitReason === "listening" || step.waitReason === "searching";
+    this.#member.servesFilesToPeers = step.waitReason === "namedAsLost";
     await this.#reportStateToPeers(peerStateWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
-    await pause(this.#options.system.clock, isShort ? SHORT_RETRY_MS : RETRY_MS);
+    await pause(this.#options.system.clock, isShort ? SHORT_WAIT_POLL_INTERVAL_MS : STEP_RETRY_DELAY_MS);
   }
 
   async #reportStateToPeers(peerState: PeerState, why?: string): Promise<void> {
     await this.#member.reportStateToPeers(peerState, this.#stepRunner.restoreRpcHandlers(), why);
-    this.#factCollector.startWaitTimer();
+    this.#factCollector.markStartupWaitBegun();
   }
 
   /**
@@ -169,16 +169,16 @@ class MemberLoop {
    */
   async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
     const { incomingClusterCalls } = this.#member;
-    let weighedCalls = incomingClusterCalls.receivedCallCount;
+    let weighedCalls = incomingClusterCalls.relevantCallCount;
     const isStillChosen = async (): Promise<boolean> => {
-      const { receivedCallCount } = incomingClusterCalls;
+      const { relevantCallCount } = incomingClusterCalls;
       if (!prefersExistingCluster(facts.intent)) return true;
       if ((await this.#factCollector.decide(facts.local)).step.kind !== "bootstrap") return false;
-      weighedCalls = receivedCallCount;
+      weighedCalls = relevantCallCount;
       return true;
     };
     await this.#runUntilDecisionChanges(isStillChosen, (stop) =>
-      this.#stepRunner.bootstrap(step, stop, () => incomingClusterCalls.receivedCallCount !== weighedCalls),
+      this.#stepRunner.bootstrap(step, stop, () => incomingClusterCalls.relevantCallCount !== weighedCalls),
     );
   }
 
@@ -191,13 +191,13 @@ class MemberLoop {
     }
     if (step.advice !== null) this.#log.warn(ignoredRecoveryOrderText(step.advice, facts));
     this.#member.stopReportingState();
-    const process = this.#member.processComponents(local.id);
+    const process = this.#member.getOrCreateComponents(local.id);
     try {
       const files = await this.#openFiles(process, local);
       this.#learnedFileState = {};
       return files && (await startServer(process, files, (parts) => new ServingLoop(process, local, parts)));
     } catch (cause) {
-      const error = expectedError(cause);
+      const error = raftKvErrorOrRethrow(cause);
       this.#failedStart = { error, atMs: clock.nowMs() };
       this.#learnedFileState = error.code === "corruption" ? { condition: "beyondRepair" } : {};
       this.#member.discardComponents();
@@ -213,12 +213,12 @@ class MemberLoop {
       const { step, facts } = await this.#factCollector.decide(repairing);
       if (step.kind === "serve" && step.advice !== null) this.#log.warn(leaderlessText(step.advice, facts));
       if (step.kind !== "examine") return step.kind === "serve";
-      const log = await readLogSummary(this.#member.stepDependencies(), repairing).catch(nullIfExpected);
-      repairing = { ...repairing, log: log ?? "unread" };
+      const log = await readLogSummary(this.#member.stepDependencies(), repairing).catch(nullIfRaftKvError);
+      repairing = { ...repairing, logSummary: log ?? "unread" };
       return true;
     };
     const onWaiting = (): void => {
-      repairing ??= { ...local, log: "unread", phase: "repairing" };
+      repairing ??= { ...local, logSummary: "unread", phase: "repairing" };
     };
     return this.#runUntilDecisionChanges(isStillChosen, (stop) =>
       openFiles({ ...process, options: { ...process.options, stop } }, local.condition, onWaiting),
@@ -246,7 +246,7 @@ class MemberLoop {
     try {
       return await run(AbortSignal.any([this.#options.stop, outdated.signal]));
     } catch (error) {
-      if (outdated.signal.aborted) return nullIfExpected(error);
+      if (outdated.signal.aborted) return nullIfRaftKvError(error);
       throw error;
     } finally {
       ended.abort();
@@ -264,17 +264,17 @@ class MemberLoop {
       intent.kind === "manual" || decision?.step.kind === "serve" || decision?.step.kind === "refuse";
     const mayRetry = intent.kind === "automatic" || (await this.#mayRejoinLater(intent, error, decision));
     const advised = isAboutFiles
-      ? await appendOperatorAdvice(this.#member.processComponents(), error)
+      ? await appendOperatorAdvice(this.#member.getOrCreateComponents(), error)
       : error.message;
     if (!mayRetry) throw Object.assign(error, { message: advised });
-    const local = await this.#readLocalState().catch(nullIfExpected);
+    const local = await this.#readLocalState().catch(nullIfRaftKvError);
     const why = withoutAdvice(advised);
     await this.#reportStateToPeers(
       decision && local ? peerStateWhileWaiting({ ...decision.facts, local }, null) : UNKNOWN_PEER_STATE,
       why,
     );
     this.#log.warn(intent.kind === "manual" ? `waiting to rejoin: ${why}` : `this member waits: ${why}`);
-    await pause(system.clock, RETRY_MS);
+    await pause(system.clock, STEP_RETRY_DELAY_MS);
   }
 
   /**

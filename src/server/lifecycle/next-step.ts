@@ -3,7 +3,7 @@
  * the other members are first asked for their status.
  */
 import { resolve } from "node:path";
-import { isCorruptionError, nullIfExpected } from "../../base/errors.ts";
+import { isCorruptionError, nullIfRaftKvError } from "../../base/errors.ts";
 import {
   discardFilesAdvice,
   lostQuorumAdvice,
@@ -20,9 +20,9 @@ import { targetClusterStatuses } from "../../net/target-cluster.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { CorruptStateError, OtherHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";
-import { LeftBehindError, NoFilesError } from "../../engine/storage/refusal.ts";
-import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
+import { CorruptStateError, DivergedHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";
+import { LeftOutOfForcedClusterError, NoFilesError } from "../../engine/storage/refusal.ts";
+import { listServers, serverPaths } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { MemberProcess } from "../options.ts";
@@ -100,7 +100,7 @@ export async function appendOperatorAdvice(
   error: Error,
   known: Configuration = [],
 ): Promise<string> {
-  const step = await operatorAdviceFor(server, error, known).catch(nullIfExpected);
+  const step = await operatorAdviceFor(server, error, known).catch(nullIfRaftKvError);
   return step === null ? error.message : `${error.message.replace(/\.$/, "")}. ${step}`;
 }
 
@@ -117,15 +117,15 @@ async function operatorAdviceFor(
       ? firstStartAdvice(id)
       : noFilesAdvice(situation, id);
   }
-  if (error instanceof LeftBehindError)
+  if (error instanceof LeftOutOfForcedClusterError)
     return `${await backupAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
-  if (error instanceof CorruptStateError || error instanceof OtherHistoryError) {
+  if (error instanceof CorruptStateError || error instanceof DivergedHistoryError) {
     const situation = await gatherAdviceContext(server, known);
     const discard = situation === null ? NO_PEERS_ADVICE : discardFilesAdvice(situation, id);
-    return error instanceof OtherHistoryError ? `${await backupAdvice(server)} ${discard}` : discard;
+    return error instanceof DivergedHistoryError ? `${await backupAdvice(server)} ${discard}` : discard;
   }
-  const { stateFile } = serverFiles(stateDirectory, id);
-  if (!isCorruptionError(error) || !server.system.fileSystem().exists(stateFile)) return null;
+  const { stateFile } = serverPaths(stateDirectory, id);
+  if (!isCorruptionError(error) || !server.system.createFileSystem().exists(stateFile)) return null;
   return salvageAdvice(stateFile);
 }
 
@@ -136,9 +136,9 @@ async function operatorAdviceFor(
 function mayBeFirstStart({ options: { intent, stateDirectory }, system }: MemberProcess): boolean {
   return (
     intent.kind === "manual" &&
-    intent.creation === null &&
-    intent.force === null &&
-    !system.fileSystem().exists(`${stateDirectory}/cluster.json`)
+    intent.creationMethod === null &&
+    intent.forceNewCluster === null &&
+    !system.createFileSystem().exists(`${stateDirectory}/cluster.json`)
   );
 }
 
@@ -154,9 +154,9 @@ function firstStartAdvice(id: MemberId): string {
  * this member's files out, because `snapshot save` might otherwise pick another member's.
  */
 async function backupAdvice({ options: { id, stateDirectory }, system }: MemberProcess): Promise<string> {
-  if ((await listServers(system.fileSystem(), stateDirectory)).length === 1)
+  if ((await listServers(system.createFileSystem(), stateDirectory)).length === 1)
     return `First run ${offlineBackupCommand(stateDirectory)}.`;
-  const { stateFile, directory } = serverFiles(stateDirectory, id);
+  const { stateFile, directory } = serverPaths(stateDirectory, id);
   const aside = `${directory}.other-history`;
   return `First run ${quotedCommand("mkdir", aside)}, ${quotedCommand("mv", stateFile, directory, aside)} and ${offlineBackupCommand(aside)}.`;
 }
@@ -165,15 +165,19 @@ async function gatherAdviceContext(
   server: MemberProcess,
   known: Configuration,
 ): Promise<AdviceContext | null> {
-  const { id, stateDirectory, contacts, config } = server.options;
-  const fs = server.system.fileSystem();
-  const identities = (await readIdentities(fs, stateDirectory).catch(nullIfExpected)) ?? [];
-  const { directory } = serverFiles(stateDirectory, id);
+  const { id, stateDirectory, contactAddresses, config } = server.options;
+  const fs = server.system.createFileSystem();
+  const identities = (await readIdentities(fs, stateDirectory).catch(nullIfRaftKvError)) ?? [];
+  const { directory } = serverPaths(stateDirectory, id);
   const hinted = await new PeerAddressFile(fs, directory, identities[0]?.clusterId ?? "").read();
   const listed = [...known, ...identities.flatMap(({ members }) => members)]
     .filter((member) => member.id !== id)
     .map((member) => server.addresses.dialAddress(member));
-  const situation = await surveyRunningCluster(server, [...new Set([...contacts, ...listed, ...hinted])], id);
+  const situation = await surveyRunningCluster(
+    server,
+    [...new Set([...contactAddresses, ...listed, ...hinted])],
+    id,
+  );
   if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;
   // cluster.json shows that a frontend supervises these members, so the suggested commands use the frontend's address.
   const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });

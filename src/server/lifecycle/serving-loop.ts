@@ -4,7 +4,7 @@
  */
 import { sendClaimToMember } from "../../api/peer/peer-check.ts";
 import { assert, defined } from "../../base/assert.ts";
-import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
@@ -33,10 +33,10 @@ import {
 } from "./model/facts.ts";
 import { isFromOtherInstallation, isActiveMembership } from "./model/own-peer-state.ts";
 import type { ServeStep } from "./model/step.ts";
-import { RepeatingLog } from "./repeating-log.ts";
+import { RepeatSuppressingLog } from "./repeating-log.ts";
 import { persistDecision } from "./steps/marking.ts";
 
-const POLL_MS = 1000;
+const DECISION_POLL_INTERVAL_MS = 1000;
 const LEADER_SURVEY_INTERVAL_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
 /**
@@ -49,11 +49,11 @@ const FOLLOWER_PLATFORM_CACHE_TTL_MS = 60_000;
 export class ServingLoop implements MemberSupervision {
   readonly #server: MemberProcess;
   readonly #node: Node;
-  readonly #location: StateLocation;
+  readonly #stateLocation: StateLocation;
   readonly #factCollector: FactCollector;
   /** Adapts the membership to the desired size; null without --auto-join. */
   readonly #resizer: Resizer | null;
-  readonly #log: RepeatingLog;
+  readonly #log: RepeatSuppressingLog;
   #ownFiles: OwnFiles;
   #nextSurveyAtMs = -Infinity;
 
@@ -64,7 +64,7 @@ export class ServingLoop implements MemberSupervision {
     const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
     this.#server = server;
     this.#node = node;
-    this.#location = { fs: files.fs, stateDirectory };
+    this.#stateLocation = { fs: files.fs, stateDirectory };
     this.#ownFiles = {
       ...local,
       clusterId,
@@ -78,9 +78,9 @@ export class ServingLoop implements MemberSupervision {
     this.#resizer =
       intent.kind === "manual"
         ? null
-        : new Resizer(server, intent, this.#location, this.#ownFiles, node, members);
-    this.#log = new RepeatingLog(server.log, server.system.clock);
-    incidents.refusedOrder = local.refusedOrder;
+        : new Resizer(server, intent, this.#stateLocation, this.#ownFiles, node, members);
+    this.#log = new RepeatSuppressingLog(server.log, server.system.clock);
+    incidents.invalidatedRecoveryOrder = local.refusedOrder;
     if (intent.kind === "automatic") incidents.recoveryAdvice = "";
   }
 
@@ -88,16 +88,19 @@ export class ServingLoop implements MemberSupervision {
    * Repeats the startup decision if the opened log shows that this member is the only voter, or was copied from another
    * installation. This must precede the node's start, because a sole voter elects itself at once.
    */
-  async prepare(): Promise<void> {
+  async recheckBeforeNodeStart(): Promise<void> {
     const { options, system, log } = this.#server;
     if (options.intent.kind === "manual") return;
-    if (!isOnlyVoter(this.#replicaState()) && !isFromOtherInstallation(options.intent, this.#currentFiles()))
+    if (
+      !isOnlyVoter(this.#replicaState()) &&
+      !isFromOtherInstallation(options.intent, this.#ownFilesWithCurrentLog())
+    )
       return;
-    this.#factCollector.startWaitTimer();
-    for (; !options.stop.aborted; await pause(system.clock, POLL_MS)) {
-      const decision = await this.#factCollector.decide(this.#currentFiles());
+    this.#factCollector.markStartupWaitBegun();
+    for (; !options.stop.aborted; await pause(system.clock, DECISION_POLL_INTERVAL_MS)) {
+      const decision = await this.#factCollector.decide(this.#ownFilesWithCurrentLog());
       const { step, facts } = decision;
-      if (step.kind === "wait" && step.obstacle === "noPlatform") continue;
+      if (step.kind === "wait" && step.waitReason === "noPlatform") continue;
       const why = await this.#runStep(decision);
       if (why !== null)
         throw new NeedsRebuildError(new RaftKvError("failedPrecondition", why), "starting again to rejoin");
@@ -108,28 +111,33 @@ export class ServingLoop implements MemberSupervision {
     throw new RaftKvError("unavailable", "stopped before the record was read");
   }
 
-  async run(stop: AbortSignal): Promise<string | null> {
+  async runUntilRestartNeeded(stop: AbortSignal): Promise<string | null> {
     this.#ownFiles = { ...this.#ownFiles, phase: "serving" };
     for (
       ;
       !stop.aborted;
-      await waitForNextPoll(this.#server.system.clock, this.#resizer?.pollMs ?? POLL_MS)
+      await waitForNextPoll(
+        this.#server.system.clock,
+        this.#resizer?.reconcileIntervalMs ?? DECISION_POLL_INTERVAL_MS,
+      )
     ) {
       const survey = await this.#survey();
       if (stop.aborted) break;
-      const why = await this.#runStep(this.#factCollector.decideFromSurvey(this.#currentFiles(), survey));
+      const why = await this.#runStep(
+        this.#factCollector.decideFromSurvey(this.#ownFilesWithCurrentLog(), survey),
+      );
       if (why !== null) return why;
-      await this.#resizer?.update(survey).catch(nullIfExpected);
+      await this.#resizer?.reconcileWithPlatform(survey).catch(nullIfRaftKvError);
     }
     return null;
   }
 
-  async beforeStop(drain: () => Promise<void>): Promise<void> {
+  async waitUntilSafeToStop(drain: () => Promise<void>): Promise<void> {
     await this.#resizer?.waitForScaleDownRemoval(drain, () => !isActiveMembership(this.#ownFiles));
   }
 
   async #survey(): Promise<PeerSurvey> {
-    const { intent, contacts } = this.#server.options;
+    const { intent, contactAddresses } = this.#server.options;
     const { clock } = this.#server.system;
     const own = this.#replicaState();
     const isForced = this.#ownFiles.formerClusters.length > 0;
@@ -147,9 +155,10 @@ export class ServingLoop implements MemberSupervision {
     if (!asksPeers) return { ...EMPTY_SURVEY, ...wanted };
     this.#nextSurveyAtMs = clock.nowMs() + LEADER_SURVEY_INTERVAL_MS;
     const onAnswer = (answer: SurveyAnswer): boolean => this.#handleSurveyAnswer(answer);
-    if (searches) return this.#factCollector.survey(this.#currentFiles(), wanted, { onAnswer });
-    const further = intent.kind === "manual" ? contacts : wanted.desiredMembers.map(({ address }) => address);
-    return this.#factCollector.survey(this.#currentFiles(), wanted, {
+    if (searches) return this.#factCollector.survey(this.#ownFilesWithCurrentLog(), wanted, { onAnswer });
+    const further =
+      intent.kind === "manual" ? contactAddresses : wanted.desiredMembers.map(({ address }) => address);
+    return this.#factCollector.survey(this.#ownFilesWithCurrentLog(), wanted, {
       contacts: looksFurther ? further : [],
       detailLevel: "status",
       timeoutMs: STATUS_TIMEOUT_MS,
@@ -172,7 +181,7 @@ export class ServingLoop implements MemberSupervision {
       status !== null &&
       (status.clusterId !== clusterId || status.id !== member.id)
     )
-      sendClaimToMember(this.#server, clusterId, configuration, member).catch(nullIfExpected);
+      sendClaimToMember(this.#server, clusterId, configuration, member).catch(nullIfRaftKvError);
     return false;
   }
 
@@ -187,26 +196,26 @@ export class ServingLoop implements MemberSupervision {
         this.#publishRecoveryAdvice(step, facts);
         return null;
       case "refuseOrder":
-        if (step.needsRead && (await this.#node.read()).kind !== "ready") return null;
+        if (step.needsRead && (await this.#node.awaitLinearizableRead()).kind !== "ready") return null;
         if (
-          (await persistDecision(this.#location, step, facts).catch(nullIfExpected)) === null ||
+          (await persistDecision(this.#stateLocation, step, facts).catch(nullIfRaftKvError)) === null ||
           facts.survey?.platformState?.record
         )
           return null;
         this.#ownFiles = { ...this.#ownFiles, refusedOrder: step.text };
-        incidents.refusedOrder = step.text;
+        incidents.invalidatedRecoveryOrder = step.text;
         return null;
       case "giveUp": {
         const why = abandonedFilesText(step.standing, this.#ownFiles.clusterId);
         gate.close(why);
         this.#ownFiles = { ...this.#ownFiles, standing: step.standing };
-        await persistDecision(this.#location, step, facts);
+        await persistDecision(this.#stateLocation, step, facts);
         return why;
       }
       case "fence": {
         gate.close("this member gives way to another cluster");
         const error = defined(
-          (await persistDecision(this.#location, step, facts).catch(expectedError)) ?? null,
+          (await persistDecision(this.#stateLocation, step, facts).catch(raftKvErrorOrRethrow)) ?? null,
           "a fence has a reason",
         );
         if (options.intent.kind === "manual") throw error;
@@ -235,8 +244,8 @@ export class ServingLoop implements MemberSupervision {
     else this.#log.warn(leaderlessText(advice, facts));
   }
 
-  #currentFiles(): OwnFiles {
-    return { ...this.#ownFiles, log: this.#replicaState() };
+  #ownFilesWithCurrentLog(): OwnFiles {
+    return { ...this.#ownFiles, logSummary: this.#replicaState() };
   }
 
   #replicaState(): ReplicaState {
@@ -254,8 +263,8 @@ export class ServingLoop implements MemberSupervision {
       members: configuration,
       configurationIndex,
       commitIndex: this.#node.status().commitIndex,
-      archives: this.#node.feed.archive.statuses(),
-      damagedValues: this.#node.health.damagedValues,
+      archives: this.#node.logFeed.archiveProgress.statuses(),
+      damagedValues: this.#node.health.damagedValueCount,
     });
   }
 }

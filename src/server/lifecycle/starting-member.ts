@@ -6,10 +6,10 @@ import type { ServerStatus } from "../../../proto/raft.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
-import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { serverPaths } from "../../engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
@@ -30,7 +30,7 @@ export class StartingMember {
   readonly ports: OpenPorts;
   readonly incomingClusterCalls: IncomingClusterCalls;
   /** The addresses under which a cluster may list the member. */
-  readonly addresses: readonly string[];
+  readonly ownAddresses: readonly string[];
   unwatchCertificates: () => void = () => {};
   /**
    * Whether peers may read this member's files. Set while a recovery order declares this member lost. The member that
@@ -38,7 +38,7 @@ export class StartingMember {
    */
   servesFilesToPeers = false;
   #id: MemberId;
-  #process: MemberProcess | null = null;
+  #components: MemberProcess | null = null;
   /** The state reported to peers. Null while the ports are closed, or are being used by a startup step such as a bootstrap. */
   #reportedState: PeerState | null = null;
   #waitReason = "it is looking for its cluster";
@@ -48,7 +48,7 @@ export class StartingMember {
     this.options = options;
     this.ports = new OpenPorts(system);
     this.incomingClusterCalls = new IncomingClusterCalls(system.clock, dialer.network.resolver);
-    this.addresses = intent.kind === "manual" ? intent.addresses : [intent.self.address];
+    this.ownAddresses = intent.kind === "manual" ? intent.ownAddresses : [intent.self.address];
     this.#id = bootstrapMemberId(intent);
   }
 
@@ -56,33 +56,37 @@ export class StartingMember {
    * Returns the process's components, and recreates them if the id has changed: a joining member learns its id from the
    * cluster.
    */
-  processComponents(id: MemberId = this.#id): MemberProcess {
-    if (this.#process === null || id !== this.#id) {
+  getOrCreateComponents(id: MemberId = this.#id): MemberProcess {
+    if (this.#components === null || id !== this.#id) {
       this.unwatchCertificates();
       this.#id = id;
-      this.#process = createMemberComponents({ ...this.options, id }, this.ports, this.incomingClusterCalls);
+      this.#components = createMemberComponents(
+        { ...this.options, id },
+        this.ports,
+        this.incomingClusterCalls,
+      );
       // Report certificate expiry even during startup. A member with an expired certificate may wait for its peers
       // forever, and the log must show why.
-      this.unwatchCertificates = this.#process.certificates.start();
+      this.unwatchCertificates = this.#components.certificateMonitor.start();
     }
-    return this.#process;
+    return this.#components;
   }
 
-  /** Discards the components of a failed start, so that `processComponents` creates new ones. */
+  /** Discards the components of a failed start, so that `getOrCreateComponents` creates new ones. */
   discardComponents(): void {
-    this.#process = null;
+    this.#components = null;
   }
 
   /** Returns what the steps need to create or change the files of member `id`. */
   stepDependencies(id: MemberId = this.#id): NewServer & MemberProcess {
-    const { listening, stateDirectory, system } = this.options;
-    const fs = system.fileSystem();
-    const reserve = new DiskReserve(fs, serverFiles(stateDirectory, id).directory, () =>
+    const { peerListenOptions, stateDirectory, system } = this.options;
+    const fs = system.createFileSystem();
+    const reserve = new DiskReserve(fs, serverPaths(stateDirectory, id).directory, () =>
       freeDiskBytes(system, stateDirectory),
     );
     return {
-      ...this.processComponents(id),
-      ...listening,
+      ...this.getOrCreateComponents(id),
+      ...peerListenOptions,
       fs: reserve.wrapFileSystem(fs),
       stateDirectory,
       id,
@@ -104,7 +108,7 @@ export class StartingMember {
     if (wasAnswering) return;
     const handlers: PeerHandlers = {
       ...further,
-      ...this.incomingClusterHandlers(),
+      ...this.clusterDetectionHandlers(),
       Status: async () => this.#handleStatusRpc(),
       ReadFile: async (request, call) => {
         const replica = this.#reportedState?.kind === "holder" ? this.#reportedState : null;
@@ -115,7 +119,7 @@ export class StartingMember {
           throw new RaftKvError("unavailable", `server ${id} supplies no files`);
         if (!authenticator.isFromServer(call))
           throw new RaftKvError("permissionDenied", "only a member may read these files");
-        return readFileHandler(fs, serverFiles(stateDirectory, id), replica.clusterId)(request, call);
+        return readFileHandler(fs, serverPaths(stateDirectory, id), replica.clusterId)(request, call);
       },
     };
     await serveStartupHandlers(this.stepDependencies(), this.ports, handlers, () => this.#whyWaiting).catch(
@@ -126,9 +130,9 @@ export class StartingMember {
     );
   }
 
-  incomingClusterHandlers(): PeerHandlers {
+  clusterDetectionHandlers(): PeerHandlers {
     return prefersExistingCluster(this.options.intent)
-      ? this.incomingClusterCalls.handlers(this.addresses)
+      ? this.incomingClusterCalls.handlers(this.ownAddresses)
       : {};
   }
 
@@ -150,12 +154,17 @@ export class StartingMember {
     if (kind !== "empty" && kind !== "stopped")
       throw new GrpcError(STATUS.unavailable, this.#whyWaiting, [], MEMBER_STARTING_ERROR_REASON);
     const role = kind === "empty" ? "waiting" : "stopped";
-    return { id: this.#id, role, waitingAt: this.addresses[0] ?? "", supportedVersion: SUPPORTED_VERSION };
+    return {
+      id: this.#id,
+      role,
+      waitingAt: this.ownAddresses[0] ?? "",
+      supportedVersion: MAX_SUPPORTED_VERSION,
+    };
   }
 }
 
 /** Returns the id that the member gets if it bootstraps a cluster. */
 export function bootstrapMemberId(intent: Intent): MemberId {
   if (intent.kind === "automatic") return intent.peers.ordinalOf(intent.self.address) ?? 0;
-  return intent.id ?? (intent.creation?.kind === "bootstrap" ? intent.creation.id : 0);
+  return intent.id ?? (intent.creationMethod?.kind === "bootstrap" ? intent.creationMethod.id : 0);
 }

@@ -10,13 +10,13 @@ const AWAITING_STANDBY_MESSAGE =
  */
 export function refuseClientsUntilStandby(
   { options, gate, log }: MemberProcess,
-  { machine, onApplied }: Engine,
+  { machine, addAppliedListener }: Engine,
 ): void {
   const isUnused = (): boolean => machine.clusterInfo.standby === null && machine.revision <= 1;
   if (!options.awaitsStandby || !isUnused()) return;
   log.info(AWAITING_STANDBY_MESSAGE);
   const open = gate.close(AWAITING_STANDBY_MESSAGE, "client");
-  onApplied(() => {
+  addAppliedListener(() => {
     if (gate.isClosed && !isUnused()) open();
   });
 }

@@ -37,7 +37,7 @@ export async function announceNewPeerUrl(
     const members = urls.members();
     const self = members.find((member) => member.id === id);
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
-    const url = unlistedUrl(urls.advertisedUrls, self.urls);
+    const url = peerUrlToAnnounce(urls.advertisedUrls, self.urls);
     if (url === null) continue;
     if (
       (await probe(authenticator.dialer, self.address, id, clusterId, RPC_TIMEOUT_MS)).kind === "answered"
@@ -65,7 +65,7 @@ export async function announceNewPeerUrl(
  * Returns the peer URL that this member should announce. Returns null if the cluster already lists one of the URLs in
  * `own`, or if all of them are wildcard or loopback addresses that peers cannot reach.
  */
-function unlistedUrl(own: readonly ServerUrl[], listed: readonly ServerUrl[]): ServerUrl | null {
+function peerUrlToAnnounce(own: readonly ServerUrl[], listed: readonly ServerUrl[]): ServerUrl | null {
   if (own.some((url) => listed.map(formatAddress).includes(formatAddress(url)))) return null;
   const isLocal = listed.some(({ host }) => isLoopback(host));
   return (

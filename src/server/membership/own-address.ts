@@ -4,7 +4,7 @@
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll, successfulAnswers } from "../../base/ask-all.ts";
-import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { splitAddress } from "../../net/grpc/client/client-socket.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
@@ -15,7 +15,7 @@ import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { askStatus, callMemberOnce } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
-const POLL_MS = 500;
+const ADDRESS_CHECK_INTERVAL_MS = 500;
 const RPC_TIMEOUT_MS = 1000;
 
 /** The fatal error of a process that finds another process already running as the same member. */
@@ -47,7 +47,11 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
    */
   let confirmed: string | null = null;
   let warnedOf: MemberId | null = null;
-  for (; !stop.aborted; await pause(clock, confirmed === null ? POLL_MS : 10 * POLL_MS)) {
+  for (
+    ;
+    !stop.aborted;
+    await pause(clock, confirmed === null ? ADDRESS_CHECK_INTERVAL_MS : 10 * ADDRESS_CHECK_INTERVAL_MS)
+  ) {
     const { id, configuration } = node.status();
     const self = memberOf(configuration, id);
     // Skip a cluster of one, where a duplicate disturbs no other member.
@@ -63,7 +67,7 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
         "Claim",
         { clusterId, id },
         RPC_TIMEOUT_MS,
-      ).catch(nullIfExpected);
+      ).catch(nullIfRaftKvError);
       throw new DuplicateMemberError(id, address);
     }
     const owner = await ownerOfAddress(
@@ -88,7 +92,7 @@ async function ownerOfAddress(
     ({ answer }) => !(answer instanceof RaftKvError) && answer?.processId === processId,
   )?.member;
   if (owner === undefined) return null;
-  const address = addresses.advertised(owner);
+  const address = addresses.advertisedAddress(owner);
   // There is no conflict if the cluster has assigned the address to this member while it was down.
   const isGiven = successfulAnswers(outcomes).some(
     (status) => memberOf(status?.members ?? [], self.id)?.address === address,
@@ -106,8 +110,8 @@ function reportSwappedAddresses(
   owner: Member,
 ): void {
   const found =
-    `this process has the files of server ${self.id}, but runs at ${addresses.advertised(owner)}, the address of server ${owner.id}. ` +
-    `The cluster lists server ${self.id} at ${addresses.advertised(self)}`;
+    `this process has the files of server ${self.id}, but runs at ${addresses.advertisedAddress(owner)}, the address of server ${owner.id}. ` +
+    `The cluster lists server ${self.id} at ${addresses.advertisedAddress(self)}`;
   const advice = "check whether their data directories or their addresses are swapped";
   const { resolver } = authenticator.dialer.network;
   if ([self, owner].every((each) => resolver.isAddress(splitAddress(addresses.dialAddress(each)).host)))

@@ -4,20 +4,20 @@
  */
 import { preventMemberIdReuse } from "../../api/configuration-change.ts";
 import type { Members } from "../../api/members.ts";
-import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
 import { probeAll } from "../../net/probe.ts";
 import type { MemberProcess } from "../options.ts";
 import { writeMembershipRecord, type StateLocation } from "../lifecycle/facts/own-files.ts";
-import type { AutoJoin, PlatformState } from "../lifecycle/model/platform.ts";
+import type { AutoJoinSettings, PlatformState } from "../lifecycle/model/platform.ts";
 import {
   shouldBeRemoved,
   isBeyondDesiredSize,
   mayServeClients,
   nextResize,
-  type ResizeMember,
+  type MemberResizeStatus,
   type WantedSize,
 } from "./resizing.ts";
 import { readPlatformWithTimeout } from "../lifecycle/facts/observer.ts";
@@ -41,7 +41,7 @@ const REMOVAL_DRAIN_DELAY_MS = 3000;
  */
 const MAX_LEARNER_LAG_ENTRIES = 4096;
 
-const VOTER_WARNING_INTERVAL_MS = 20_000;
+const FEW_VOTERS_WARNING_INTERVAL_MS = 20_000;
 
 const TOO_FEW_VOTERS_MESSAGE =
   "a new cluster refuses clients until three members vote. If a pod cannot start because its node is lost, delete its volume claim " +
@@ -50,66 +50,66 @@ const JOINING_MESSAGE = "this member serves when it has joined, and a new cluste
 const LEAVING_MESSAGE = "this member is leaving its cluster";
 
 export class Resizer {
-  readonly #server: MemberProcess;
-  readonly #autoJoin: AutoJoin;
+  readonly #memberProcess: MemberProcess;
+  readonly #autoJoinSettings: AutoJoinSettings;
   readonly #clock: Clock;
-  readonly #location: StateLocation;
+  readonly #stateLocation: StateLocation;
   readonly #node: Node;
   readonly #members: Members;
-  readonly #formerClusters: readonly string[];
+  readonly #formerClusterIds: readonly string[];
   #membershipRecord: MembershipRecord;
   /**
    * Callbacks that reopen the client gate, which is closed while the member joins or leaves. Each is null unless the
    * gate was closed for that reason.
    */
-  #acceptClientsAfterJoin: (() => void) | null = null;
-  #acceptClientsIfStaying: (() => void) | null = null;
+  #reopenGateAfterJoin: (() => void) | null = null;
+  #reopenGateIfStaying: (() => void) | null = null;
   /** The last desired size read from the platform, and when it was first seen. */
   #desiredSize: { readonly wanted: number; readonly sinceMs: number } | null = null;
   #isPlatformDown = false;
-  #nextVoterWarningAtMs: number | null = null;
+  #nextFewVotersWarningAtMs: number | null = null;
 
   /** If the member has never served, closes the client gate until it has joined. */
   constructor(
     server: MemberProcess,
-    autoJoin: AutoJoin,
+    autoJoin: AutoJoinSettings,
     place: StateLocation,
     own: OwnFiles,
     node: Node,
     members: Members,
   ) {
-    this.#server = server;
-    this.#autoJoin = autoJoin;
+    this.#memberProcess = server;
+    this.#autoJoinSettings = autoJoin;
     this.#clock = server.system.clock;
-    this.#location = place;
+    this.#stateLocation = place;
     this.#node = node;
     this.#members = members;
-    this.#formerClusters = own.formerClusters;
+    this.#formerClusterIds = own.formerClusters;
     this.#membershipRecord = own;
-    if (own.standing === "new") this.#acceptClientsAfterJoin = server.gate.close(JOINING_MESSAGE);
-    server.gate.isReadyAsLearner = autoJoin.platform !== null;
+    if (own.standing === "new") this.#reopenGateAfterJoin = server.gate.close(JOINING_MESSAGE);
+    server.gate.mayBeReadyAsLearner = autoJoin.platform !== null;
   }
 
-  /** How often the caller should call `update`; null for the default interval. */
-  get pollMs(): number | null {
-    if (this.#membershipRecord.standing === "new" || this.#acceptClientsIfStaying !== null)
+  /** How often the caller should call `reconcileWithPlatform`; null for the default interval. */
+  get reconcileIntervalMs(): number | null {
+    if (this.#membershipRecord.standing === "new" || this.#reopenGateIfStaying !== null)
       return JOIN_OR_LEAVE_POLL_MS;
-    return this.#autoJoin.platform === null ? null : PLATFORM_POLL_MS;
+    return this.#autoJoinSettings.platform === null ? null : PLATFORM_POLL_MS;
   }
 
   /**
    * Applies the platform's desired size: resizes the cluster if this member leads, and refuses client calls if it is
    * joining or leaving. Rejects with RaftKvError.
    */
-  async update({
+  async reconcileWithPlatform({
     platformState,
-    lookupFailure,
-  }: Pick<PeerSurvey, "platformState" | "lookupFailure">): Promise<void> {
-    this.#updateDesiredSize(platformState, lookupFailure);
+    memberLookupFailure,
+  }: Pick<PeerSurvey, "platformState" | "memberLookupFailure">): Promise<void> {
+    this.#updateDesiredSize(platformState, memberLookupFailure);
     if (this.#node.status().role === "leader") {
-      if (platformState?.record === null) await this.#recreateClusterRecord().catch(nullIfExpected);
+      if (platformState?.record === null) await this.#recreateClusterRecord().catch(nullIfRaftKvError);
       if (this.#recordedMultiVoterIndex(platformState) === 0)
-        await this.#recordMultiVoterIndex(platformState).catch(nullIfExpected);
+        await this.#recordMultiVoterIndex(platformState).catch(nullIfRaftKvError);
       while (await this.#resize());
     }
     await this.#updateClientGate(this.#desiredSizeOf(platformState));
@@ -121,22 +121,22 @@ export class Resizer {
    */
   async waitForScaleDownRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
     const clock = this.#clock;
-    const { log, gate } = this.#server;
+    const { log, gate } = this.#memberProcess;
     const endMs = clock.nowMs() + REMOVAL_TIMEOUT_MS;
     await this.#readPlatform();
-    if (!this.#isNeededForScaleDown()) return;
+    if (!this.#mustStayForScaleDown()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
-    this.#acceptClientsIfStaying ??= gate.close(LEAVING_MESSAGE);
+    this.#reopenGateIfStaying ??= gate.close(LEAVING_MESSAGE);
     for (; clock.nowMs() < endMs; await pause(clock, JOIN_OR_LEAVE_POLL_MS)) {
-      if (isRemoved() || !this.#isNeededForScaleDown()) return;
+      if (isRemoved() || !this.#mustStayForScaleDown()) return;
     }
     log.warn("this member stops before its removal. If the others have no leader then, scale back");
   }
 
-  #isNeededForScaleDown(): boolean {
+  #mustStayForScaleDown(): boolean {
     const size = this.#desiredSize?.wanted ?? null;
-    const { peers, self } = this.#autoJoin;
+    const { peers, self } = this.#autoJoinSettings;
     const { configurationIndex, commitIndex } = this.#node.status();
     if (!isBeyondDesiredSize({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
     return (
@@ -147,8 +147,9 @@ export class Resizer {
 
   /** Resolves to null if there is no platform, or it does not answer. */
   async #readPlatform(): Promise<PlatformState | null> {
-    const { platform } = this.#autoJoin;
-    const answer = platform && (await readPlatformWithTimeout(platform, this.#clock).catch(expectedError));
+    const { platform } = this.#autoJoinSettings;
+    const answer =
+      platform && (await readPlatformWithTimeout(platform, this.#clock).catch(raftKvErrorOrRethrow));
     const view = answer instanceof RaftKvError ? null : answer;
     this.#updateDesiredSize(view, answer instanceof RaftKvError ? answer.message : "");
     return view;
@@ -157,7 +158,9 @@ export class Resizer {
   #updateDesiredSize(view: PlatformState | null, reason: string): void {
     const wanted = this.#desiredSizeOf(view);
     if (wanted === null && !this.#isPlatformDown)
-      this.#server.log.warn("the wanted size cannot be read, so the cluster keeps its members", { reason });
+      this.#memberProcess.log.warn("the wanted size cannot be read, so the cluster keeps its members", {
+        reason,
+      });
     this.#isPlatformDown = wanted === null;
     if (wanted === null || wanted === this.#desiredSize?.wanted) return;
     this.#desiredSize = { wanted, sinceMs: this.#clock.nowMs() };
@@ -166,11 +169,11 @@ export class Resizer {
         (member) => isBeyondDesiredSize(member, wanted) && !shouldBeRemoved(member, wanted),
       )
     )
-      this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
+      this.#memberProcess.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
   }
 
   #desiredSizeOf(view: PlatformState | null): WantedSize {
-    return this.#autoJoin.platform === null ? Infinity : (view?.wantedSize ?? null);
+    return this.#autoJoinSettings.platform === null ? Infinity : (view?.wantedSize ?? null);
   }
 
   /**
@@ -179,11 +182,14 @@ export class Resizer {
    */
   async #recreateClusterRecord(): Promise<void> {
     const { clusterId } = this.#membershipRecord;
-    if ((await this.#node.read()).kind !== "ready") return;
+    if ((await this.#node.awaitLinearizableRead()).kind !== "ready") return;
     if (
-      await this.#autoJoin.platform?.compareAndSwapRecord(null, { clusterId, replaced: this.#formerClusters })
+      await this.#autoJoinSettings.platform?.compareAndSwapRecord(null, {
+        clusterId,
+        replaced: this.#formerClusterIds,
+      })
     )
-      this.#server.log.info("recorded the running cluster", { clusterId });
+      this.#memberProcess.log.info("recorded the running cluster", { clusterId });
   }
 
   #recordedMultiVoterIndex(view: PlatformState | null): number {
@@ -198,7 +204,7 @@ export class Resizer {
    * Only a committed index is recorded, because even up-to-date files may lack an uncommitted entry.
    */
   async #recordMultiVoterIndex(view: PlatformState | null): Promise<boolean> {
-    const { platform } = this.#autoJoin;
+    const { platform } = this.#autoJoinSettings;
     const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
     if (platform === null || this.#recordedMultiVoterIndex(view) >= grownAt) return true;
     if (view?.record?.clusterId !== this.#membershipRecord.clusterId) return false;
@@ -210,25 +216,25 @@ export class Resizer {
     const self = this.#membersForResize().find(({ id }) => id === this.#membershipRecord.id);
     if (self === undefined) return;
     if (shouldBeRemoved(self, size)) {
-      this.#acceptClientsIfStaying ??= this.#server.gate.close(LEAVING_MESSAGE);
+      this.#reopenGateIfStaying ??= this.#memberProcess.gate.close(LEAVING_MESSAGE);
       return;
     }
-    this.#acceptClientsIfStaying?.();
-    this.#acceptClientsIfStaying = null;
+    this.#reopenGateIfStaying?.();
+    this.#reopenGateIfStaying = null;
     const { configuration, configurationIndex, commitIndex, abstains } = this.#node.status();
     if (this.#membershipRecord.standing !== "new" || abstains || configurationIndex > commitIndex) return;
     if (!mayServeClients(self.voter, votersOf(configuration).length, size)) return this.#warnOfTooFewVoters();
     this.#membershipRecord = { ...this.#membershipRecord, standing: "member" };
-    await writeMembershipRecord(this.#location, this.#membershipRecord).catch(nullIfExpected);
-    this.#acceptClientsAfterJoin?.();
+    await writeMembershipRecord(this.#stateLocation, this.#membershipRecord).catch(nullIfRaftKvError);
+    this.#reopenGateAfterJoin?.();
   }
 
   #warnOfTooFewVoters(): void {
     const nowMs = this.#clock.nowMs();
-    this.#nextVoterWarningAtMs ??= nowMs + VOTER_WARNING_INTERVAL_MS;
-    if (nowMs < this.#nextVoterWarningAtMs || this.#node.status().role !== "leader") return;
-    this.#nextVoterWarningAtMs = nowMs + VOTER_WARNING_INTERVAL_MS;
-    this.#server.log.warn(TOO_FEW_VOTERS_MESSAGE, {
+    this.#nextFewVotersWarningAtMs ??= nowMs + FEW_VOTERS_WARNING_INTERVAL_MS;
+    if (nowMs < this.#nextFewVotersWarningAtMs || this.#node.status().role !== "leader") return;
+    this.#nextFewVotersWarningAtMs = nowMs + FEW_VOTERS_WARNING_INTERVAL_MS;
+    this.#memberProcess.log.warn(TOO_FEW_VOTERS_MESSAGE, {
       joined: this.#members.list().map(({ address }) => address),
     });
   }
@@ -240,7 +246,7 @@ export class Resizer {
     // Skip the Status calls to all members if no membership change would be due even with all of them caught up.
     if (role !== "leader" || nextResize(listed, id, this.#desiredSize?.wanted ?? null) === null) return false;
     const statuses = await probeAll(
-      this.#server,
+      this.#memberProcess,
       configuration,
       this.#membershipRecord.clusterId,
       STATUS_TIMEOUT_MS,
@@ -272,13 +278,16 @@ export class Resizer {
       ? this.#node.transferLeadership(change.id)
       : this.#node.changeConfiguration({ kind: change.kind, id: change.id }));
     const fields = { change: change.kind, id: change.id, outcome };
-    this.#server.log.info(outcome.kind === "done" ? "resizing the cluster" : "resizing has to wait", fields);
+    this.#memberProcess.log.info(
+      outcome.kind === "done" ? "resizing the cluster" : "resizing has to wait",
+      fields,
+    );
     return outcome.kind === "done";
   }
 
   /** Returns the members as input for `nextResize`, in the order of the configuration. All are assumed to have caught up. */
-  #membersForResize(): readonly ResizeMember[] {
-    const { peers, platform } = this.#autoJoin;
+  #membersForResize(): readonly MemberResizeStatus[] {
+    const { peers, platform } = this.#autoJoinSettings;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
       const ordinal = platform === null ? null : peers.ordinalOf(address);
       return { id, ordinal, voter, isAutoPromoted: isSelfJoined || ordinal !== null, isCaughtUp: true };

@@ -7,7 +7,7 @@
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
-export interface ResizeMember {
+export interface MemberResizeStatus {
   readonly id: MemberId;
   /** The member's pod ordinal; null if the platform did not start it, in which case it is never removed. */
   readonly ordinal: number | null;
@@ -26,7 +26,7 @@ export interface ResizeAction {
   readonly id: MemberId;
 }
 
-type MemberPlacement = Pick<ResizeMember, "ordinal" | "voter">;
+type MemberPlacement = Pick<MemberResizeStatus, "ordinal" | "voter">;
 
 /**
  * Returns whether a member's pod ordinal is beyond the desired cluster size. Scaling to 0 only stops the cluster, and
@@ -48,7 +48,7 @@ export function shouldBeRemoved(member: MemberPlacement, size: WantedSize): bool
 
 /** Returns the leader's next change; null if there is none now. */
 export function nextResize(
-  members: readonly ResizeMember[],
+  members: readonly MemberResizeStatus[],
   leaderId: MemberId,
   size: WantedSize,
 ): ResizeAction | null {

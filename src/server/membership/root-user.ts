@@ -7,14 +7,14 @@
 import { Passwords } from "../../auth/passwords.ts";
 import { describeError } from "../../base/errors.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
-import { ROOT } from "../../engine/kv/log-rules.ts";
+import { ROOT_NAME } from "../../engine/kv/log-rules.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { pause } from "../../base/clock.ts";
 import type { Engine } from "../engine.ts";
 import type { MemberProcess } from "../options.ts";
 
-const POLL_MS = 50;
-const RETRY_MS = 2000;
+const ROOT_SETUP_POLL_MS = 50;
+const ROOT_SETUP_RETRY_MS = 2000;
 
 const PASSWORD_IGNORED_MESSAGE =
   'the password of root has no effect on a cluster with data, so clients need no login: see "raftkv auth enable --help"';
@@ -28,7 +28,7 @@ const AUTH_REQUIRED_MESSAGE =
  */
 export function refuseClientsWhileAuthDisabled(
   { options, gate, log }: MemberProcess,
-  { machine, onApplied }: Engine,
+  { machine, addAppliedListener }: Engine,
 ): void {
   if (!options.requiresAuth) return;
   let open: (() => void) | null = null;
@@ -42,17 +42,17 @@ export function refuseClientsWhileAuthDisabled(
     }
   };
   update();
-  onApplied(update);
+  addAppliedListener(update);
 }
 
 /** Refuses clients until the user root is set up. Call it before the ports open. */
 export function refuseClientsUntilRootExists(
   { options, gate }: MemberProcess,
-  { machine, onApplied }: Engine,
+  { machine, addAppliedListener }: Engine,
 ): void {
   if (options.rootPassword === null || nextRootSetupStep(machine) === null) return;
   const open = gate.close("a new cluster serves when it has the user root");
-  onApplied(() => {
+  addAppliedListener(() => {
     if (gate.isClosed && nextRootSetupStep(machine) === null) open();
   });
 }
@@ -65,8 +65,8 @@ function nextRootSetupStep({
 }: StateReader): "addUser" | "grantRole" | "enable" | null {
   if (auth.isEnabled || revision > 1 || clusterInfo.standby !== null) return null;
   if (auth.isInitial) return "addUser";
-  if (auth.revision === 2 && auth.users.has(ROOT)) return "grantRole";
-  return auth.revision === 3 && auth.isRoot(ROOT) ? "enable" : null;
+  if (auth.revision === 2 && auth.users.has(ROOT_NAME)) return "grantRole";
+  return auth.revision === 3 && auth.isRoot(ROOT_NAME) ? "enable" : null;
 }
 
 /** Adds the user root and enables authentication, unless `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
@@ -79,14 +79,14 @@ export async function setUpRootAuth(
   const { rootPassword, bcryptCost } = options;
   if (rootPassword === null) return;
   const changeOf = async (kind: NonNullable<ReturnType<typeof nextRootSetupStep>>): Promise<AuthChange> => {
-    if (kind === "grantRole") return { kind, user: ROOT, role: ROOT };
+    if (kind === "grantRole") return { kind, user: ROOT_NAME, role: ROOT_NAME };
     if (kind === "enable") return checkPeers().then(() => ({ kind, tokenKey: system.newSecret() }));
     const passwords = new Passwords(system.clock, system.newSecret(), bcryptCost);
-    return { kind, user: ROOT, passwordHash: await passwords.hash(rootPassword) };
+    return { kind, user: ROOT_NAME, passwordHash: await passwords.hash(rootPassword) };
   };
-  for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, POLL_MS)) {
+  for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, ROOT_SETUP_POLL_MS)) {
     // Catch up first. Otherwise a lagging member would mistake a cluster that already has data for a new one.
-    if ((await node.read()).kind !== "ready" || machine.auth.isEnabled) continue;
+    if ((await node.awaitLinearizableRead()).kind !== "ready" || machine.auth.isEnabled) continue;
     const step = nextRootSetupStep(machine);
     if (step === null)
       return log.warn(options.requiresAuth ? AUTH_REQUIRED_MESSAGE : PASSWORD_IGNORED_MESSAGE);
@@ -94,7 +94,7 @@ export async function setUpRootAuth(
     const change = await changeOf(step).catch(describeError);
     if (typeof change === "string") {
       log.warn("clients are refused until authentication is enabled", { reason: change });
-      await pause(system.clock, RETRY_MS);
+      await pause(system.clock, ROOT_SETUP_RETRY_MS);
     } else if (nextRootSetupStep(machine) === step) {
       await node.execute({ kind: "auth", change, request: null, routed: null });
       if (machine.auth.isEnabled) log.info("added the user root, and enabled authentication");

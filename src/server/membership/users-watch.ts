@@ -6,7 +6,7 @@
  * The fetched users are never written to disk. If a majority's disks were rolled back, those users may come from
  * entries that are no longer in the cluster's log.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -23,7 +23,7 @@ import { decodeUsers } from "../lifecycle/steps/first-users.ts";
  * by at most this long.
  */
 const ANSWER_TIMEOUT_MS = 2000;
-const POLL_MS = 500;
+const PEER_USERS_POLL_MS = 500;
 const LEADER_POLL_MS = 50;
 
 interface PeerUsersReply {
@@ -36,10 +36,10 @@ interface PeerUsersReply {
 }
 
 export class PeerAuthPoller {
-  readonly #server: MemberProcess;
+  readonly #memberProcess: MemberProcess;
   readonly #node: Node;
   readonly #machine: Engine["machine"];
-  readonly #services: Pick<Services, "users" | "rights">;
+  readonly #services: Pick<Services, "users" | "authorizer">;
   readonly #clusterId: string;
   readonly #firstPollDone = Promise.withResolvers<boolean>();
   readonly #usersByPeer = new Map<MemberId, PeerUsersReply["users"]>();
@@ -48,10 +48,10 @@ export class PeerAuthPoller {
    * An authentication state that rejects every client. Used while a peer reports that authentication is enabled, but
    * refuses to send its users.
    */
-  #denyAllAuth: AuthState | null = null;
+  #cachedDenyAllAuthState: AuthState | null = null;
 
   constructor(server: MemberProcess, { node, machine }: Engine, services: Services, clusterId: string) {
-    this.#server = server;
+    this.#memberProcess = server;
     this.#node = node;
     this.#machine = machine;
     this.#services = services;
@@ -71,7 +71,7 @@ export class PeerAuthPoller {
     if (this.#isPollingPeers) return;
     this.#isPollingPeers = true;
     this.#usePeerUsersUntilCaughtUp(stop)
-      .catch(this.#server.exitWithError)
+      .catch(this.#memberProcess.exitWithError)
       .finally(() => (this.#isPollingPeers = false));
   }
 
@@ -79,9 +79,9 @@ export class PeerAuthPoller {
     const caughtUp = new AbortController();
     const giveUp = (): void => this.#firstPollDone.resolve(false);
     stop.addEventListener("abort", giveUp);
-    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.exitWithError);
+    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#memberProcess.exitWithError);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
-      await waitForNextPoll(this.#server.system.clock, LEADER_POLL_MS);
+      await waitForNextPoll(this.#memberProcess.system.clock, LEADER_POLL_MS);
     // Keep the peers' users during shutdown, because the member still answers calls.
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
@@ -93,12 +93,14 @@ export class PeerAuthPoller {
 
   async #hasCaughtUp(): Promise<boolean> {
     if (this.#node.status().leaderId === null) return false;
-    return otherMembersOf(this.#node).length === 0 || (await this.#node.read()).kind === "ready";
+    return (
+      otherMembersOf(this.#node).length === 0 || (await this.#node.awaitLinearizableRead()).kind === "ready"
+    );
   }
 
   async #pollPeerUsers(stop: AbortSignal): Promise<void> {
     const learnFrom = async (member: Member): Promise<void> => {
-      const answer = await this.#fetchPeerUsers(member).catch(nullIfExpected);
+      const answer = await this.#fetchPeerUsers(member).catch(nullIfRaftKvError);
       if (answer === null || stop.aborted) return;
       this.#usersByPeer.set(member.id, answer.users);
       this.#applyPeerUsers();
@@ -106,7 +108,7 @@ export class PeerAuthPoller {
       // follower's report that authentication is disabled is not enough, because that follower may be out of date.
       if (answer.isLeader || this.#services.users.auth.isEnabled) this.#firstPollDone.resolve(true);
     };
-    for (; !stop.aborted; await pause(this.#server.system.clock, POLL_MS)) {
+    for (; !stop.aborted; await pause(this.#memberProcess.system.clock, PEER_USERS_POLL_MS)) {
       await Promise.all(otherMembersOf(this.#node).map(learnFrom));
       if (!stop.aborted) this.#firstPollDone.resolve(true);
     }
@@ -114,8 +116,12 @@ export class PeerAuthPoller {
 
   /** Asks a peer for its users. Resolves to null if a server of another cluster answers. Rejects with RaftKvError. */
   async #fetchPeerUsers(member: Member): Promise<PeerUsersReply | null> {
-    const address = this.#server.addresses.dialAddress(member);
-    const client = new RpcClient("KeyValueStore", address, this.#server.authenticator.privilegedDialer);
+    const address = this.#memberProcess.addresses.dialAddress(member);
+    const client = new RpcClient(
+      "KeyValueStore",
+      address,
+      this.#memberProcess.authenticator.privilegedDialer,
+    );
     const [status, check] = await Promise.all([
       client.call("Status", {}, ANSWER_TIMEOUT_MS),
       client.call("CheckPeer", {}, ANSWER_TIMEOUT_MS),
@@ -129,25 +135,27 @@ export class PeerAuthPoller {
   }
 
   #applyPeerUsers(): void {
-    const { users, rights } = this.#services;
+    const { users, authorizer } = this.#services;
     const reported = [...this.#usersByPeer.values()];
     const [newest = null] = reported
       .filter((each) => each instanceof AuthState)
       .toSorted((a, b) => b.revision - a.revision);
     const wasEnabled = users.auth.isEnabled;
     users.setTemporaryUsers(newest, reported.includes("withheld") ? this.#denyAllAuthState() : null);
-    rights.onEntriesApplied();
+    authorizer.onEntriesApplied();
     if (!wasEnabled && users.auth.isEnabled)
-      this.#server.log.info("clients need a login: another member reports that authentication is enabled");
+      this.#memberProcess.log.info(
+        "clients need a login: another member reports that authentication is enabled",
+      );
   }
 
   #denyAllAuthState(): AuthState {
-    this.#denyAllAuth ??= new AuthState({
+    this.#cachedDenyAllAuthState ??= new AuthState({
       revision: 1,
-      tokenKey: this.#server.system.newSecret(),
+      tokenKey: this.#memberProcess.system.newSecret(),
       users: new Map(),
       roles: new Map(),
     });
-    return this.#denyAllAuth;
+    return this.#cachedDenyAllAuthState;
   }
 }

@@ -13,12 +13,12 @@ import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Members } from "../../api/members.ts";
 import { unreachable } from "../../base/assert.ts";
-import { ACCEPTED_LOSS_PREFIX } from "../../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_DATA_LOSS_PREFIX } from "../../engine/node/feed/archive-progress.ts";
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
 
 /** Returns the journal event for a command; null for automatic changes. */
-export function changeEvent(
+export function journalEventForCommand(
   command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
   members: Pick<Members, "serverIdOf">,
 ): NewEvent | null {
@@ -35,10 +35,10 @@ export function changeEvent(
 
 function authEvent(change: AuthChange): NewEvent {
   const kind = "user" in change ? "userChanged" : "role" in change ? "roleChanged" : "authChanged";
-  return { kind, member: null, cause: change.kind, text: authText(change) };
+  return { kind, member: null, cause: change.kind, text: describeAuthChange(change) };
 }
 
-function authText(change: AuthChange): string {
+function describeAuthChange(change: AuthChange): string {
   switch (change.kind) {
     case "enable":
     case "disable":
@@ -105,8 +105,8 @@ function clusterInfoEvent(
       return {
         kind: "backupChanged",
         member: null,
-        text: change.name.startsWith(ACCEPTED_LOSS_PREFIX)
-          ? `the loss of cluster ${quoted(change.name.slice(ACCEPTED_LOSS_PREFIX.length))} was accepted`
+        text: change.name.startsWith(ACCEPTED_DATA_LOSS_PREFIX)
+          ? `the loss of cluster ${quoted(change.name.slice(ACCEPTED_DATA_LOSS_PREFIX.length))} was accepted`
           : `the archive ${quoted(change.name)} was ${change.isExpected ? "added" : "given up"}`,
       };
     case "standby":
@@ -125,10 +125,7 @@ export type MemberChangeEvent = readonly [
 ];
 
 /** Describes the difference between two configurations, which is at most one member. Returns null if they are equal. */
-export function describeMembershipChange(
-  before: Configuration,
-  after: Configuration,
-): MemberChangeEvent | null {
+export function membershipChangeEvent(before: Configuration, after: Configuration): MemberChangeEvent | null {
   for (const { id: member, address, voter, incarnation } of after) {
     const earlier = memberOf(before, member);
     if (earlier === null)

@@ -12,24 +12,24 @@ const MIN_CLOCK_JUMP_MS = 2000;
  * How long a new state must last before it is recorded. This prevents flapping, for example when a deletion briefly
  * frees space on a full disk, or while a backup agent looks for a new leader.
  */
-const MIN_STATE_DURATION_MS = 5000;
+const CONDITION_DEBOUNCE_MS = 5000;
 
 export class ConditionRecorder {
-  readonly #parts: RecorderDependencies;
-  #polledAtMs: number;
+  readonly #dependencies: RecorderDependencies;
+  #lastPollMonotonicMs: number;
   #lastPollWallClockMs: number;
   /** When the disk was last seen full; null if the journal says that it has space. */
   #diskLastFullAtMs: number | null = null;
   /** The last seen state of each archive, by name. `sinceMs` is set to Infinity once the state has been recorded. */
-  readonly #archives = new Map<string, { readonly cause: string; sinceMs: number }>();
+  readonly #lastStateByArchive = new Map<string, { readonly cause: string; sinceMs: number }>();
 
   constructor(parts: RecorderDependencies) {
-    this.#parts = parts;
-    [this.#polledAtMs, this.#lastPollWallClockMs] = [parts.clock.nowMs(), parts.timeOfDay()];
+    this.#dependencies = parts;
+    [this.#lastPollMonotonicMs, this.#lastPollWallClockMs] = [parts.clock.nowMs(), parts.timeOfDay()];
   }
 
   onNodeEvent(event: NodeEvent): void {
-    const { journal } = this.#parts;
+    const { journal } = this.#dependencies;
     switch (event.kind) {
       case "diskFull":
       case "diskShort":
@@ -53,32 +53,33 @@ export class ConditionRecorder {
    * without the usual delay.
    */
   poll(isLast: boolean = false): void {
-    const { node, journal, clock } = this.#parts;
+    const { node, journal, clock } = this.#dependencies;
     const { diskFull, role } = node.status();
-    this.#pollClock();
-    if (diskFull || node.health.isDiskShort) this.#recordFullDisk();
+    this.#detectClockJump();
+    if (diskFull || node.health.isDiskNearlyFull) this.#recordFullDisk();
     else if (
       this.#diskLastFullAtMs !== null &&
-      (isLast || clock.nowMs() - this.#diskLastFullAtMs >= MIN_STATE_DURATION_MS)
+      (isLast || clock.nowMs() - this.#diskLastFullAtMs >= CONDITION_DEBOUNCE_MS)
     ) {
       const atMs = Math.min(this.#diskLastFullAtMs + RECORDER_POLL_MS, clock.nowMs());
       journal.record({ kind: "diskHasSpace", atMs, text: "has free disk space again" });
       this.#diskLastFullAtMs = null;
     }
-    if (role === "leader") for (const archive of node.feed.archive.statuses()) this.#pollArchive(archive);
-    else this.#archives.clear();
+    if (role === "leader")
+      for (const archive of node.logFeed.archiveProgress.statuses()) this.#pollArchive(archive);
+    else this.#lastStateByArchive.clear();
   }
 
   #recordFullDisk(): void {
     if (this.#diskLastFullAtMs === null)
-      this.#parts.journal.record({ kind: "diskFull", text: "has a full disk" });
-    this.#diskLastFullAtMs = this.#parts.clock.nowMs();
+      this.#dependencies.journal.record({ kind: "diskFull", text: "has a full disk" });
+    this.#diskLastFullAtMs = this.#dependencies.clock.nowMs();
   }
 
-  #pollClock(): void {
-    const { journal, clock, timeOfDay } = this.#parts;
+  #detectClockJump(): void {
+    const { journal, clock, timeOfDay } = this.#dependencies;
     const [nowMs, timeOfDayMs] = [clock.nowMs(), timeOfDay()];
-    const elapsedMs = nowMs - this.#polledAtMs;
+    const elapsedMs = nowMs - this.#lastPollMonotonicMs;
     const jumpMs = timeOfDayMs - this.#lastPollWallClockMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_CLOCK_JUMP_MS) {
       const text = `had its clock jump ${formatEventDuration(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
@@ -89,21 +90,26 @@ export class ConditionRecorder {
     }
     if (elapsedMs >= RECORDER_POLL_MS + MIN_CLOCK_JUMP_MS) {
       const text = `did not run for about ${formatEventDuration(elapsedMs)}: its process was paused, or had no CPU time`;
-      journal.record({ kind: "paused", atMs: this.#polledAtMs, lastMs: Math.round(timeOfDayMs), text });
+      journal.record({
+        kind: "paused",
+        atMs: this.#lastPollMonotonicMs,
+        lastMs: Math.round(timeOfDayMs),
+        text,
+      });
     }
-    [this.#polledAtMs, this.#lastPollWallClockMs] = [nowMs, timeOfDayMs];
+    [this.#lastPollMonotonicMs, this.#lastPollWallClockMs] = [nowMs, timeOfDayMs];
   }
 
   #pollArchive(archive: ArchiveStatus): void {
-    const { journal, clock } = this.#parts;
+    const { journal, clock } = this.#dependencies;
     const subject = `The archive ${archive.name}`.trim();
     const gap = archiveGapNote(archive);
     const [cause, text] =
       archiveWarnings(archive)[0] ?? (gap === null ? ["", `${subject} is up to date.`] : ["backupGap", gap]);
-    const seen = this.#archives.get(archive.name);
+    const seen = this.#lastStateByArchive.get(archive.name);
     if (seen?.cause !== cause)
-      return void this.#archives.set(archive.name, { cause, sinceMs: clock.nowMs() });
-    if (clock.nowMs() - seen.sinceMs < MIN_STATE_DURATION_MS) return;
+      return void this.#lastStateByArchive.set(archive.name, { cause, sinceMs: clock.nowMs() });
+    if (clock.nowMs() - seen.sinceMs < CONDITION_DEBOUNCE_MS) return;
     // Skip the event if an earlier leader has already recorded this state.
     if (journal.events.findLast((event) => event.text.startsWith(`${subject} `))?.cause !== cause)
       journal.record({

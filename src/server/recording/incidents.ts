@@ -44,7 +44,7 @@ export class Incidents {
   /** What the operator should do about a missing leader; null without --auto-join. */
   recoveryAdvice: string | null = null;
   /** The last recovery order that this member has invalidated; "" if there is none. */
-  refusedOrder = "";
+  invalidatedRecoveryOrder = "";
   forcedStartMarkerPath = "";
   readonly #journal: Journal;
   readonly #system: Pick<System, "clock" | "timeOfDay">;
@@ -116,10 +116,10 @@ export class Incidents {
     const { atMs: claimedMs, ...claim } = this.#conflictingCluster ?? { atMs: -Infinity };
     return {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
-      ...(this.refusedOrder !== "" && { refusedOrder: this.refusedOrder }),
+      ...(this.invalidatedRecoveryOrder !== "" && { refusedOrder: this.invalidatedRecoveryOrder }),
       ...(this.forcedStartMarkerPath !== "" && { forceMark: this.forcedStartMarkerPath }),
-      ...(writes && { setAsideWrites: pathLines(writes) }),
-      ...(lostEnd && { lostEnds: pathLines(lostEnd) }),
+      ...(writes && { setAsideWrites: formatPathsAsLines(writes) }),
+      ...(lostEnd && { lostEnds: formatPathsAsLines(lostEnd) }),
       ...(this.#lastStartWithPossibleLoss &&
         isRecent(this.#lastStartWithPossibleLoss.timeMs) && {
           lossyStart: this.#lastStartWithPossibleLoss.kind,
@@ -132,6 +132,6 @@ export class Incidents {
   }
 }
 
-function pathLines(directories: readonly DirectoryNeedingReview[]): string {
+function formatPathsAsLines(directories: readonly DirectoryNeedingReview[]): string {
   return directories.map(({ path }) => resolve(path)).join("\n");
 }

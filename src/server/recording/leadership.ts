@@ -18,7 +18,7 @@ import { memberOf } from "../../engine/raft/configuration.ts";
  * After a start, a missing leader is not recorded as an outage for this long, because members seldom start at the same
  * moment.
  */
-const START_GRACE_MS = 10_000;
+const STARTUP_OUTAGE_GRACE_MS = 10_000;
 /**
  * A member that a new leader never reaches is assumed to have failed this long before the election, so that the journal
  * lists the failure first.
@@ -33,7 +33,7 @@ const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
 ]);
 
 export interface RecorderDependencies {
-  readonly node: Pick<Node, "status" | "health" | "feed">;
+  readonly node: Pick<Node, "status" | "health" | "logFeed">;
   readonly journal: Journal;
   readonly audit: Audit;
   readonly clock: Clock;
@@ -50,14 +50,14 @@ interface LeaderLoss {
   /** The time of the last contact with the leader. */
   readonly lastContactAtMs: number;
   /** When the loss is to be recorded in the journal; Infinity once it has been. */
-  recordAtMs: number;
+  journalDueAtMs: number;
   event?: JournalEvent;
 }
 
 export class LeadershipRecorder {
   /** Set at shutdown, to suppress the events that the shutdown itself causes. */
   isStopping = false;
-  readonly #parts: RecorderDependencies;
+  readonly #dependencies: RecorderDependencies;
   /** The last leader that this member knew. */
   #lastKnownLeader: { readonly id: MemberId; readonly term: Term } | null = null;
   #leaderLoss: LeaderLoss | null;
@@ -70,12 +70,12 @@ export class LeadershipRecorder {
   readonly #isUnreachableByMember = new Map<MemberId, boolean>();
 
   constructor(parts: RecorderDependencies) {
-    this.#parts = parts;
+    this.#dependencies = parts;
     const atMs = parts.clock.nowMs();
     this.#leaderLoss = {
       cause: "start",
       lastContactAtMs: atMs,
-      recordAtMs: atMs + Math.max(START_GRACE_MS, parts.outageThresholdMs),
+      journalDueAtMs: atMs + Math.max(STARTUP_OUTAGE_GRACE_MS, parts.outageThresholdMs),
     };
   }
 
@@ -92,7 +92,7 @@ export class LeadershipRecorder {
       case "becameFollower":
         if (["diskFull", "gaveWay", "removed"].includes(event.reason)) this.#recordStepDown(event.term);
         return this.#onLeaderLost(
-          this.#lastKnownLeader?.id === this.#parts.node.status().id ? "noMajority" : "silent",
+          this.#lastKnownLeader?.id === this.#dependencies.node.status().id ? "noMajority" : "silent",
         );
       case "transferStarted":
         return this.#recordStepDown(event.term);
@@ -106,15 +106,15 @@ export class LeadershipRecorder {
 
   /** Records the outages that have lasted long enough, with the time at which they began. */
   poll(): void {
-    const { node, clock, journal } = this.#parts;
+    const { node, clock, journal } = this.#dependencies;
     const { role, leaderId, configuration } = node.status();
     if (role === "leader") return this.#pollFollowers();
     if (leaderId !== null || configuration.length === 0) return;
     // Detect the loss here too: a member that cannot campaign forgets its leader without an event.
     this.#onLeaderLost("silent");
-    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.recordAtMs) return;
+    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.journalDueAtMs) return;
     this.#recordLeaderPortClosed();
-    this.#leaderLoss.recordAtMs = Infinity;
+    this.#leaderLoss.journalDueAtMs = Infinity;
     const text = "had no leader: it reached no majority that could elect one";
     this.#leaderLoss.event = journal.record({
       kind: "noLeader",
@@ -130,7 +130,7 @@ export class LeadershipRecorder {
    * itself turns out to be partitioned, these events are dropped when the members' journals are merged.
    */
   async #recordUnreachableVoters({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
-    const { journal, findUnreachableVoters } = this.#parts;
+    const { journal, findUnreachableVoters } = this.#dependencies;
     for (const member of await findUnreachableVoters()) {
       if (this.isStopping || this.#isRecordedAsUnreachable(member)) continue;
       const text = "stopped responding, and no majority was left";
@@ -146,7 +146,7 @@ export class LeadershipRecorder {
   }
 
   #isRecordedAsUnreachable(member: MemberId): boolean {
-    const last = this.#parts.journal.events.findLast(
+    const last = this.#dependencies.journal.events.findLast(
       (event) =>
         event.member === member && REACHABILITY_EVENT_KINDS.has(event.kind) && event.seenDuring === undefined,
     );
@@ -154,15 +154,15 @@ export class LeadershipRecorder {
   }
 
   #onLeaderLost(cause: ElectionCause): void {
-    const { clock, node, outageThresholdMs } = this.#parts;
+    const { clock, node, outageThresholdMs } = this.#dependencies;
     const nowMs = clock.nowMs();
-    const atMs = cause === "gone" || cause === "transfer" ? nowMs : (node.health.leaderSeenMs ?? nowMs);
-    this.#leaderLoss ??= { cause, lastContactAtMs: atMs, recordAtMs: nowMs + outageThresholdMs };
+    const atMs = cause === "gone" || cause === "transfer" ? nowMs : (node.health.leaderLastSeenAtMs ?? nowMs);
+    this.#leaderLoss ??= { cause, lastContactAtMs: atMs, journalDueAtMs: nowMs + outageThresholdMs };
   }
 
   #onLeaderFound(id: MemberId, term: Term): void {
-    const { journal, clock } = this.#parts;
-    if (this.#leaderLoss?.recordAtMs === Infinity) {
+    const { journal, clock } = this.#dependencies;
+    if (this.#leaderLoss?.journalDueAtMs === Infinity) {
       const text = `has a leader again, after ${formatEventDuration(clock.nowMs() - this.#leaderLoss.lastContactAtMs)}`;
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
@@ -174,7 +174,7 @@ export class LeadershipRecorder {
   #recordLeaderPortClosed(): void {
     if (this.#leaderLoss?.cause !== "gone" || this.#lastKnownLeader === null) return;
     const text = "stopped responding: its port was closed, as after a crash";
-    this.#parts.journal.record({
+    this.#dependencies.journal.record({
       kind: "unreachable",
       member: this.#lastKnownLeader.id,
       cause: "gone",
@@ -184,7 +184,7 @@ export class LeadershipRecorder {
   }
 
   #onElected(term: Term): void {
-    const { journal, clock, node } = this.#parts;
+    const { journal, clock, node } = this.#dependencies;
     const nowMs = clock.nowMs();
     const { cause = "start", lastContactAtMs = nowMs } = this.#leaderLoss ?? {};
     const former = this.#lastKnownLeader;
@@ -204,7 +204,7 @@ export class LeadershipRecorder {
 
   #recordStepDown(term: Term): void {
     if (this.isStopping) return;
-    const { node, journal, audit } = this.#parts;
+    const { node, journal, audit } = this.#dependencies;
     const author = audit.authorOf({ kind: "transfer" });
     const cause = author === null ? causeOfResigning(node) : "requested";
     const text = `began to give up its leadership: ${electionCauseText(cause)}`;
@@ -212,15 +212,15 @@ export class LeadershipRecorder {
     if (author !== null) return void journal.record({ ...event, ...author });
     const first = journal.storeOrCountRepeat(`resigned ${term} ${cause}`, event);
     if (first === null) return;
-    journal.log(first);
+    journal.logEvent(first);
     journal.broadcastEvent(first);
   }
 
   #pollFollowers(): void {
-    const { node, journal, clock, outageThresholdMs } = this.#parts;
+    const { node, journal, clock, outageThresholdMs } = this.#dependencies;
     const [nowMs, election] = [clock.nowMs(), this.#lastElectionWon];
     if (election === null) return;
-    for (const [member, { silentMs, hasReplied }] of node.health.followers) {
+    for (const [member, { silentMs, hasReplied }] of node.health.followerContacts) {
       const isSilent = silentMs >= outageThresholdMs;
       // Do not report an outage for a member that was just added and has never run.
       if (
@@ -254,6 +254,6 @@ function causeOfResigning(node: RecorderDependencies["node"]): ElectionCause {
   const { id, diskStalled, diskFull, hasRecentlyResigned, configuration } = node.status();
   if (memberOf(configuration, id)?.voter !== true) return "removed";
   if (diskStalled) return "diskStalled";
-  if (diskFull || node.health.isDiskShort) return "diskFull";
+  if (diskFull || node.health.isDiskNearlyFull) return "diskFull";
   return hasRecentlyResigned ? "unfit" : "transfer";
 }

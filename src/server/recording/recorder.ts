@@ -5,10 +5,10 @@ import { type Timer, pause, msUntilNextPoll } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
-import { EVENTS_FILE, serverFiles } from "../../engine/storage/server-files.ts";
+import { EVENTS_FILE, serverPaths } from "../../engine/storage/server-files.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import { callMemberOnce, probeAll } from "../../net/probe.ts";
-import { changeEvent, describeMembershipChange } from "./changes.ts";
+import { journalEventForCommand, membershipChangeEvent } from "./changes.ts";
 import { ConditionRecorder, RECORDER_POLL_MS } from "./conditions.ts";
 import { LeadershipRecorder } from "./leadership.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
@@ -32,7 +32,7 @@ const MAX_BROADCASTS_IN_FLIGHT = 16;
 const START_STOP_EVENT_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "failed"]);
 
 export class JournalRecorder {
-  readonly #server: MemberProcess;
+  readonly #memberProcess: MemberProcess;
   readonly #files: MemberFiles;
   readonly #node: Node;
   readonly #pendingBroadcasts = new Set<Promise<unknown>>();
@@ -41,21 +41,22 @@ export class JournalRecorder {
     readonly leadership: LeadershipRecorder;
     readonly conditions: ConditionRecorder;
   } | null = null;
-  #timer: Timer | null = null;
-  #hasEnded = false;
+  #pollTimer: Timer | null = null;
+  #hasRecordedStop = false;
 
   /** Create the recorder before the log is replayed, so that it can add the events that a crash left unrecorded. */
   constructor(server: MemberProcess, files: MemberFiles, node: Node, members: Members) {
-    [this.#server, this.#files, this.#node] = [server, files, node];
+    [this.#memberProcess, this.#files, this.#node] = [server, files, node];
     server.journal.broadcastEvent = (event) => this.#broadcastEvent(event);
     node.observe({
-      changed: (entry, command) => this.#recordChange(entry, command, changeEvent(command, members)),
+      changed: (entry, command) =>
+        this.#recordCommandEvent(entry, command, journalEventForCommand(command, members)),
       reconfigured: (entry, before, after) => this.#recordMembershipChange(entry, before, after),
     });
   }
 
   start(machine: StateReader): void {
-    const { options, journal, audit, system } = this.#server;
+    const { options, journal, audit, system } = this.#memberProcess;
     const { clock, timeOfDay } = system;
     const { unmeteredFs, recovered } = this.#files;
     const atMs = clock.nowMs() - 2;
@@ -69,18 +70,18 @@ export class JournalRecorder {
     journal.record({
       kind: "started",
       cause: isFirst ? "first" : "",
-      text: `started, with version ${options.version}`,
+      text: `started, with version ${options.releaseVersion}`,
     });
     journal.open(
       unmeteredFs,
-      `${serverFiles(options.stateDirectory, options.id).directory}/${EVENTS_FILE}`,
+      `${serverPaths(options.stateDirectory, options.id).directory}/${EVENTS_FILE}`,
       (earlier) => {
         const last = earlier.findLast(
           ({ member, kind }) => member === options.id && START_STOP_EVENT_KINDS.has(kind),
         );
         if (last?.kind === "started" && recovered.committed?.coversServed !== true)
           journal.record({ kind: "crashed", atMs, text: "had crashed, at some time before this start" });
-        this.#server.incidents.loadFromJournal(options.id);
+        this.#memberProcess.incidents.loadFromJournal(options.id);
       },
     );
     const outageThresholdMs = Math.max(1000, options.config.raft.electionTimeoutMaxMs + RECORDER_POLL_MS);
@@ -103,7 +104,7 @@ export class JournalRecorder {
         for (const event of standbyEvents(before, standby)) journal.record(event);
       conditions.poll();
       leadership.poll();
-      this.#timer = clock.setTimer(msUntilNextPoll(clock, RECORDER_POLL_MS), poll);
+      this.#pollTimer = clock.setTimer(msUntilNextPoll(clock, RECORDER_POLL_MS), poll);
     };
     poll();
   }
@@ -115,12 +116,12 @@ export class JournalRecorder {
 
   /** Records why the member is stopping. Pass null for a clean stop. Later calls are ignored. */
   recordStop(failure: unknown): void {
-    if (this.#hasEnded || this.#pollingRecorders === null) return;
-    this.#hasEnded = true;
-    this.#timer?.cancel();
+    if (this.#hasRecordedStop || this.#pollingRecorders === null) return;
+    this.#hasRecordedStop = true;
+    this.#pollTimer?.cancel();
     this.#pollingRecorders.leadership.isStopping = true;
     this.#pollingRecorders.conditions.poll(true);
-    this.#server.journal.record(
+    this.#memberProcess.journal.record(
       failure === null
         ? { kind: "stopped", text: "was stopped cleanly" }
         : { kind: "failed", text: `ended with an error: ${describeError(failure)}` },
@@ -129,7 +130,7 @@ export class JournalRecorder {
 
   /** Writes the remaining journal events to disk, and waits briefly until they have been sent to the other members. */
   async close(): Promise<void> {
-    const { journal, system } = this.#server;
+    const { journal, system } = this.#memberProcess;
     await Promise.all([
       journal.close(),
       Promise.race([
@@ -140,8 +141,8 @@ export class JournalRecorder {
   }
 
   /** Records the event for an applied command. It is not broadcast, because every member applies the same entry. */
-  #recordChange(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
-    const { journal } = this.#server;
+  #recordCommandEvent(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
+    const { journal } = this.#memberProcess;
     // An entry without a timestamp would be dated now, but may be years old. Record it only if this member is the
     // leader of the entry's term, and so has just proposed it.
     if (event === null || (!timeMs && entry.term !== this.#termIfLeader())) return;
@@ -152,7 +153,7 @@ export class JournalRecorder {
       ...(timeMs ? { timeMs } : {}),
       ...authorFields(author),
     });
-    if (this.#pollingRecorders !== null) journal.log(kept);
+    if (this.#pollingRecorders !== null) journal.logEvent(kept);
   }
 
   /**
@@ -160,9 +161,9 @@ export class JournalRecorder {
    * the leader and by the member that received the request.
    */
   #recordMembershipChange(entry: Entry, before: Configuration, after: Configuration): void {
-    const [kind, event] = describeMembershipChange(before, after) ?? [];
+    const [kind, event] = membershipChangeEvent(before, after) ?? [];
     if (kind === undefined || event === undefined) return;
-    const { journal, audit, options } = this.#server;
+    const { journal, audit, options } = this.#memberProcess;
     // Do not record a "rejoined" event for a new --auto-join learner. It gets its first files through the rejoin
     // protocol, but has lost no data.
     const isNew = before.some(({ id, voter, incarnation }) => id === event.member && !voter && !incarnation);
@@ -175,7 +176,12 @@ export class JournalRecorder {
   async #findUnreachableVoters(): Promise<readonly MemberId[]> {
     const { id, configuration } = this.#node.status();
     const others = configuration.filter((member) => member.voter && member.id !== id);
-    const statuses = await probeAll(this.#server, others, this.#files.identity.clusterId, PROBE_TIMEOUT_MS);
+    const statuses = await probeAll(
+      this.#memberProcess,
+      others,
+      this.#files.identity.clusterId,
+      PROBE_TIMEOUT_MS,
+    );
     return others.filter((_, at) => statuses[at] === null).map((member) => member.id);
   }
 
@@ -190,7 +196,7 @@ export class JournalRecorder {
 
   #broadcastEvent(event: JournalEvent): void {
     if (this.#pendingBroadcasts.size >= MAX_BROADCASTS_IN_FLIGHT) return;
-    const { options, addresses, authenticator } = this.#server;
+    const { options, addresses, authenticator } = this.#memberProcess;
     const request = { clusterId: this.#files.identity.clusterId, events: [event] };
     const others = this.#node.status().configuration.filter(({ id }) => id !== options.id);
     const share: Promise<unknown> = askAll(others, (member) =>

@@ -1,7 +1,7 @@
 /** Derives journal events from the change in a standby's state between two polls. */
 import type { NewEvent } from "../../api/journal/journal.ts";
 import { standbyPhaseOf } from "../../health/standby-phase.ts";
-import { formatSourceCost, replicationHaltReason } from "../../health/standby.ts";
+import { formatLoadOnSource, replicationHaltReason } from "../../health/standby.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 
 export function standbyEvents(before: StandbyState | null, after: StandbyState | null): readonly NewEvent[] {
@@ -11,7 +11,7 @@ export function standbyEvents(before: StandbyState | null, after: StandbyState |
   const wasTakingOver = before?.notes?.isTakingOver === true;
   const phase = standbyPhaseOf(after).name;
   const formerPhase = before && standbyPhaseOf(before).name;
-  const asked = cost ? `. Asked of the source so far: ${formatSourceCost(cost)}` : "";
+  const asked = cost ? `. Asked of the source so far: ${formatLoadOnSource(cost)}` : "";
   const all: readonly (readonly [hasHappened: boolean, cause: string, text: string])[] = [
     [
       after.loads > (before?.loads ?? 0),

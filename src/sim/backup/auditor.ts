@@ -1,17 +1,17 @@
 /** Restores from archives, and compares the results with the states that the cluster really had. */
 import { lastCommonIndex } from "../../backup/archive/ancestry.ts";
-import { readCatalogue } from "../../backup/archive/archive-objects.ts";
+import { listArchivedHistories } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
-import type { HistoryCatalogue } from "../../backup/archive/catalogue.ts";
+import type { ArchivedHistory } from "../../backup/archive/catalogue.ts";
 import { restorePointText, type ArchivePoint } from "../../backup/archive/choice.ts";
 import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
 import { hasClockJumps } from "../../backup/archive/times.ts";
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { check } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import type { Site } from "../lifecycle/site.ts";
-import { parseResponseHeader, parseKeyValueFields, request } from "../world/clients/etcd-messages.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
+import { parseResponseHeader, parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { StoredObjects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
@@ -24,8 +24,8 @@ const REVISIONS_AFTER_ROLLBACK = 12;
  * How long the archive of an idle cluster may take to support a restore to the current time. The timeout is long
  * because, after a partition, the backup agent waits up to 30 s for replies that were lost.
  */
-const IDLE_TIME_RESTORABLE_TIMEOUT_MS = 45_000;
-const IDLE_TIME_POLL_INTERVAL_MS = 3500;
+const IDLE_RESTORE_TIMEOUT_MS = 45_000;
+const IDLE_RESTORE_POLL_MS = 3500;
 const MAX_DAMAGED_OBJECTS = 4;
 
 interface TimedState {
@@ -35,10 +35,10 @@ interface TimedState {
 
 export class RestoreAuditor {
   readonly observedStates: ObservedStates = new ObservedStates();
-  readonly #site: Site;
+  readonly #site: ClusterSite;
   readonly #timedStates: TimedState[] = [];
 
-  constructor(site: Site) {
+  constructor(site: ClusterSite) {
     this.#site = site;
   }
 
@@ -75,19 +75,17 @@ export class RestoreAuditor {
    * Checks that the archive of an idle cluster eventually supports a restore to the current time (rule K3). No fault
    * may be active, and no write may be in flight.
    */
-  async checkIdleTimeRestorable(archive: SimArchive): Promise<void> {
+  async checkRestoreToIdlePeriod(archive: SimArchive): Promise<void> {
     const present = await this.readServedState(this.#site.machines[0]);
     const timeMs = trueTimeMs(this.#site.environment.timeline);
     if (present === null) return;
-    for (
-      let waitedMs = 0;
-      waitedMs < IDLE_TIME_RESTORABLE_TIMEOUT_MS;
-      waitedMs += IDLE_TIME_POLL_INTERVAL_MS
-    ) {
-      await this.#site.sleep(IDLE_TIME_POLL_INTERVAL_MS);
+    for (let waitedMs = 0; waitedMs < IDLE_RESTORE_TIMEOUT_MS; waitedMs += IDLE_RESTORE_POLL_MS) {
+      await this.#site.sleep(IDLE_RESTORE_POLL_MS);
       const archiveReader = archive.openCopy();
       // Skip the check if the clocks have jumped, because one time may then match several states.
-      if ((await readCatalogue(archiveReader.store)).some((history) => hasClockJumps(history, timeMs)))
+      if (
+        (await listArchivedHistories(archiveReader.store)).some((history) => hasClockJumps(history, timeMs))
+      )
         return;
       for (const id of (await listHistoryIds(archiveReader)).toReversed())
         if ((await this.#restoreAndVerify(archiveReader, id, { kind: "time", timeMs })) === present) return;
@@ -99,12 +97,12 @@ export class RestoreAuditor {
    * Damages or deletes each recent object in turn, and checks the restores. Works on copies of the archive, so that the
    * backup agent cannot repair the objects.
    */
-  async checkDamagedCopies(archive: SimArchive): Promise<void> {
+  async checkDamagedArchiveRestores(archive: SimArchive): Promise<void> {
     const present = await this.readServedState(this.#site.machines[0]);
     const latest = await this.#restoreAndVerify(archive.openCopy(), null, null);
     const names = [...archive.store.objects.keys()].filter((name) => /\/(?:base|log)\//.test(name));
     for (const name of names.slice(-MAX_DAMAGED_OBJECTS)) {
-      this.#site.record(`harms ${name} in a copy`);
+      this.#site.traceOperatorAction(`harms ${name} in a copy`);
       const damaged = archive.openCopy((copy) => copy.damage(name));
       const restored = await this.#restoreAndVerify(damaged, null, null);
       check("Restores are true", restored === null || restored === latest, () => {
@@ -120,11 +118,11 @@ export class RestoreAuditor {
    * Checks that a restore never combines two diverged logs (rule K6). Each log object to test is taken from `other`, a
    * diverged archive, and added to a copy of `archive`.
    */
-  async checkMixedCopies(archive: SimArchive, other: StoredObjects): Promise<void> {
+  async checkDivergedLogsNotMixed(archive: SimArchive, other: StoredObjects): Promise<void> {
     const logs = [...other].filter(([name]) => name.includes("/log/") && !archive.store.objects.has(name));
     const present = await this.readServedState(this.#site.machines[0]);
     for (const [name, object] of logs.slice(0, MAX_DAMAGED_OBJECTS)) {
-      this.#site.record(`adds ${name} to a copy`);
+      this.#site.traceOperatorAction(`adds ${name} to a copy`);
       const mixed = archive.openCopy((copy) => copy.objects.set(name, object));
       await this.#restoreAndVerify(mixed, null, null);
       await this.#restoreAndVerify(mixed, null, {
@@ -173,10 +171,10 @@ export class RestoreAuditor {
     const { machines, authenticator, environment } = this.#site;
     const machine = environment.random.pick(machines);
     const client = new RpcClient("Backup", machine.address, authenticator.privilegedDialer);
-    const running = await client.call("ReadLineage", {}, 2000).catch(nullIfExpected);
+    const running = await client.call("ReadLineage", {}, 2000).catch(nullIfRaftKvError);
     const present = await this.readServedState(machine);
     if (running === null || present === null) return;
-    for (const history of (await readCatalogue(archiveReader.store)).slice(-2)) {
+    for (const history of (await listArchivedHistories(archiveReader.store)).slice(-2)) {
       const [id, index] = [`${history.clusterId}.${history.branch}`, lastCommonIndex(history, running)];
       if (index === 0 || history.clusterId !== running.clusterId) continue;
       const restored = await this.#restoreAndVerify(archiveReader, id, { kind: "entry", index });
@@ -213,11 +211,11 @@ export class RestoreAuditor {
    * Searches the archived histories of the running cluster, newest first, for one that restores to the cluster's
    * current state. Resolves to null if none does.
    */
-  async findCurrentHistory(archiveReader: ArchiveReadContext): Promise<HistoryCatalogue | null> {
+  async findCurrentHistory(archiveReader: ArchiveReadContext): Promise<ArchivedHistory | null> {
     const present = await this.readServedState(this.#site.machines[0]);
     if (present === null) return null;
-    const own = (await readCatalogue(archiveReader.store)).filter(
-      (each) => each.clusterId === this.#site.clusterId,
+    const own = (await listArchivedHistories(archiveReader.store)).filter(
+      (each) => each.clusterId === this.#site.expectedClusterId,
     );
     for (const history of own.toSorted((a, b) => b.branch - a.branch))
       if (
@@ -239,12 +237,12 @@ export class RestoreAuditor {
   ): Promise<ObservedState | null> {
     const what = `${point === null ? "the latest state" : restorePointText(point)} of ${id ?? archiveReader.store.location}`;
     await using restored = await openArchivedState(archiveReader, id, point).catch((error: unknown) => {
-      this.#site.record(`cannot restore ${what}: ${String(error)}`);
-      return nullIfExpected(error);
+      this.#site.traceOperatorAction(`cannot restore ${what}: ${String(error)}`);
+      return nullIfRaftKvError(error);
     });
     if (restored === null) return null;
     const state = this.observedStates.findByStore(restored.replay.machine.store) ?? null;
-    this.#site.record(`restores ${what}: revision ${restored.replay.appliedPosition.revision}`);
+    this.#site.traceOperatorAction(`restores ${what}: revision ${restored.replay.appliedPosition.revision}`);
     check(
       "Restores are true",
       state !== null && (point?.kind !== "revision" || point.revision === state.revision),
@@ -255,7 +253,7 @@ export class RestoreAuditor {
 
   /** Resolves to the state that a member serves; to null if it serves none. */
   async readServedState(machine: SimMachine): Promise<ObservedState | null> {
-    const answer = await this.#site.call(machine, request("KV/Range", [1, "\0"], [2, "\0"]));
+    const answer = await this.#site.callEtcdApi(machine, etcdRequest("KV/Range", [1, "\0"], [2, "\0"]));
     if (typeof answer === "string") return null;
     const state =
       this.observedStates.find(
@@ -272,5 +270,5 @@ export class RestoreAuditor {
 }
 
 async function listHistoryIds({ store }: ArchiveReadContext): Promise<readonly string[]> {
-  return (await readCatalogue(store)).map(({ clusterId, branch }) => `${clusterId}.${branch}`);
+  return (await listArchivedHistories(store)).map(({ clusterId, branch }) => `${clusterId}.${branch}`);
 }

@@ -2,17 +2,21 @@
  * Simulates continuous backup. Each round injects faults into archives, backup agents, clocks and the cluster, then
  * undoes them. `raftkv check` must then pass again.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
 import type { BackupFault } from "../faults/fault-kinds.ts";
 import { Clients, type OutcomeCounts } from "../lifecycle/clients.ts";
-import { mountEmptyVolume, forceCluster, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
+import {
+  mountEmptyVolume,
+  runForceNewClusterScenario,
+  restoreSiteFromBackup,
+} from "../lifecycle/disasters.ts";
 import type { UndoFault } from "../lifecycle/fault.ts";
 import { copyVolumes, restoreVolumes, rollBackMajority } from "../lifecycle/rollback.ts";
-import type { Site } from "../lifecycle/site.ts";
-import { request } from "../world/clients/etcd-messages.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
+import { etcdRequest } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import { RestoreAuditor } from "./auditor.ts";
 import { forgetReplacedClusters, runVerifiedHealthCheck } from "./check-command.ts";
@@ -20,24 +24,24 @@ import { checkGapReport } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
 
 /** The number of keys that `#writeRandomKeys` overwrites. `Clients` uses other keys, and writes each only once. */
-const OVERWRITTEN_KEY_COUNT = 24;
+const HOT_KEY_COUNT = 24;
 const WRONG_ENCRYPTION_KEY_ID = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
 /** Faults that are injected three times as often as the others, because they exercise most of the archive's safeguards. */
 const FREQUENT_FAULTS = ["allRolledBack", "archivesMixed", "clockJump"] as const;
 
 export class BackupRounds {
-  readonly #site: Site;
-  readonly #outcomes: OutcomeCounts;
+  readonly #site: ClusterSite;
+  readonly #outcomeCounts: OutcomeCounts;
   readonly #clients: Clients;
   readonly #auditor: RestoreAuditor;
   readonly #archives: [SimArchive, ...SimArchive[]];
   /** How far each host's wall clock is from the true time. */
-  readonly #clockOffsetsMs = new Map<string, number>();
+  readonly #clockOffsetMsByHost = new Map<string, number>();
   #lastUniqueSuffix = 0;
 
-  constructor(site: Site, outcomes: OutcomeCounts) {
-    [this.#site, this.#outcomes, this.#auditor] = [site, outcomes, new RestoreAuditor(site)];
+  constructor(site: ClusterSite, outcomes: OutcomeCounts) {
+    [this.#site, this.#outcomeCounts, this.#auditor] = [site, outcomes, new RestoreAuditor(site)];
     this.#clients = new Clients(site, outcomes);
     this.#archives = [this.#newArchive()];
     for (const machine of site.machines) {
@@ -55,7 +59,7 @@ export class BackupRounds {
   /** Runs the rounds. Rejects with Violation if a check fails. */
   async run(kinds: readonly BackupFault[], rounds: number): Promise<void> {
     const site = this.#site;
-    const { random, faults } = site.environment;
+    const { random, faultCounter } = site.environment;
     const frequent = FREQUENT_FAULTS.filter((kind) => kinds.includes(kind));
     const weighted = [...kinds, ...frequent, ...frequent];
     await site.bootstrap();
@@ -64,23 +68,23 @@ export class BackupRounds {
     for (let round = 0; round < rounds; round++) {
       const remedies: UndoFault[] = [];
       for (const kind of new Set(random.shuffle(weighted).slice(0, random.int(1, 3)))) {
-        site.record(kind);
-        faults.count(kind);
+        site.traceOperatorAction(kind);
+        faultCounter.increment(kind);
         remedies.push((await this.#faultInjectors[kind](this.#archives[0])) ?? (() => {}));
         if (random.chance(0.7)) await this.#writeRandomKeys();
         await site.sleep(random.pick([0, 1000, 7000]));
         await this.#runHealthCheck();
       }
       await this.#auditor.checkRestores(random.pick(this.#archives));
-      site.record("applies the remedies");
+      site.traceOperatorAction("applies the remedies");
       for (const remedy of random.shuffle(remedies)) await remedy();
       if (random.chance(0.7)) await this.#writeRandomKeys();
-      await this.#requireCheckPasses();
+      await this.#requireHealthCheckPasses();
       await checkGapReport(site, this.#auditor, this.#archives[0]);
       await this.#auditor.checkRestores(this.#archives[0]);
-      faults.count("recovered");
+      faultCounter.increment("recovered");
     }
-    await this.#auditor.checkIdleTimeRestorable(this.#archives[0]);
+    await this.#auditor.checkRestoreToIdlePeriod(this.#archives[0]);
     await this.#checkAfterAgentStops(this.#archives[0]);
   }
 
@@ -90,7 +94,7 @@ export class BackupRounds {
     const { random } = site.environment;
     await this.#writeRandomKeys();
     const obstacle = random.pick(["none", "none", "full", "cutOff"]);
-    site.record(`ends the agent for good, with the obstacle ${obstacle}`);
+    site.traceOperatorAction(`ends the agent for good, with the obstacle ${obstacle}`);
     archive.store.isFull = obstacle === "full";
     if (obstacle === "cutOff") site.isolatedHosts.add("agent");
     await this.#writeRandomKeys();
@@ -106,14 +110,14 @@ export class BackupRounds {
       );
     await this.#writeRandomKeys();
     await auditor.checkRestores(archive);
-    await auditor.checkDamagedCopies(archive);
+    await auditor.checkDamagedArchiveRestores(archive);
   }
 
   #runHealthCheck(): Promise<readonly string[]> {
     return runVerifiedHealthCheck(this.#site, this.#auditor, this.#archives);
   }
 
-  async #requireCheckPasses(): Promise<void> {
+  async #requireHealthCheckPasses(): Promise<void> {
     const site = this.#site;
     let problems: readonly string[] = [];
     await site.pollUntil(async () => {
@@ -145,8 +149,8 @@ export class BackupRounds {
     archiveSwapped: async (archive) => {
       const other = this.#site.environment.random.pick([new Map(), archive.copyObjects()]);
       await this.#writeRandomKeys();
-      const former = archive.mount(other);
-      return () => void archive.mount(former);
+      const former = archive.swapVolume(other);
+      return () => void archive.swapVolume(former);
     },
     archiveFlaky: ({ store }) => setWithUndo(store, "failureRate", 0.3),
     otherKey: async (archive) => {
@@ -178,8 +182,8 @@ export class BackupRounds {
       const hosts = ["agent", ...this.#site.machines.map(({ host }) => host)] as const;
       const offsetMs = random.pick([FIVE_YEARS_MS, 60_000 - trueTimeMs(timeline)]);
       for (const host of random.chance(0.6) ? hosts : [random.pick(hosts)])
-        this.#clockOffsetsMs.set(host, offsetMs);
-      return () => this.#clockOffsetsMs.clear();
+        this.#clockOffsetMsByHost.set(host, offsetMs);
+      return () => this.#clockOffsetMsByHost.clear();
     },
     memberRestart: async () => {
       const machine = this.#site.environment.random.pick(this.#site.machines);
@@ -189,7 +193,7 @@ export class BackupRounds {
       await this.#site.learnClusterIdFrom(machine);
     },
     allRolledBack: (archive) => this.#rollBackAllMembers(archive),
-    archivesMixed: (archive) => this.#rollBackWithArchive(archive),
+    archivesMixed: (archive) => this.#rollBackMembersAndArchive(archive),
     twoHistories: () =>
       rollBackMajority(this.#site, this.#clients, async () => {
         await this.#writeRandomKeys();
@@ -213,7 +217,9 @@ export class BackupRounds {
     clusterReplaced: () => {
       const site = this.#site;
       if (site.environment.random.chance(0.5)) return restoreSiteFromBackup(site);
-      return forceCluster(site, (survivor) => site.learnClusterIdFrom(survivor).then(() => true));
+      return runForceNewClusterScenario(site, (survivor) =>
+        site.learnClusterIdFrom(survivor).then(() => true),
+      );
     },
   };
 
@@ -237,18 +243,18 @@ export class BackupRounds {
    * Rolls back both the archive and the members, and writes new keys. Then checks restores from a mix of the objects
    * written before and after the rollback.
    */
-  async #rollBackWithArchive(archive: SimArchive): Promise<void> {
+  async #rollBackMembersAndArchive(archive: SimArchive): Promise<void> {
     const site = this.#site;
     const objects = archive.copyObjects();
     const copies = await copyVolumes(site, site.machines);
     await this.#writeRandomKeys();
     await archive.stopAgents("SIGTERM");
-    const other = archive.mount(objects);
+    const other = archive.swapVolume(objects);
     await restoreVolumes(site, copies);
     archive.startAgent();
     await this.#writeRandomKeys();
     await this.#writeRandomKeys();
-    await this.#auditor.checkMixedCopies(archive, other);
+    await this.#auditor.checkDivergedLogsNotMixed(archive, other);
   }
 
   async #restartAgent(archive: SimArchive, newKeys: number): Promise<void> {
@@ -263,9 +269,9 @@ export class BackupRounds {
     await site.sleep(1000);
     this.#archives.pop();
     const client = new RpcClient("Backup", site.machines[0].address, site.authenticator.privilegedDialer);
-    const args = { clusterId: site.clusterId, archive: archive.name };
+    const args = { clusterId: site.expectedClusterId, archive: archive.name };
     await site.requireEventually("the archive is forgotten", () =>
-      client.call("ForgetArchive", args, 2000).catch(nullIfExpected).then(Boolean),
+      client.call("ForgetArchive", args, 2000).catch(nullIfRaftKvError).then(Boolean),
     );
   }
 
@@ -274,9 +280,9 @@ export class BackupRounds {
     const { random } = this.#site.environment;
     const folder = random.pick(["/base/", "/log/", "/"]);
     const names = [...archive.store.objects.keys()].filter((name) => name.includes(folder));
-    const name = names.at(-1 - random.skewed(0, Math.max(0, names.length - 1)));
+    const name = names.at(-1 - random.intSkewedToMin(0, Math.max(0, names.length - 1)));
     if (name === undefined) return;
-    this.#site.record(`harms ${name}`);
+    this.#site.traceOperatorAction(`harms ${name}`);
     change(name);
     archive.recordDamage();
   }
@@ -286,15 +292,15 @@ export class BackupRounds {
     const site = this.#site;
     const { random } = site.environment;
     for (let left = random.int(2, 10); left > 0; left--) {
-      const put = request(
+      const put = etcdRequest(
         "KV/Put",
-        [1, `hot${random.int(1, OVERWRITTEN_KEY_COUNT)}`],
+        [1, `hot${random.int(1, HOT_KEY_COUNT)}`],
         [2, `value${(this.#lastUniqueSuffix += 1)}`],
       );
-      const isDone = site.isFromExpectedCluster(await site.call(random.pick(site.machines), put));
-      this.#outcomes[isDone ? "done" : "unknown"] += 1;
+      const isDone = site.isFromExpectedCluster(await site.callEtcdApi(random.pick(site.machines), put));
+      this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
       if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.recordCurrentState();
-      await site.sleep(random.skewed(5, 400));
+      await site.sleep(random.intSkewedToMin(5, 400));
     }
   }
 
@@ -305,7 +311,7 @@ export class BackupRounds {
   }
 
   #wallClockMsAt(host: string): number {
-    return trueTimeMs(this.#site.environment.timeline) + (this.#clockOffsetsMs.get(host) ?? 0);
+    return trueTimeMs(this.#site.environment.timeline) + (this.#clockOffsetMsByHost.get(host) ?? 0);
   }
 }
 

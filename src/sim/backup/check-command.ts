@@ -3,12 +3,12 @@ import { mergeArchiveStatuses } from "../../health/archives.ts";
 import { dialAndCompareMembers } from "../../health/member-calls.ts";
 import { clusterProblems } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { RestoreAuditor } from "./auditor.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween } from "./observed-states.ts";
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 
@@ -23,7 +23,7 @@ const MAX_AGENT_SILENCE_MS = 6000;
  * yet.
  */
 export async function runVerifiedHealthCheck(
-  site: Site,
+  site: ClusterSite,
   auditor: RestoreAuditor,
   archives: readonly SimArchive[],
 ): Promise<readonly string[]> {
@@ -37,7 +37,7 @@ export async function runVerifiedHealthCheck(
     await dialAndCompareMembers(members, site.authenticator.privilegedDialer, site.clock),
     // Ignore "crashing": `check` reports the injected crashes for an hour.
   ).filter(({ kind }) => kind !== "crashing");
-  site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
+  site.traceOperatorAction(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
   for (const { name, gaps } of mergeArchiveStatuses(members))
     check(
       "Gaps are reported",
@@ -47,7 +47,7 @@ export async function runVerifiedHealthCheck(
   for (const [at, machine] of site.machines.entries()) {
     if (!problems.some(({ kind, serverId }) => kind === "restoreUndone" && serverId === members[at]?.id))
       continue;
-    site.record(`restarts ${machine.host} without --restore, as check advises`);
+    site.traceOperatorAction(`restarts ${machine.host} without --restore, as check advises`);
     delete machine.flags.restore;
     await machine.stop();
     machine.start();
@@ -102,7 +102,7 @@ export async function runVerifiedHealthCheck(
   return unproven;
 }
 
-export function memberStatuses(site: Site): Promise<readonly MemberStatus[]> {
+export function memberStatuses(site: ClusterSite): Promise<readonly MemberStatus[]> {
   return Promise.all(
     site.machines.map(async (machine, at) => {
       const server = await site.statusOf(machine);
@@ -121,15 +121,15 @@ export function memberStatuses(site: Site): Promise<readonly MemberStatus[]> {
 }
 
 /** Runs `raftkv backup forget`, as `check` advises, for each lost cluster that was replaced by an empty cluster. */
-export async function forgetReplacedClusters(site: Site): Promise<void> {
+export async function forgetReplacedClusters(site: ClusterSite): Promise<void> {
   const [machine] = site.machines;
   const { clusterId = "", archives = [] } = (await site.statusOf(machine)) ?? {};
   for (const archive of archives.flatMap(({ lostHistory }) => lostHistory ?? [])) {
-    site.record(`accepts the loss of ${archive}`);
+    site.traceOperatorAction(`accepts the loss of ${archive}`);
     const client = new RpcClient("Backup", machine.address, site.authenticator.privilegedDialer);
     await client
       .call("ForgetArchive", { clusterId, archive }, FORGET_ARCHIVE_TIMEOUT_MS)
-      .catch(nullIfExpected);
+      .catch(nullIfRaftKvError);
     client.close();
   }
 }

@@ -1,7 +1,7 @@
 import {
   assertObjectName,
-  MissingObject,
-  objectBytes,
+  MissingObjectError,
+  contentToBuffer,
   sortedByName,
   type ObjectContent,
   type ObjectStore,
@@ -42,7 +42,7 @@ export class FaultyStore implements ObjectStore {
     assertObjectName(name);
     await this.#beginCall("put", name);
     if (this.isFull) throw new RaftKvError("diskFull", `cannot write fake/${name}: no space left`);
-    const bytes = await objectBytes(content);
+    const bytes = await contentToBuffer(content);
     this.objects.set(name, { bytes, modifiedMs: this.nowMs() });
     this.#maybeFail("put", name);
   }
@@ -50,7 +50,7 @@ export class FaultyStore implements ObjectStore {
   async *get(name: string): AsyncGenerator<Uint8Array> {
     await this.#beginCall("get", name);
     const bytes = this.objects.get(name)?.bytes;
-    if (bytes === undefined) throw new MissingObject(this, name);
+    if (bytes === undefined) throw new MissingObjectError(this, name);
     const cut = this.#random.int(0, bytes.length);
     yield bytes.subarray(0, cut);
     this.#maybeFail("get", name);

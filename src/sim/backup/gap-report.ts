@@ -4,7 +4,7 @@ import { archivePositionText } from "../../backup/archive/coverage-text.ts";
 import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.ts";
 import { clusterNotes } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { RestoreAuditor } from "./auditor.ts";
 import { memberStatuses } from "./check-command.ts";
@@ -19,7 +19,7 @@ const POLL_INTERVAL_MS = 1000;
 
 /** Waits until `check` reports the archive's gaps correctly. No fault may be active, and no write in flight. */
 export async function checkGapReport(
-  site: Site,
+  site: ClusterSite,
   auditor: RestoreAuditor,
   archive: SimArchive,
 ): Promise<void> {
@@ -37,7 +37,7 @@ export async function checkGapReport(
  * right, or if the archive has not caught up yet.
  */
 async function findGapReportMismatch(
-  site: Site,
+  site: ClusterSite,
   auditor: RestoreAuditor,
   archive: SimArchive,
 ): Promise<string | null> {

@@ -17,7 +17,7 @@ export interface ObservedState {
 }
 
 export class ObservedStates {
-  readonly #states = new Map<string, ObservedState>([
+  readonly #statesByContent = new Map<string, ObservedState>([
     ["1 ", { revision: 1, parent: undefined, appliedMs: 0 }],
   ]);
   /** The states by log index and lineage sample. That pair must identify one state (rule K5). */
@@ -34,13 +34,13 @@ export class ObservedStates {
       if (revision === seen) return;
       seen = revision;
       const text = serializeStoreAt(store, revision);
-      const state = this.#states.get(text) ?? {
+      const state = this.#statesByContent.get(text) ?? {
         revision,
-        parent: this.#states.get(serializeStoreAt(store, revision - 1)),
+        parent: this.#statesByContent.get(serializeStoreAt(store, revision - 1)),
         appliedMs: 0,
       };
       state.appliedMs = timeline.nowUs / 1000;
-      this.#states.set(text, state);
+      this.#statesByContent.set(text, state);
       const trace = `entry ${entry.index} after waypoint ${sampleChecksumAt(machine.lineage.samples, entry.index)}`;
       if (this.#statesByLineage.getOrInsert(trace, state) !== state)
         fail(new Violation("Histories stay apart", `two different states have ${trace}`));
@@ -49,11 +49,11 @@ export class ObservedStates {
   }
 
   find(revision: number, pairs: readonly ObservedKeyValue[]): ObservedState | undefined {
-    return this.#states.get(serializeState(revision, pairs));
+    return this.#statesByContent.get(serializeState(revision, pairs));
   }
 
   findByStore(store: StoreReader): ObservedState | undefined {
-    return this.#states.get(serializeStoreAt(store, store.revision));
+    return this.#statesByContent.get(serializeStoreAt(store, store.revision));
   }
 }
 

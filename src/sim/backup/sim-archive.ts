@@ -5,13 +5,13 @@ import { RemoteSources } from "../../backup/agent/sources.ts";
 import { testRestoreArchive } from "../../backup/archive/test-restore.ts";
 import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
 import { ScratchFile } from "../../backup/archive/scratch-file.ts";
-import { MissingKey } from "../../backup/objects/encryption.ts";
+import { MissingArchiveKeyError } from "../../backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../backup/objects/envelope.ts";
-import { ReplacedArchive, type ObjectStore } from "../../backup/objects/object-store.ts";
-import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { ArchiveVolumeChangedError, type ObjectStore } from "../../backup/objects/object-store.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import { SimProcess } from "../world/process.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
@@ -36,12 +36,12 @@ export class SimArchive {
   /** The retention period of each running agent. */
   readonly agentRetentionsMs: number[] = [];
   readonly #agents = new Map<BackupAgent, SimProcess>();
-  readonly #site: Site;
-  readonly #wallMs: () => number;
+  readonly #site: ClusterSite;
+  readonly #wallClockMs: () => number;
 
   /** `wallMs` returns the wall-clock time that the backup agents see. */
-  constructor(site: Site, name: string, wallMs: () => number) {
-    [this.#site, this.name, this.#wallMs] = [site, name, wallMs];
+  constructor(site: ClusterSite, name: string, wallMs: () => number) {
+    [this.#site, this.name, this.#wallClockMs] = [site, name, wallMs];
     this.store = new FaultyStore(site.environment.random.int(0, 2 ** 30));
     this.store.nowMs = () => trueTimeMs(site.environment.timeline);
     this.store.beforeCall = (operation, object) => {
@@ -56,17 +56,17 @@ export class SimArchive {
 
   startAgent(key: number = this.encryptionKeyId): void {
     const { environment, network, machines } = this.#site;
-    const { timeline, random, record, fail } = environment;
+    const { timeline, random, recordTraceEvent, fail } = environment;
     const clock = new SimProcess(timeline, 1, () => {});
     const dialer = new SimDialer(network, { host: "agent", clock }, null);
     const addresses = machines.map(({ address }) => address);
     const log = (what: string, detail?: LogFields): void => {
       this.mayHaveGap ||= what.startsWith("the archive has a gap");
-      record({ subject: this.name, what, detail });
+      recordTraceEvent({ subject: this.name, what, detail });
     };
     const agentId = String(random.int(0, 2 ** 30));
     const keepMs = random.pick([20_000, 3_600_000, 3_600_000]);
-    const store = this.#openAgentStore(this.store, key, () => pause(clock, random.skewed(1, 20)));
+    const store = this.#openAgentStore(this.store, key, () => pause(clock, random.intSkewedToMin(1, 20)));
     const agent = new BackupAgent({
       store,
       clock,
@@ -77,28 +77,28 @@ export class SimArchive {
         null,
       ),
       log: { debug: () => {}, info: log, warn: log, error: log },
-      wallMs: this.#wallMs,
+      wallMs: this.#wallClockMs,
       agentId,
-      keepMs,
+      retentionMs: keepMs,
       minLogBytes: random.pick([4000, 1_000_000, 1_000_000]),
-      intervalMs: 400,
+      uploadIntervalMs: 400,
       listingIntervalMs: ARCHIVE_LIST_INTERVAL_MS,
-      proveEveryMs: 6000,
+      testRestoreIntervalMs: 6000,
       runTestRestore: (base) =>
-        testRestoreArchive(createReadContext(store.newHandle?.() ?? store, this.#wallMs), base),
+        testRestoreArchive(createReadContext(store.newHandle?.() ?? store, this.#wallClockMs), base),
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
     this.agentRetentionsMs.push(keepMs);
     this.noAgentSinceMs = Infinity;
-    agent.run().catch(nullIfExpected).catch(fail);
+    agent.run().catch(nullIfRaftKvError).catch(fail);
   }
 
   /** Stops all backup agents. Resolves to whether one of them reported that the archive has every write. */
   async stopAgents(signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
     let isComplete = false;
     for (const [agent, clock] of this.#agents) {
-      if (signal === "SIGTERM" && (await agent.stop().catch(nullIfExpected)) !== null) isComplete = true;
+      if (signal === "SIGTERM" && (await agent.stop().catch(nullIfRaftKvError)) !== null) isComplete = true;
       clock.kill();
       this.noAgentSinceMs = clock.nowMs();
     }
@@ -121,7 +121,7 @@ export class SimArchive {
   }
 
   /** Simulates mounting another volume that holds `objects`. Returns the objects of the previous volume. */
-  mount(objects: StoredObjects): StoredObjects {
+  swapVolume(objects: StoredObjects): StoredObjects {
     const former = this.store.objects;
     // Agents detect a remount by the identity of this map. Copy it, so that mounting an earlier volume again is
     // detected too.
@@ -148,7 +148,7 @@ export class SimArchive {
     const store = new EnvelopeStore(objects, null, Infinity);
     let volume = objects.objects;
     const onVolume = (): ObjectStore => {
-      if (volume !== objects.objects) throw new ReplacedArchive(store);
+      if (volume !== objects.objects) throw new ArchiveVolumeChangedError(store);
       return store;
     };
     const isLocked = (name: string): boolean => (objects.objects.get(name)?.key ?? key) !== key;
@@ -172,7 +172,7 @@ export class SimArchive {
       },
       async *get(name) {
         await latency();
-        if (isLocked(name)) throw new MissingKey(`${name} was encrypted with another key`);
+        if (isLocked(name)) throw new MissingArchiveKeyError(`${name} was encrypted with another key`);
         yield* onVolume().get(name);
       },
       hasOtherKeys: async (name) => isLocked(name),
@@ -186,7 +186,7 @@ export class SimArchive {
 }
 
 function createReadContext(store: ObjectStore, wallMs: () => number): ArchiveReadContext {
-  return { store, wallMs, directory: "memory", createScratch: createMemoryScratchFile };
+  return { store, wallMs, scratchDirectory: "memory", createScratch: createMemoryScratchFile };
 }
 
 export async function createMemoryScratchFile(directory: string): Promise<ScratchFile> {

@@ -7,12 +7,12 @@ import { CampaignTally, type SeedReport } from "./tally.ts";
 import { runSeeds } from "./workers.ts";
 
 export interface CampaignOptions {
-  readonly from: number;
-  readonly seeds: number;
+  readonly firstSeed: number;
+  readonly seedCount: number;
   /** The number of worker processes. */
-  readonly jobs: number;
+  readonly workerCount: number;
   /** Whether to run every seed twice. Both runs must be identical. */
-  readonly replay: boolean;
+  readonly runsEachSeedTwice: boolean;
 }
 
 /**
@@ -20,17 +20,27 @@ export interface CampaignOptions {
  * with RaftKvError if a worker crashes.
  */
 export async function runCampaign(options: CampaignOptions, signal: AbortSignal): Promise<SimulationReport> {
-  const { from, seeds, replay } = options;
+  const { firstSeed, seedCount, runsEachSeedTwice } = options;
   const tally = new CampaignTally();
-  const progress = new CampaignProgress(seeds);
+  const progress = new CampaignProgress(seedCount);
   try {
     const onReport = (report: SeedReport): void => {
       tally.add(report);
       progress.add(report);
     };
-    const jobs = Math.min(options.jobs, seeds);
-    await runSeeds(seedRange(from, seeds), { jobs, replay, onReport, signal });
-    const summary = { tally, from, seeds, seconds: progress.elapsedSeconds };
+    const jobs = Math.min(options.workerCount, seedCount);
+    await runSeeds(seedRange(firstSeed, seedCount), {
+      workerCount: jobs,
+      runsEachSeedTwice,
+      onReport,
+      signal,
+    });
+    const summary = {
+      tally,
+      firstSeed: firstSeed,
+      requestedSeedCount: seedCount,
+      elapsedSeconds: progress.elapsedSeconds,
+    };
     const [first] = tally.violations;
     if (first !== undefined) progress.print(`seed ${first.seed}: looking for a smaller run that also fails`);
     const explained = first === undefined ? null : await explainViolation(first, signal);
@@ -60,7 +70,7 @@ async function explainViolation(
 }
 
 const TERMINAL_REFRESH_INTERVAL_MS = 200;
-const LOG_INTERVAL_MS = 10_000;
+const PROGRESS_LOG_INTERVAL_MS = 10_000;
 /** The progress output names at most this many violations, and counts the rest. */
 const MAX_REPORTED_VIOLATIONS = 10;
 const ERASE_LINE = "\r\u001B[K";
@@ -69,22 +79,22 @@ const ERASE_LINE = "\r\u001B[K";
 class CampaignProgress {
   readonly #totalSeedCount: number;
   readonly #isTerminal = process.stderr.isTTY;
-  readonly #startedMs = performance.now();
-  readonly #timer: ReturnType<typeof setInterval>;
+  readonly #startedAtMs = performance.now();
+  readonly #refreshTimer: ReturnType<typeof setInterval>;
   #finishedSeedCount = 0;
   #violationCount = 0;
 
   /** `seeds` is the number of seeds in the campaign. */
   constructor(seeds: number) {
     this.#totalSeedCount = seeds;
-    this.#timer = setInterval(
+    this.#refreshTimer = setInterval(
       () => this.#printProgress(),
-      this.#isTerminal ? TERMINAL_REFRESH_INTERVAL_MS : LOG_INTERVAL_MS,
+      this.#isTerminal ? TERMINAL_REFRESH_INTERVAL_MS : PROGRESS_LOG_INTERVAL_MS,
     );
   }
 
   get elapsedSeconds(): number {
-    return (performance.now() - this.#startedMs) / 1000;
+    return (performance.now() - this.#startedAtMs) / 1000;
   }
 
   add({ seed, violation }: SeedReport): void {
@@ -102,7 +112,7 @@ class CampaignProgress {
 
   /** Erases the progress line. */
   end(): void {
-    clearInterval(this.#timer);
+    clearInterval(this.#refreshTimer);
     if (this.#isTerminal) process.stderr.write(ERASE_LINE);
   }
 

@@ -15,7 +15,7 @@ export interface FailedRun {
   readonly violation: Violation;
 }
 
-export interface SmallerRun extends FailedRun {
+export interface MinimisedFailure extends FailedRun {
   /** The number of simulations that the search for this smaller run tried. */
   readonly attempts: number;
 }
@@ -30,7 +30,7 @@ export function asFailedRun(run: RecordedRun): FailedRun | null {
 export async function findSmallerRun(
   { run, violation }: FailedRun,
   signal: AbortSignal,
-): Promise<SmallerRun | null> {
+): Promise<MinimisedFailure | null> {
   const { seed, settings, events } = run.result;
   let searchedEvents = 0;
   const attempt = async (candidateSeed: number, candidate: SimulationSettings) => {
@@ -41,14 +41,14 @@ export async function findSmallerRun(
     searchedEvents += result.events;
     return result.events <= events ? (result.violation?.property ?? null) : null;
   };
-  const found = await minimise({ seed, settings, property: violation.property }, attempt);
+  const found = await minimise({ seed, settings, violatedProperty: violation.property }, attempt);
   if (signal.aborted || found.settings === settings) return null;
   const smaller = asFailedRun(recordRun(found.seed, found.settings));
-  return smaller === null ? null : { ...smaller, attempts: found.attempts };
+  return smaller === null ? null : { ...smaller, attempts: found.attemptCount };
 }
 
 /** Returns a human-readable report of the failure. */
-export function describeFailure(failure: FailedRun, smaller: SmallerRun | null): readonly string[] {
+export function describeFailure(failure: FailedRun, smaller: MinimisedFailure | null): readonly string[] {
   const { result } = failure.run;
   if (smaller === null) return [...describeViolation(failure), "", ...describeLastEvents(failure)];
   const { settings, events } = smaller.run.result;
@@ -83,7 +83,7 @@ function describeLastEvents({ run }: FailedRun): readonly string[] {
   ];
 }
 
-export function failureJson({ run, violation }: FailedRun, smaller: SmallerRun | null): object {
+export function failureJson({ run, violation }: FailedRun, smaller: MinimisedFailure | null): object {
   const { seed, settings, hash, events, virtualUs } = run.result;
   return {
     seed,

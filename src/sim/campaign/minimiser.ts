@@ -6,7 +6,7 @@
  * Changing a setting changes the whole run, so the original seed may no longer hit a rare race. The search therefore
  * also tries the next few seeds.
  */
-import type { Property } from "../checks/violation.ts";
+import type { CheckedProperty } from "../checks/violation.ts";
 import {
   UNLIMITED_RETRY_WINDOW,
   type DiskSettings,
@@ -17,17 +17,17 @@ import {
 export interface FailingRun {
   readonly seed: number;
   readonly settings: SimulationSettings;
-  readonly property: Property;
+  readonly violatedProperty: CheckedProperty;
 }
 
 /** Runs a seed with these settings. Returns the property that it violates, or null. */
-export type CandidateRunner = (seed: number, settings: SimulationSettings) => Promise<Property | null>;
+export type CandidateRunner = (seed: number, settings: SimulationSettings) => Promise<CheckedProperty | null>;
 
 export interface MinimisedRun {
   /** The seed of the smaller run. It can differ from the original seed, because the search also tries the next few seeds. */
   readonly seed: number;
   readonly settings: SimulationSettings;
-  readonly attempts: number;
+  readonly attemptCount: number;
 }
 
 export interface MinimiserOptions {
@@ -51,7 +51,7 @@ export async function minimise(
     for (const candidateSeed of new Set([seed, failing.seed, ...nextOnes])) {
       if (attempts >= maxAttempts) return false;
       attempts += 1;
-      if ((await attempt(candidateSeed, candidate)) !== failing.property) continue;
+      if ((await attempt(candidateSeed, candidate)) !== failing.violatedProperty) continue;
       [seed, settings] = [candidateSeed, candidate];
       return true;
     }
@@ -62,7 +62,7 @@ export async function minimise(
     for (const reduce of SETTINGS_SHRINKERS) {
       for (let shrunk = true; shrunk;) shrunk = await anyStillFails(reduce(settings), stillFails);
     }
-    if (settings === before) return { seed, settings, attempts };
+    if (settings === before) return { seed, settings, attemptCount: attempts };
   }
 }
 
@@ -100,24 +100,24 @@ const SETTINGS_SHRINKERS: readonly SettingsShrinker[] = [
     settingsVariants(settings, "spares", settings.spares === 0 ? [] : [0, ...smallerCounts(settings.spares)]),
   (settings) => settingsVariants(settings, "clients", smallerCounts(settings.clients)),
   (settings) => settingsVariants(settings, "keys", smallerCounts(settings.keys)),
-  (settings) => settingsVariants(settings, "watchers", reduceToZero(settings.watchers)),
-  (settings) => settingsVariants(settings, "leaseholders", reduceToZero(settings.leaseholders)),
-  (settings) => settingsVariants(settings, "historians", reduceToZero(settings.historians)),
-  (settings) => settingsVariants(settings, "tenants", reduceToZero(settings.tenants)),
-  (settings) => settingsVariants(settings, "administrators", reduceToZero(settings.administrators)),
-  (settings) => settingsVariants(settings, "rangeClients", reduceToZero(settings.rangeClients)),
-  (settings) => settingsVariants(settings, "contenders", reduceToZero(settings.contenders)),
+  (settings) => settingsVariants(settings, "watchers", shrinkToZero(settings.watchers)),
+  (settings) => settingsVariants(settings, "leaseholders", shrinkToZero(settings.leaseholders)),
+  (settings) => settingsVariants(settings, "historians", shrinkToZero(settings.historians)),
+  (settings) => settingsVariants(settings, "tenants", shrinkToZero(settings.tenants)),
+  (settings) => settingsVariants(settings, "administrators", shrinkToZero(settings.administrators)),
+  (settings) => settingsVariants(settings, "rangeClients", shrinkToZero(settings.rangeClients)),
+  (settings) => settingsVariants(settings, "contenders", shrinkToZero(settings.contenders)),
   (settings) => settingsVariants(settings, "retention", settings.retention === null ? [] : [null]),
-  (settings) => settingsVariants(settings, "batchShare", reduceToZero(settings.batchShare)),
-  (settings) => settingsVariants(settings, "swapShare", reduceToZero(settings.swapShare)),
-  (settings) => settingsVariants(settings, "deleteShare", reduceToZero(settings.deleteShare)),
-  (settings) => settingsVariants(settings, "touchShare", reduceToZero(settings.touchShare)),
-  (settings) => settingsVariants(settings, "clockDrift", reduceToZero(settings.clockDrift)),
+  (settings) => settingsVariants(settings, "batchShare", shrinkToZero(settings.batchShare)),
+  (settings) => settingsVariants(settings, "swapShare", shrinkToZero(settings.swapShare)),
+  (settings) => settingsVariants(settings, "deleteShare", shrinkToZero(settings.deleteShare)),
+  (settings) => settingsVariants(settings, "touchShare", shrinkToZero(settings.touchShare)),
+  (settings) => settingsVariants(settings, "clockDrift", shrinkToZero(settings.clockDrift)),
   (settings) => settingsVariants(settings, "network", simplerIoSettings(settings.network)),
   (settings) => settingsVariants(settings, "disk", simplerIoSettings(settings.disk)),
   (settings) => settingsVariants(settings, "snapshot", simplerSnapshots(settings)),
   (settings) => settingsVariants(settings, "retryWindow", largerRetryWindows(settings)),
-  (settings) => settingsVariants(settings, "frontendRestart", reduceToZero(settings.frontendRestart)),
+  (settings) => settingsVariants(settings, "frontendRestart", shrinkToZero(settings.frontendRestart)),
   (settings) => settingsVariants(settings, "frontends", smallerCounts(settings.frontends)),
   (settings) => settingsVariants(settings, "maxBatchEntries", smallerCounts(settings.maxBatchEntries)),
   (settings) => settingsVariants(settings, "maxInflight", smallerCounts(settings.maxInflight)),
@@ -143,7 +143,7 @@ function smallerCounts(value: number): readonly number[] {
   return [...new Set(candidates)].filter((candidate) => candidate >= 1 && candidate < value);
 }
 
-function reduceToZero(probability: number): readonly number[] {
+function shrinkToZero(probability: number): readonly number[] {
   return probability === 0 ? [] : [0];
 }
 

@@ -6,7 +6,7 @@ import { simulate } from "../simulation.ts";
 import { describeEvent, isRoutineMessageEvent } from "../trace-text.ts";
 import { PHASE_EVENT_SUBJECT, type TraceEvent } from "../trace.ts";
 
-interface Phase {
+interface RunPhase {
   readonly beginsUs: number;
   readonly what: string;
 }
@@ -14,7 +14,7 @@ interface Phase {
 /** A run together with its trace as text. */
 export interface RecordedRun {
   readonly result: SimulationResult;
-  readonly phases: readonly Phase[];
+  readonly phases: readonly RunPhase[];
   /** The last events of the run, oldest first. Heartbeats and other routine messages are omitted. */
   readonly lastEvents: readonly string[];
   /** All events; empty if they were not asked for. */
@@ -26,7 +26,7 @@ const MAX_RECENT_EVENTS = 40;
 export function recordRun(seed: number, settings: SimulationSettings, withTrace = false): RecordedRun {
   const trace: string[] = [];
   const lastEvents = new RecentEventBuffer();
-  const phases: Phase[] = [];
+  const phases: RunPhase[] = [];
   const onTrace = (event: TraceEvent): void => {
     if (withTrace) trace.push(describeEvent(event));
     if (!isRoutineMessageEvent(event)) lastEvents.add(event);

@@ -10,11 +10,11 @@ export interface SimulationReport {
 
 export interface CampaignSummary {
   readonly tally: CampaignTally;
-  readonly from: number;
+  readonly firstSeed: number;
   /** How many seeds were asked for. */
-  readonly seeds: number;
+  readonly requestedSeedCount: number;
   /** The duration of the campaign, by the wall clock. */
-  readonly seconds: number;
+  readonly elapsedSeconds: number;
 }
 
 /** The report lists at most this many failing seeds, and counts the rest. */
@@ -45,15 +45,23 @@ export function describeCampaign(summary: CampaignSummary): readonly string[] {
 
 const NAME_COLUMN_WIDTH = 18;
 
-function describeVerdict({ tally, from, seeds }: CampaignSummary): string {
-  const range = `seeds ${from} to ${from + seeds - 1}`;
-  const done = tally.seedCount === seeds ? range : `interrupted: ${tally.seedCount} of ${range}`;
+function describeVerdict({ tally, firstSeed, requestedSeedCount }: CampaignSummary): string {
+  const range = `seeds ${firstSeed} to ${firstSeed + requestedSeedCount - 1}`;
+  const done = tally.seedCount === requestedSeedCount ? range : `interrupted: ${tally.seedCount} of ${range}`;
   return `${done}: ${tally.passed ? "every property held" : "FAILED"}`;
 }
 
-function describeTotals({ tally, seconds }: CampaignSummary): readonly string[] {
-  const { events, virtualUs, elections, done, unknown, failed, replayed } = tally.totals;
-  const speed = `${seconds.toFixed(1)} s, ${(tally.seedCount / Math.max(seconds, 0.001)).toFixed(1)} per second`;
+function describeTotals({ tally, elapsedSeconds }: CampaignSummary): readonly string[] {
+  const {
+    events,
+    virtualUs,
+    elections,
+    doneOperations,
+    unknownOutcomeOperations,
+    failedOperations,
+    replayed,
+  } = tally.totals;
+  const speed = `${elapsedSeconds.toFixed(1)} s, ${(tally.seedCount / Math.max(elapsedSeconds, 0.001)).toFixed(1)} per second`;
   const repeated = replayed - tally.nondeterministicSeeds.length;
   const rows = [
     ["seeds", `${formatCount(tally.seedCount)} in ${speed}`],
@@ -62,29 +70,29 @@ function describeTotals({ tally, seconds }: CampaignSummary): readonly string[] 
     ["elections", formatCount(elections)],
     [
       "operations",
-      `${formatCount(done)} done, ${formatCount(unknown)} unknown, ${formatCount(failed)} failed`,
+      `${formatCount(doneOperations)} done, ${formatCount(unknownOutcomeOperations)} unknown, ${formatCount(failedOperations)} failed`,
     ],
     ["violations", formatCount(tally.violations.length)],
     ...(replayed === 0
       ? []
       : [["second runs", `${formatCount(repeated)} of ${formatCount(replayed)} identical`]]),
-    ["hash", tally.hash],
+    ["hash", tally.combinedTraceHash],
   ];
   return rows.map(([name = "", value = ""]) => `${name.padEnd(NAME_COLUMN_WIDTH)}${value}`);
 }
 
 function describeMissingFaults({
-  neverInjected,
-  missingFaults,
+  neverInjectedFaults,
+  overdueFaults,
   violations,
 }: CampaignTally): readonly string[] {
-  const rare = neverInjected.filter((kind) => !missingFaults.includes(kind));
+  const rare = neverInjectedFaults.filter((kind) => !overdueFaults.includes(kind));
   // Mention uninjected faults only if all seeds passed. A violation ends its run early, before many faults could
   // happen.
   const mention = rare.length > 0 && violations.length === 0;
   return [
     ...(mention ? ["", `No seed injected ${rare.join(", ")}. That is normal for so few seeds.`] : []),
-    ...missingFaults.flatMap((kind) => ["", `FAILED: ${kind} was enabled in many seeds and never happened`]),
+    ...overdueFaults.flatMap((kind) => ["", `FAILED: ${kind} was enabled in many seeds and never happened`]),
   ];
 }
 
@@ -115,38 +123,43 @@ function formatCount(number: number): string {
  * Returns the report for JSON output. All fields except `seconds` and `seedsPerSecond` are deterministic for the same
  * seeds and build.
  */
-export function campaignJson({ tally, from, seeds, seconds }: CampaignSummary): object {
+export function campaignJson({
+  tally,
+  firstSeed,
+  requestedSeedCount,
+  elapsedSeconds,
+}: CampaignSummary): object {
   const {
     totals,
-    hash,
+    combinedTraceHash,
     faults,
     faultPairs,
-    neverInjected,
-    missingFaults,
+    neverInjectedFaults,
+    overdueFaults,
     violations,
     nondeterministicSeeds,
     passed,
   } = tally;
-  const { done, unknown, failed, ...others } = totals;
+  const { doneOperations, unknownOutcomeOperations, failedOperations, ...others } = totals;
   return {
     passed,
-    from,
+    from: firstSeed,
     seeds: tally.seedCount,
-    interrupted: tally.seedCount < seeds,
+    interrupted: tally.seedCount < requestedSeedCount,
     ...others,
-    operations: { done, unknown, failed },
+    operations: { done: doneOperations, unknown: unknownOutcomeOperations, failed: failedOperations },
     faults,
     pairs: faultPairs,
-    neverInjected,
-    missingFaults,
+    neverInjected: neverInjectedFaults,
+    missingFaults: overdueFaults,
     violations: violations.map(({ seed, violation }) => ({
       seed,
       property: violation?.property,
       message: violation?.message,
     })),
     unrepeatable: nondeterministicSeeds.map(({ seed }) => seed),
-    hash,
-    seconds,
-    seedsPerSecond: tally.seedCount / seconds,
+    hash: combinedTraceHash,
+    seconds: elapsedSeconds,
+    seedsPerSecond: tally.seedCount / elapsedSeconds,
   };
 }

@@ -13,18 +13,18 @@ export interface SingleRunOptions {
   /** Whether to report every event. */
   readonly trace: boolean;
   /** Whether to run the seed twice. Both runs must be identical. */
-  readonly replay: boolean;
+  readonly runsSeedTwice: boolean;
   /** Whether to look for a smaller run if this one fails. */
   readonly minimise: boolean;
 }
 
 export async function runSingleSeed(
-  { seed, settings, trace, replay, minimise }: SingleRunOptions,
+  { seed, settings, trace, runsSeedTwice, minimise }: SingleRunOptions,
   signal: AbortSignal,
 ): Promise<SimulationReport> {
   const run = recordRun(seed, settings, trace);
   const { result } = run;
-  const second = replay ? simulate({ seed, settings }) : null;
+  const second = runsSeedTwice ? simulate({ seed, settings }) : null;
   const failure = asFailedRun(run);
   const smaller = failure !== null && minimise ? await findSmallerRun(failure, signal) : null;
   const verdict = failure === null ? ["Every property held."] : describeFailure(failure, smaller);

@@ -1,6 +1,6 @@
 /** Adds up the results of many simulation runs. The totals do not depend on the order in which the runs finish. */
 import { hash } from "node:crypto";
-import type { Property } from "../checks/violation.ts";
+import type { CheckedProperty } from "../checks/violation.ts";
 import { FAULT_KINDS, FAULT_PAIRS, type FaultKind, type FaultPair } from "../faults/fault-kinds.ts";
 import type { SimulationResult } from "../result.ts";
 
@@ -18,7 +18,7 @@ export interface SeedReport {
   /** The faults that happened together. */
   readonly pairs: readonly FaultPair[];
   /** The violated property; null if every property held. */
-  readonly violation: { readonly property: Property; readonly message: string } | null;
+  readonly violation: { readonly property: CheckedProperty; readonly message: string } | null;
   /** The hash of a second run of the same seed; null if there was none. */
   readonly replayHash: string | null;
 }
@@ -58,9 +58,9 @@ export interface CampaignTotals {
   readonly virtualUs: number;
   readonly elections: number;
   /** The number of client operations that succeeded. `unknown` and `failed` count the other outcomes. */
-  readonly done: number;
-  readonly unknown: number;
-  readonly failed: number;
+  readonly doneOperations: number;
+  readonly unknownOutcomeOperations: number;
+  readonly failedOperations: number;
   /** How many seeds were run twice. */
   readonly replayed: number;
 }
@@ -75,14 +75,14 @@ export class CampaignTally {
   readonly #traceHashBySeed = new Map<number, string>();
   readonly #totalsByFault = new Map<FaultKind, { seedCount: number; injected: number }>();
   readonly #seedCountByFaultPair = new Map<FaultPair, number>();
-  readonly #failures: SeedReport[] = [];
+  readonly #failedSeedReports: SeedReport[] = [];
   readonly #totals: { -readonly [Name in keyof CampaignTotals]: number } = {
     events: 0,
     virtualUs: 0,
     elections: 0,
-    done: 0,
-    unknown: 0,
-    failed: 0,
+    doneOperations: 0,
+    unknownOutcomeOperations: 0,
+    failedOperations: 0,
     replayed: 0,
   };
 
@@ -94,14 +94,14 @@ export class CampaignTally {
     totals.events += events;
     totals.virtualUs += virtualUs;
     totals.elections += elections;
-    totals.done += operations.done;
-    totals.unknown += operations.unknown;
-    totals.failed += operations.failed;
+    totals.doneOperations += operations.done;
+    totals.unknownOutcomeOperations += operations.unknown;
+    totals.failedOperations += operations.failed;
     if (replayHash !== null) totals.replayed += 1;
     for (const kind of FAULT_KINDS) this.#addFault(kind, faults[kind]);
     for (const pair of report.pairs)
       this.#seedCountByFaultPair.set(pair, (this.#seedCountByFaultPair.get(pair) ?? 0) + 1);
-    if (violation !== null || !isRepeatable(report)) this.#failures.push(report);
+    if (violation !== null || !isRepeatable(report)) this.#failedSeedReports.push(report);
   }
 
   /** `injected` is undefined if the fault was not enabled. */
@@ -119,7 +119,7 @@ export class CampaignTally {
   }
 
   /** A combined hash of all seeds' traces. If two builds produce the same hash, they behaved identically for every seed. */
-  get hash(): string {
+  get combinedTraceHash(): string {
     const lines = [...this.#traceHashBySeed].toSorted(([a], [b]) => a - b).map((line) => line.join(" "));
     return hash("sha256", lines.join("\n")).slice(0, 16);
   }
@@ -140,12 +140,12 @@ export class CampaignTally {
   }
 
   /** Faults that some seeds enabled and none injected. */
-  get neverInjected(): readonly FaultKind[] {
+  get neverInjectedFaults(): readonly FaultKind[] {
     return this.#uninjectedFaults(1);
   }
 
   /** The faults that never happened although many seeds enabled them. That indicates a simulator bug, and fails the campaign. */
-  get missingFaults(): readonly FaultKind[] {
+  get overdueFaults(): readonly FaultKind[] {
     return this.#uninjectedFaults(MIN_SEEDS_FOR_FAULT_COVERAGE);
   }
 
@@ -157,16 +157,20 @@ export class CampaignTally {
 
   /** The seeds that violated a property, in ascending order. */
   get violations(): readonly SeedReport[] {
-    return this.#failures.filter(({ violation }) => violation !== null).toSorted((a, b) => a.seed - b.seed);
+    return this.#failedSeedReports
+      .filter(({ violation }) => violation !== null)
+      .toSorted((a, b) => a.seed - b.seed);
   }
 
   /** The seeds whose second run differed from the first, in ascending order. */
   get nondeterministicSeeds(): readonly SeedReport[] {
-    return this.#failures.filter((report) => !isRepeatable(report)).toSorted((a, b) => a.seed - b.seed);
+    return this.#failedSeedReports
+      .filter((report) => !isRepeatable(report))
+      .toSorted((a, b) => a.seed - b.seed);
   }
 
   get passed(): boolean {
-    return this.#failures.length === 0 && this.missingFaults.length === 0;
+    return this.#failedSeedReports.length === 0 && this.overdueFaults.length === 0;
   }
 }
 

@@ -29,9 +29,9 @@ export interface WorkerPoolOptions {
   /** The command that starts a worker's executable. The default is this program. */
   readonly program?: readonly string[];
   /** The number of worker processes, at least 1. */
-  readonly jobs: number;
+  readonly workerCount: number;
   /** Whether to run every seed twice. */
-  readonly replay: boolean;
+  readonly runsEachSeedTwice: boolean;
   /** Called once for each seed, in any order. */
   readonly onReport: (report: SeedReport) => void;
   /** Ends the workers. `onReport` is not called after that. */
@@ -54,7 +54,7 @@ const WORKER_ENVIRONMENT = {
 /** Runs the seeds in worker processes. Rejects with RaftKvError "internal" when a worker crashes. */
 export async function runSeeds(seeds: Iterable<number>, options: WorkerPoolOptions): Promise<void> {
   const queue = seeds[Symbol.iterator]();
-  const workers = Array.from({ length: options.jobs }, () => new SeedWorker(queue, options));
+  const workers = Array.from({ length: options.workerCount }, () => new SeedWorker(queue, options));
   const kill = (): void => workers.forEach((worker) => worker.kill());
   options.signal.addEventListener("abort", kill, { once: true });
   try {
@@ -77,8 +77,8 @@ class SeedWorker {
     this.#remainingSeeds = queue;
     this.#options = options;
     const { BUN_BE_BUN: _, ...env } = process.env;
-    const { program = selfCommand(), replay } = options;
-    const command = [...program, SIMULATE_WORKER_COMMAND, ...(replay ? ["--replay"] : [])];
+    const { program = selfCommand(), runsEachSeedTwice } = options;
+    const command = [...program, SIMULATE_WORKER_COMMAND, ...(runsEachSeedTwice ? ["--replay"] : [])];
     const streams = { stdin: "pipe", stdout: "pipe", stderr: "inherit" } as const;
     // Detach the worker, so that Ctrl-C reaches only this process, which reports partial results and kills the workers.
     this.#process = Bun.spawn(command, {

@@ -16,9 +16,9 @@ type ApplyResultKind = ApplyResult["kind"];
 
 interface FrontendSessionModel {
   /** Maps the number of each call that took effect to its position among the applied calls of all frontends. */
-  readonly applied: Map<number, number>;
+  readonly applyOrderByCall: Map<number, number>;
   /** The lowest call number that the frontend may still retry. */
-  pending: number;
+  lowestPendingCall: number;
 }
 
 interface AllowedOutcomes {
@@ -27,8 +27,8 @@ interface AllowedOutcomes {
 }
 
 export class ExactlyOnceChecker {
-  readonly #retryWindow: number;
-  readonly #frontends = new Map<number, FrontendSessionModel>();
+  readonly #retryWindowCalls: number;
+  readonly #sessionsByFrontend = new Map<number, FrontendSessionModel>();
   /** The last write under each pair (clientId, requestId). */
   readonly #lastWriteByRequest = new Map<string, string>();
   #appliedCallCount = 0;
@@ -37,7 +37,7 @@ export class ExactlyOnceChecker {
 
   /** `retryWindow` is how many calls the servers remember. */
   constructor(retryWindow: number) {
-    this.#retryWindow = retryWindow;
+    this.#retryWindowCalls = retryWindow;
   }
 
   /** Returns the index of the log entry that wrote `value`, or undefined if no entry did. */
@@ -50,7 +50,10 @@ export class ExactlyOnceChecker {
     // For deduplication, a refused command counts as applied: a retry of the same call must not run it again.
     const result = kind === "refused" ? "applied" : kind;
     // A write that an alarm refuses does not use up its client's request id: the client's retry must take effect.
-    const allowed = this.allowedResults(kind === "refused" ? { ...command, request: null } : command, result);
+    const allowed = this.advanceAndGetAllowedResults(
+      kind === "refused" ? { ...command, request: null } : command,
+      result,
+    );
     check("Applied once", allowed.includes(result), () => {
       return `entry ${index} (${describeCommand(command)}) was ${result}, not ${allowed.join(" or ")}`;
     });
@@ -68,7 +71,7 @@ export class ExactlyOnceChecker {
    * Returns the results that are allowed for the next command in the log, and updates the model. If several are
    * allowed, the model follows `result`, which is what the server actually returned.
    */
-  allowedResults(command: Command, result: ApplyResultKind): readonly ApplyResultKind[] {
+  advanceAndGetAllowedResults(command: Command, result: ApplyResultKind): readonly ApplyResultKind[] {
     const { kind, request, routed } = command;
     if (routed !== null) {
       const { dedupResults, mayTakeEffect } = this.#allowedOutcomes(routed);
@@ -84,28 +87,37 @@ export class ExactlyOnceChecker {
   }
 
   #allowedOutcomes({ routerId, routerCall }: RoutedCall): AllowedOutcomes {
-    const { applied, pending } = this.#frontends.get(routerId) ?? { applied: new Map(), pending: 0 };
-    const order = applied.get(routerCall);
-    if (routerCall < pending) return { dedupResults: ["repeated"], mayTakeEffect: false };
+    const { applyOrderByCall, lowestPendingCall } = this.#sessionsByFrontend.get(routerId) ?? {
+      applyOrderByCall: new Map(),
+      lowestPendingCall: 0,
+    };
+    const order = applyOrderByCall.get(routerCall);
+    if (routerCall < lowestPendingCall) return { dedupResults: ["repeated"], mayTakeEffect: false };
     if (order !== undefined) {
-      const refusals: ApplyResultKind[] = this.#mayBeEvicted(order) ? ["repeated", "expired"] : ["repeated"];
+      const refusals: ApplyResultKind[] = this.#mayHaveLeftRetryWindow(order)
+        ? ["repeated", "expired"]
+        : ["repeated"];
       return { dedupResults: refusals, mayTakeEffect: false };
     }
     const later =
-      this.#mayBeEvicted(1) && [...applied].some(([call, at]) => call > routerCall && this.#mayBeEvicted(at));
+      this.#mayHaveLeftRetryWindow(1) &&
+      [...applyOrderByCall].some(([call, at]) => call > routerCall && this.#mayHaveLeftRetryWindow(at));
     return { dedupResults: later ? ["expired"] : [], mayTakeEffect: true };
   }
 
   /** Returns whether a call may have left the servers' retry window. `order` is its position among all applied calls. */
-  #mayBeEvicted(order: number): boolean {
-    return this.#appliedCallCount - order >= this.#retryWindow;
+  #mayHaveLeftRetryWindow(order: number): boolean {
+    return this.#appliedCallCount - order >= this.#retryWindowCalls;
   }
 
   #recordAppliedCall({ routerId, routerCall, pending }: RoutedCall): void {
     this.#appliedCallCount += 1;
-    const frontend = this.#frontends.get(routerId) ?? { applied: new Map<number, number>(), pending };
-    this.#frontends.set(routerId, frontend);
-    frontend.pending = Math.max(frontend.pending, pending);
-    frontend.applied.set(routerCall, this.#appliedCallCount);
+    const frontend = this.#sessionsByFrontend.get(routerId) ?? {
+      applyOrderByCall: new Map<number, number>(),
+      lowestPendingCall: pending,
+    };
+    this.#sessionsByFrontend.set(routerId, frontend);
+    frontend.lowestPendingCall = Math.max(frontend.lowestPendingCall, pending);
+    frontend.applyOrderByCall.set(routerCall, this.#appliedCallCount);
   }
 }

@@ -14,18 +14,18 @@ interface InflightWindow {
 
 /** Counts the messages of one server process. */
 export class PeerTrafficChecker {
-  readonly #id: MemberId;
+  readonly #serverId: MemberId;
   readonly #settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">;
   readonly #inFlightCountByWindow = new Map<string, number>();
   #peers: Configuration = [];
   /** How often each peer was removed or got a new incarnation. The leader then resets the peer's in-flight window. */
-  readonly #windowResetsByPeer = new Map<MemberId, number>();
+  readonly #windowResetCountByPeer = new Map<MemberId, number>();
 
   constructor(
     id: MemberId,
     settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">,
   ) {
-    this.#id = id;
+    this.#serverId = id;
     this.#settings = settings;
   }
 
@@ -33,7 +33,7 @@ export class PeerTrafficChecker {
     for (const { id, incarnation } of this.#peers) {
       const peer = memberOf(peers, id);
       if (peer === null || peer.incarnation !== incarnation)
-        this.#windowResetsByPeer.set(id, (this.#windowResetsByPeer.get(id) ?? 0) + 1);
+        this.#windowResetCountByPeer.set(id, (this.#windowResetCountByPeer.get(id) ?? 0) + 1);
     }
     this.#peers = peers;
   }
@@ -46,26 +46,26 @@ export class PeerTrafficChecker {
     const { name, limit } = window;
     const count = (this.#inFlightCountByWindow.get(name) ?? 0) + 1;
     check("Bounded queues", count <= limit, () => {
-      return `server ${this.#id} has ${count} messages in flight: ${name}`;
+      return `server ${this.#serverId} has ${count} messages in flight: ${name}`;
     });
     this.#inFlightCountByWindow.set(name, count);
     return () => this.#inFlightCountByWindow.set(name, (this.#inFlightCountByWindow.get(name) ?? 0) - 1);
   }
 
   /** Returns the number of non-empty AppendEntries in flight to a peer. */
-  entriesInFlight(to: MemberId, term: Term): number {
-    return this.#inFlightCountByWindow.get(this.#entryWindowName(to, term)) ?? 0;
+  inFlightAppendCount(to: MemberId, term: Term): number {
+    return this.#inFlightCountByWindow.get(this.#appendWindowName(to, term)) ?? 0;
   }
 
   #checkSize(request: PeerRequest): void {
     const { maxBatchEntries, snapshot } = this.#settings;
     if (request.kind === "appendEntries") {
       check("Bounded queues", request.entries.length <= maxBatchEntries, () => {
-        return `server ${this.#id} sends ${request.entries.length} entries at once; the limit is ${maxBatchEntries}`;
+        return `server ${this.#serverId} sends ${request.entries.length} entries at once; the limit is ${maxBatchEntries}`;
       });
     } else if (request.kind === "snapshotChunk") {
       check("Bounded queues", request.data.length <= snapshot.maxChunkBytes, () => {
-        return `server ${this.#id} sends ${request.data.length} bytes at once; the limit is ${snapshot.maxChunkBytes}`;
+        return `server ${this.#serverId} sends ${request.data.length} bytes at once; the limit is ${snapshot.maxChunkBytes}`;
       });
     }
   }
@@ -78,16 +78,16 @@ export class PeerTrafficChecker {
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
     // While the leader searches for a follower's match index, it may send one AppendEntries beyond `maxInflight`.
     return {
-      name: this.#entryWindowName(to, request.term),
+      name: this.#appendWindowName(to, request.term),
       limit: this.#settings.maxInflight + 1 + pipelined,
     };
   }
 
-  #entryWindowName(to: MemberId, term: Term): string {
+  #appendWindowName(to: MemberId, term: Term): string {
     return `entries to ${this.#peerLabel(to)} in term ${term}`;
   }
 
   #peerLabel(to: MemberId): string {
-    return `${to}/${this.#windowResetsByPeer.get(to) ?? 0}`;
+    return `${to}/${this.#windowResetCountByPeer.get(to) ?? 0}`;
   }
 }

@@ -10,8 +10,8 @@ import type { PendingDiskWrites } from "../../engine/raft/batch.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
-import type { RaftStatus } from "../../engine/raft/raft.ts";
-import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { RaftStatus } from "../../engine/raft/status.ts";
+import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { ExactlyOnceChecker } from "./applied-once.ts";
@@ -19,12 +19,12 @@ import { ClientResponseChecker } from "./client-answers.ts";
 import { CommittedLog } from "./raft/committed-log.ts";
 import { ConfigurationTracker } from "./raft/configurations.ts";
 import { DurabilityChecker } from "./durability.ts";
-import { ElectionSafety } from "./raft/election-safety.ts";
+import { ElectionSafetyChecker } from "./raft/election-safety.ts";
 import { ExpectedDisk } from "./expected-disk.ts";
-import { LeaderCompleteness } from "./raft/leader-completeness.ts";
+import { LeaderCompletenessChecker } from "./raft/leader-completeness.ts";
 import { LeadershipTransferChecker } from "./raft/leadership-transfer.ts";
 import { LeaseChecker } from "./lease-times.ts";
-import { isSameEntry, LogMatching } from "./raft/log-matching.ts";
+import { isSameEntry, LogMatchingChecker } from "./raft/log-matching.ts";
 import { MembershipResponseChecker } from "./raft/membership-answers.ts";
 import { MembershipChecker } from "./raft/membership.ts";
 import {
@@ -34,16 +34,16 @@ import {
   type ObservedNode,
 } from "./raft/raft-invariants.ts";
 import { ReadIndexChecker } from "./raft/read-confirmations.ts";
-import { StateMachineSafety } from "./state-machine-safety.ts";
+import { StateMachineSafetyChecker } from "./state-machine-safety.ts";
 import { TimeoutChecker } from "./raft/timeouts.ts";
-import { check, Violation, type Property } from "./violation.ts";
+import { check, Violation, type CheckedProperty } from "./violation.ts";
 
 interface CheckOptions {
   readonly timeline: Timeline;
   /** The configuration of the new cluster. */
   readonly initialConfiguration: Configuration;
-  readonly retryWindow: number;
-  readonly leaseSpeed: number;
+  readonly retryWindowCalls: number;
+  readonly leaseClockSpeedup: number;
   /** The cluster version with which the cluster was bootstrapped. */
   readonly firstVersion?: number;
 }
@@ -54,38 +54,56 @@ export class Checks {
   readonly #expectedDisks: ExpectedDisk[] = [];
   readonly expectedDiskOf = (id: MemberId): ExpectedDisk => (this.#expectedDisks[id] ??= new ExpectedDisk());
   /** The last status of each running server. */
-  readonly #statuses = new Map<MemberId, RaftStatus>();
+  readonly #lastStatusByServer = new Map<MemberId, RaftStatus>();
   readonly configurations: ConfigurationTracker;
-  readonly elections: ElectionSafety;
-  readonly #leaderCompleteness = new LeaderCompleteness(this.committedLog);
-  readonly #logMatching = new LogMatching();
-  readonly stateMachine: StateMachineSafety;
-  readonly #durability = new DurabilityChecker(this.committedLog, this.expectedDiskOf);
-  readonly #exactlyOnce: ExactlyOnceChecker;
-  readonly clientResponses: ClientResponseChecker;
-  readonly reads = new ReadIndexChecker();
-  readonly #membership: MembershipChecker;
-  readonly membershipResponses: MembershipResponseChecker;
-  readonly transfer = new LeadershipTransferChecker(this.expectedDiskOf);
-  readonly timeouts: TimeoutChecker;
-  readonly leases: LeaseChecker;
+  readonly electionChecker: ElectionSafetyChecker;
+  readonly #leaderCompletenessChecker = new LeaderCompletenessChecker(this.committedLog);
+  readonly #logMatchingChecker = new LogMatchingChecker();
+  readonly stateMachineChecker: StateMachineSafetyChecker;
+  readonly #durabilityChecker = new DurabilityChecker(this.committedLog, this.expectedDiskOf);
+  readonly #exactlyOnceChecker: ExactlyOnceChecker;
+  readonly clientResponseChecker: ClientResponseChecker;
+  readonly readIndexChecker = new ReadIndexChecker();
+  readonly #membershipChecker: MembershipChecker;
+  readonly membershipResponseChecker: MembershipResponseChecker;
+  readonly leaderTransferChecker = new LeadershipTransferChecker(this.expectedDiskOf);
+  readonly timeoutChecker: TimeoutChecker;
+  readonly leaseChecker: LeaseChecker;
 
-  constructor({ timeline, initialConfiguration, retryWindow, leaseSpeed, firstVersion }: CheckOptions) {
+  constructor({
+    timeline,
+    initialConfiguration,
+    retryWindowCalls,
+    leaseClockSpeedup,
+    firstVersion,
+  }: CheckOptions) {
     this.configurations = new ConfigurationTracker(initialConfiguration);
-    this.elections = new ElectionSafety(this.committedLog, this.configurations, this.expectedDiskOf);
-    this.stateMachine = new StateMachineSafety(this.committedLog, retryWindow, firstVersion);
-    this.#exactlyOnce = new ExactlyOnceChecker(retryWindow);
-    this.clientResponses = new ClientResponseChecker(this.#exactlyOnce);
-    this.timeouts = new TimeoutChecker(timeline, this.configurations);
-    this.leases = new LeaseChecker(timeline, this.stateMachine.model, leaseSpeed);
-    this.#membership = new MembershipChecker(this.configurations, this.expectedDiskOf, this.timeouts);
-    this.membershipResponses = new MembershipResponseChecker(this.committedLog, this.configurations);
+    this.electionChecker = new ElectionSafetyChecker(
+      this.committedLog,
+      this.configurations,
+      this.expectedDiskOf,
+    );
+    this.stateMachineChecker = new StateMachineSafetyChecker(
+      this.committedLog,
+      retryWindowCalls,
+      firstVersion,
+    );
+    this.#exactlyOnceChecker = new ExactlyOnceChecker(retryWindowCalls);
+    this.clientResponseChecker = new ClientResponseChecker(this.#exactlyOnceChecker);
+    this.timeoutChecker = new TimeoutChecker(timeline, this.configurations);
+    this.leaseChecker = new LeaseChecker(timeline, this.stateMachineChecker.model, leaseClockSpeedup);
+    this.#membershipChecker = new MembershipChecker(
+      this.configurations,
+      this.expectedDiskOf,
+      this.timeoutChecker,
+    );
+    this.membershipResponseChecker = new MembershipResponseChecker(this.committedLog, this.configurations);
   }
 
   /** Checks the state that server `id` recovered at its start. `damaged` is true if its files were damaged since it last ran. */
   onServerStarted(id: MemberId, recovered: RecoveredStorage, damaged: boolean): void {
-    this.#statuses.delete(id);
-    this.elections.onServerStarted(id);
+    this.#lastStatusByServer.delete(id);
+    this.electionChecker.onServerStarted(id);
     this.expectedDiskOf(id).onRecovered(recovered, damaged);
     const { members: configuration, membersFrom: index = 0 } = recovered.identity;
     this.configurations.onServerStarted(id, { index, configuration });
@@ -109,7 +127,7 @@ export class Checks {
     }
     this.expectedDiskOf(id).onRebuilt(hardState, snapshot?.info.position);
     const isCut = (log.entries.at(-1) ?? log.base).index < this.expectedDiskOf(id).lastIndex;
-    if (isCut && this.#otherVoterHasAllEntries(id)) this.expectedDiskOf(id).onLogTailLost();
+    if (isCut && this.#soleOtherVoterHasAllCommits(id)) this.expectedDiskOf(id).onLogTailLost();
     return "rebuilt";
   }
 
@@ -117,8 +135,10 @@ export class Checks {
    * Returns whether the cluster has exactly one voter besides `id`, and that voter has all committed entries. No leader
    * can then be elected without that voter, so `id` may safely keep voting after losing its log tail (rule P17).
    */
-  #otherVoterHasAllEntries(id: MemberId): boolean {
-    const [other, ...more] = votersOf(this.configurations.committed).filter((voter) => voter !== id);
+  #soleOtherVoterHasAllCommits(id: MemberId): boolean {
+    const [other, ...more] = votersOf(this.configurations.committedConfiguration).filter(
+      (voter) => voter !== id,
+    );
     if (other === undefined || more.length > 0 || this.configurations.votersOf(id).length > 2) return false;
     const { lastIndex } = this.committedLog;
     return this.expectedDiskOf(other).hasDurableEntry(lastIndex, this.committedLog.termAt(lastIndex) ?? 0);
@@ -127,54 +147,54 @@ export class Checks {
   /** Records that server `id` has lost its disk, and rejoins with new files. */
   onDiskReplaced(id: MemberId, hardState: HardState): void {
     this.configurations.forgetServer(id);
-    this.elections.onDiskReplaced(id, hardState);
+    this.electionChecker.onDiskReplaced(id, hardState);
     this.expectedDiskOf(id).onDiskReplaced(hardState);
   }
 
   /** Records that server `id` gets new files to join the cluster. `committed` is the cluster's commit index at that time. */
   onServerJoined(id: MemberId, hardState: HardState, committed: LogIndex): void {
     this.configurations.forgetServer(id);
-    this.elections.onDiskReplaced(id, hardState);
-    this.elections.onServerJoined(id, committed);
+    this.electionChecker.onDiskReplaced(id, hardState);
+    this.electionChecker.onServerJoined(id, committed);
     this.#expectedDisks[id] = new ExpectedDisk(hardState);
   }
 
   /** Checks the position and the members of a snapshot that server `id` writes or installs. */
-  checkSnapshot(id: MemberId, position: SnapshotPosition, members: Configuration): void {
-    this.stateMachine.checkSnapshotPosition(id, position);
-    this.#membership.checkSnapshot(id, position.index, members);
+  checkSnapshot(id: MemberId, position: LogPosition, members: Configuration): void {
+    this.stateMachineChecker.checkSnapshotPosition(id, position);
+    this.#membershipChecker.checkSnapshot(id, position.index, members);
   }
 
   /** Called when the storage of server `id` begins a write. */
   onPersistBegin(id: MemberId, persist: PendingDiskWrites, node: ObservedNode): void {
-    this.elections.onPersistBegin(id, persist.hardState);
+    this.electionChecker.onPersistBegin(id, persist.hardState);
     this.expectedDiskOf(id).onPersistBegin(persist);
     for (const write of persist.writes) {
       if (write.kind === "append")
-        for (const entry of write.entries) this.#logMatching.checkAppend(entry, node);
+        for (const entry of write.entries) this.#logMatchingChecker.checkAppend(entry, node);
     }
   }
 
   /** Checks that server `id` sends a RequestVote only after its vote for itself is durable. */
   checkRequest(id: MemberId, request: PeerRequest): void {
-    if (request.kind === "requestVote") this.elections.onVote(id, request, id);
+    if (request.kind === "requestVote") this.electionChecker.onVote(id, request, id);
   }
 
   /** Checks that server `id` grants a vote or acknowledges entries only after making them durable. */
   checkReply(id: MemberId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
-      if (reply.voteGranted) this.elections.onVote(id, request, request.candidateId);
+      if (reply.voteGranted) this.electionChecker.onVote(id, request, request.candidateId);
     } else if (request.kind === "appendEntries" && reply.kind === "appendEntriesReply") {
       const index = request.prevLogIndex + request.entries.length;
       const term = request.entries.at(-1)?.term ?? request.prevLogTerm;
       if (!reply.success) return;
       checkAcceptedInCurrentTerm(id, request, reply.term);
-      this.#durability.checkAck(id, { index, term }, reply.term < currentTerm);
+      this.#durabilityChecker.checkAck(id, { index, term }, reply.term < currentTerm);
     } else if (request.kind === "snapshotChunk" && reply.kind === "snapshotChunkReply") {
       const { position } = request.info;
       if (!reply.installed) return;
       checkAcceptedInCurrentTerm(id, request, reply.term);
-      this.#durability.checkAck(id, position, reply.term < currentTerm);
+      this.#durabilityChecker.checkAck(id, position, reply.term < currentTerm);
     }
   }
 
@@ -186,15 +206,16 @@ export class Checks {
   }
 
   /** Checks a server's invariants after each of its events, and returns its status. */
-  afterStep(node: ObservedNode): RaftStatus {
+  checkAfterEvent(node: ObservedNode): RaftStatus {
     const status = node.status();
-    const before = this.#statuses.get(status.id);
+    const before = this.#lastStatusByServer.get(status.id);
     // Skip the checks if the Raft status is unchanged, as it is after most events.
-    if (before === undefined || !isStatusUnchanged(before, status)) this.#checkStep(before, status, node);
+    if (before === undefined || !isStatusUnchanged(before, status))
+      this.#checkStatusChange(before, status, node);
     return status;
   }
 
-  #checkStep(before: RaftStatus | undefined, status: RaftStatus, node: ObservedNode): void {
+  #checkStatusChange(before: RaftStatus | undefined, status: RaftStatus, node: ObservedNode): void {
     const { id } = status;
     throwFirstViolation(
       "Server invariants",
@@ -204,21 +225,21 @@ export class Checks {
     if (before !== undefined) {
       throwFirstViolation("Leader Append-Only", id, leaderAppendOnlyViolations(before, status));
       throwFirstViolation("Server invariants", id, stateTransitionViolations(before, status));
-      this.transfer.afterStep(before, status);
+      this.leaderTransferChecker.checkAfterEvent(before, status);
     }
-    this.#statuses.set(id, status);
+    this.#lastStatusByServer.set(id, status);
     this.configurations.scanNewEntries(node);
     const isNewLeader = before?.role !== "leader" || before.currentTerm !== status.currentTerm;
     if (status.role === "leader" && isNewLeader) {
-      this.elections.onBecameLeader(status);
-      this.#leaderCompleteness.onBecameLeader(status, node);
+      this.electionChecker.onBecameLeader(status);
+      this.#leaderCompletenessChecker.onBecameLeader(status, node);
     }
-    if (before !== undefined) this.#leaderCompleteness.afterStep(before, status, node);
+    if (before !== undefined) this.#leaderCompletenessChecker.checkAfterEvent(before, status, node);
     for (let index = (before?.commitIndex ?? 0) + 1; index <= status.commitIndex; index += 1) {
       // Skip compacted entries: `checkSnapshot` has verified the index and term of the snapshot that covers them.
       if (index >= status.firstLogIndex) this.#onCommit(node.entryAt(index), status);
     }
-    this.#membership.afterStep(before, status);
+    this.#membershipChecker.checkAfterEvent(before, status);
   }
 
   /** Checks that an entry which server `id` has read from a log file is the committed one (rule S7). */
@@ -252,25 +273,26 @@ export class Checks {
   #onCommit(entry: Entry, { id, currentTerm }: RaftStatus): void {
     const known = this.committedLog.entryAt(entry.index);
     if (known !== undefined) {
-      this.stateMachine.checkSameEntry(id, entry, known);
+      this.stateMachineChecker.checkSameEntry(id, entry, known);
       return;
     }
     this.committedLog.add(entry, currentTerm);
     this.configurations.onCommitted(entry);
-    this.#durability.checkCommit(id, entry, this.configurations.votersOf(id));
+    this.#durabilityChecker.checkCommit(id, entry, this.configurations.votersOf(id));
   }
 
   /** Called when a server begins to apply a command. Clients may see its effects from now on. */
   onApplyBegin(index: LogIndex, command: Command): void {
-    const { now } = this.leases;
-    if (this.stateMachine.onApplyBegin(index, command)) this.leases.onApplied(command, now);
+    const { currentTimeAndRevision } = this.leaseChecker;
+    if (this.stateMachineChecker.onApplyBegin(index, command))
+      this.leaseChecker.onApplied(command, currentTimeAndRevision);
   }
 
   /** Checks the result of a command that server `id` has applied. */
   onApplied(id: MemberId, index: LogIndex, command: Command, result: ApplyResult): void {
     this.onApplyBegin(index, command);
-    const isFirst = this.stateMachine.onApplied(id, index, command, result);
-    if (isFirst) this.#exactlyOnce.checkApplied(index, command, result);
+    const isFirst = this.stateMachineChecker.onApplied(id, index, command, result);
+    if (isFirst) this.#exactlyOnceChecker.checkApplied(index, command, result);
   }
 }
 
@@ -301,6 +323,6 @@ function isStatusUnchanged(before: RaftStatus, after: RaftStatus): boolean {
   );
 }
 
-function throwFirstViolation(property: Property, id: MemberId, [first]: readonly string[]): void {
+function throwFirstViolation(property: CheckedProperty, id: MemberId, [first]: readonly string[]): void {
   if (first !== undefined) throw new Violation(property, `server ${id}: ${first}`);
 }

@@ -7,12 +7,12 @@ import type { ExactlyOnceChecker } from "./applied-once.ts";
 import { check } from "./violation.ts";
 
 export class ClientResponseChecker {
-  readonly #exactlyOnce: ExactlyOnceChecker;
+  readonly #exactlyOnceChecker: ExactlyOnceChecker;
   #acknowledgedIndex: LogIndex = 0;
   #highestSeenRevision: Revision = 0;
 
   constructor(appliedOnce: ExactlyOnceChecker) {
-    this.#exactlyOnce = appliedOnce;
+    this.#exactlyOnceChecker = appliedOnce;
   }
 
   /** The highest log index of any write that has been acknowledged to a client. */
@@ -23,7 +23,7 @@ export class ClientResponseChecker {
   /** Checks that server `id` has applied a write before it acknowledges the write to a client. */
   checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
     for (const { key, value } of writesOf(command)) {
-      const index = this.#exactlyOnce.indexThatWrote(value);
+      const index = this.#exactlyOnceChecker.indexThatWrote(value);
       // A call that arrives after its client gave up is reported as "repeated", even if it never took effect. No client
       // receives that response. The linearizability check covers the responses that clients do receive.
       if (index === undefined && kind === "repeated") continue;
@@ -43,7 +43,7 @@ export class ClientResponseChecker {
    * Records the start of an etcd call. Returns a function that checks the response's revision: it must be at least the
    * highest revision that any client had seen before the call.
    */
-  beginCall(): (revision: Revision) => void {
+  beginRevisionCheck(): (revision: Revision) => void {
     const seenBefore = this.#highestSeenRevision;
     return (revision) => {
       check("Linearizable reads", revision >= seenBefore, () => {

@@ -1,7 +1,7 @@
 /** Checks that acknowledged entries are durable on their server (rule R9), and committed entries on a majority. */
 import type { Entry, MemberId } from "../../engine/raft/entry.ts";
 import { hasMajority } from "../../engine/raft/quorum.ts";
-import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
 import type { ExpectedDisk } from "./expected-disk.ts";
 import { check } from "./violation.ts";
@@ -20,7 +20,7 @@ export class DurabilityChecker {
    * later term since it created the reply. In that case the entry may have been truncated since. That is safe, because
    * the same can happen while a reply is delayed in the network.
    */
-  checkAck(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
+  checkAck(id: MemberId, { index, term }: LogPosition, isStale: boolean): void {
     const disk = this.#expectedDiskOf(id);
     const isDurable = disk.hasDurableEntry(index, term) || (isStale && disk.wasEverDurable(index, term));
     check("Durable before acknowledged", isDurable, () => {

@@ -3,7 +3,7 @@ import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { loadCheckpoint } from "../../engine/storage/snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import type { ServerFiles } from "../../engine/storage/server-files.ts";
+import type { ServerPaths } from "../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { Violation } from "./violation.ts";
@@ -11,7 +11,7 @@ import { Violation } from "./violation.ts";
 /** Resolves to the state in the checkpoint; null if the server has none. Rejects with a Violation if it is incomplete (rule G1). */
 export async function readCheckpoint(
   fs: FileSystem,
-  { stateFile, directory }: ServerFiles,
+  { stateFile, directory }: ServerPaths,
   id: MemberId,
 ): Promise<KvState | null> {
   try {

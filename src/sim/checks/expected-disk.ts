@@ -2,7 +2,7 @@ import type { LogWrite, PendingDiskWrites } from "../../engine/raft/batch.ts";
 import type { LogIndex, Term } from "../../engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
 import { termsOf } from "../../engine/raft/persistent-state.ts";
-import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import { entryKey } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
@@ -10,7 +10,7 @@ import { check } from "./violation.ts";
 /** Which entries a disk holds. */
 interface DiskContent {
   /** The term of each entry from index 1, including entries that were compacted away. */
-  readonly terms: readonly Term[];
+  readonly entryTerms: readonly Term[];
   /** A durable snapshot contains the entries up to this index. */
   readonly snapshotIndex: LogIndex;
 }
@@ -23,7 +23,7 @@ const UNKNOWN_TERM: Term = 0;
  * reported as durable. It never reads the files, so the checks can catch writes that are reported as durable too early.
  */
 export class ExpectedDisk {
-  #terms: Term[] = [];
+  #entryTerms: Term[] = [];
   #snapshotIndex: LogIndex = 0;
   /** The index of a snapshot that is being installed. The log after it may already be gone. */
   #installingSnapshotIndex: LogIndex | null = null;
@@ -60,22 +60,22 @@ export class ExpectedDisk {
 
   /** The index of the last durable entry. */
   get lastIndex(): LogIndex {
-    return this.#terms.length;
+    return this.#entryTerms.length;
   }
 
   /** The term of the last durable entry: 0 if only a snapshot contains it. */
   get lastTerm(): Term {
-    return this.#terms.at(-1) ?? 0;
+    return this.#entryTerms.at(-1) ?? 0;
   }
 
   /** Returns the term of a durable entry: 0 if only a snapshot contains it, undefined if it is not durable. */
   termAt(index: LogIndex): Term | undefined {
-    return index === 0 ? 0 : this.#terms[index - 1];
+    return index === 0 ? 0 : this.#entryTerms[index - 1];
   }
 
   /** Returns whether the entry is durable, in the log or in a snapshot. */
   hasDurableEntry(index: LogIndex, term: Term): boolean {
-    return containsEntry({ terms: this.#terms, snapshotIndex: this.#snapshotIndex }, index, term);
+    return containsEntry({ entryTerms: this.#entryTerms, snapshotIndex: this.#snapshotIndex }, index, term);
   }
 
   /**
@@ -107,17 +107,17 @@ export class ExpectedDisk {
     if (this.#hardState.abstainsUntil !== null && hardState?.abstainsUntil === null) this.#lostDisks = [];
     this.#hardState = hardState ?? this.#hardState;
     this.#installingSnapshotIndex = null;
-    for (const write of writes) this.#apply(write);
+    for (const write of writes) this.#applyLogWrite(write);
     // Record durable entries only after all writes: an entry that one batch appends and truncates is never durable.
     for (const write of writes) {
       if (write.kind === "append") for (const entry of write.entries) this.#recordDurableEntry(entry);
     }
   }
 
-  #apply(write: LogWrite): void {
+  #applyLogWrite(write: LogWrite): void {
     switch (write.kind) {
       case "append":
-        for (const { index, term } of write.entries) this.#terms[index - 1] = term;
+        for (const { index, term } of write.entries) this.#entryTerms[index - 1] = term;
         return;
       case "truncate":
         this.#truncate(write.from - 1);
@@ -132,21 +132,21 @@ export class ExpectedDisk {
   }
 
   #truncate(lastIndex: LogIndex): void {
-    this.#terms.length = Math.min(this.#terms.length, lastIndex);
+    this.#entryTerms.length = Math.min(this.#entryTerms.length, lastIndex);
   }
 
   /**
    * Records that a snapshot replaces the log. If the log lacks the snapshot's last entry, the entries after the
    * previous snapshot may never have been committed, so their terms become unknown.
    */
-  #replaceBySnapshot({ index, term }: SnapshotPosition): void {
+  #replaceBySnapshot({ index, term }: LogPosition): void {
     this.#truncate(this.termAt(index) === term ? index : Math.min(index, this.#snapshotIndex));
     this.#snapshotIndex = Math.max(this.#snapshotIndex, index);
-    while (this.#terms.length < index) this.#terms.push(UNKNOWN_TERM);
+    while (this.#entryTerms.length < index) this.#entryTerms.push(UNKNOWN_TERM);
   }
 
   #recordDurableEntry({ index, term }: { readonly index: LogIndex; readonly term: Term }): void {
-    if (this.#terms[index - 1] === term) this.#everDurableEntries.add(entryKey(index, term));
+    if (this.#entryTerms[index - 1] === term) this.#everDurableEntries.add(entryKey(index, term));
   }
 
   /**
@@ -169,7 +169,7 @@ export class ExpectedDisk {
     this.#snapshotIndex = snapshot?.info.position.index ?? 0;
     for (let index = base.index + 1; index <= terms.lastIndex; index += 1) {
       const term = terms.termAt(index) ?? UNKNOWN_TERM;
-      this.#terms.push(term);
+      this.#entryTerms.push(term);
       this.#recordDurableEntry({ index, term });
     }
   }
@@ -201,9 +201,9 @@ export class ExpectedDisk {
   #checkEntries(snapshotIndex: LogIndex, recoveredTermAt: (index: LogIndex) => Term | undefined): void {
     const wasInstalled =
       this.#installingSnapshotIndex !== null && snapshotIndex >= this.#installingSnapshotIndex;
-    const lastIndex = wasInstalled ? 0 : this.#terms.length;
+    const lastIndex = wasInstalled ? 0 : this.#entryTerms.length;
     for (let index = snapshotIndex + 1; index <= lastIndex; index += 1) {
-      const term = this.#terms[index - 1];
+      const term = this.#entryTerms[index - 1];
       const recovered = recoveredTermAt(index);
       // Accept any term for an entry that was only in a snapshot. If that snapshot is damaged, a rebuild from an older
       // one puts the entry back into the log.
@@ -223,11 +223,14 @@ export class ExpectedDisk {
   }
 
   #rememberLostDisk(): void {
-    this.#lostDisks = [...this.#lostDisks, { terms: [...this.#terms], snapshotIndex: this.#snapshotIndex }];
+    this.#lostDisks = [
+      ...this.#lostDisks,
+      { entryTerms: [...this.#entryTerms], snapshotIndex: this.#snapshotIndex },
+    ];
   }
 
   /** Records a rebuild of damaged files. The term may have risen, and a snapshot may have replaced a conflicting log. */
-  onRebuilt(hardState: HardState, snapshot: SnapshotPosition = LOG_ORIGIN): void {
+  onRebuilt(hardState: HardState, snapshot: LogPosition = LOG_ORIGIN): void {
     // Compare with the durable term. A term or vote whose write had not finished was never sent to a peer, so a rebuild
     // may lose it.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
@@ -260,7 +263,7 @@ export class ExpectedDisk {
   onDiskReplaced(hardState: HardState): void {
     this.#rememberLostDisk();
     this.#hasLostLogTail = false;
-    this.#terms = [];
+    this.#entryTerms = [];
     this.#snapshotIndex = 0;
     this.#installingSnapshotIndex = null;
     this.#everDurableEntries.clear();
@@ -269,9 +272,9 @@ export class ExpectedDisk {
   }
 }
 
-function containsEntry({ terms, snapshotIndex }: DiskContent, index: LogIndex, term: Term): boolean {
+function containsEntry({ entryTerms, snapshotIndex }: DiskContent, index: LogIndex, term: Term): boolean {
   if (index === 0) return term === 0;
-  return index <= snapshotIndex || terms[index - 1] === term;
+  return index <= snapshotIndex || entryTerms[index - 1] === term;
 }
 
 function isSameHardState(a: HardState, b: HardState): boolean {

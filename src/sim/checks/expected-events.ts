@@ -1,6 +1,6 @@
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { contains, describeKeyValue, type KeyValue, type ModelChange } from "../model/key-history.ts";
+import { rangeContains, describeKeyValue, type KeyValue, type ModelChange } from "../model/key-history.ts";
 import type { StoreModel } from "../model/store-model.ts";
 import { check } from "./violation.ts";
 
@@ -15,8 +15,8 @@ export interface WatchFilter {
 
 export interface ReceivedWatchEvent {
   readonly isDeletion: boolean;
-  readonly pair: KeyValue;
-  readonly former: KeyValue | null;
+  readonly keyValue: KeyValue;
+  readonly prevKv: KeyValue | null;
 }
 
 /**
@@ -52,7 +52,7 @@ export class WatchEventChecker {
       this.#checkEvent(event);
       this.#nextChangeIndex += 1;
     }
-    const last = events.at(-1)?.pair.modRevision ?? 0;
+    const last = events.at(-1)?.keyValue.modRevision ?? 0;
     const following = this.#nextExpectedChange();
     check("Watches", following === null || following.modRevision > last, () => {
       return `a watch gets revision ${last} without ${describeKeyValue(following)}`;
@@ -82,16 +82,18 @@ export class WatchEventChecker {
     this.#nextRevision = revision;
   }
 
-  #checkEvent({ isDeletion, pair, former }: ReceivedWatchEvent): void {
+  #checkEvent({ isDeletion, keyValue, prevKv }: ReceivedWatchEvent): void {
     const change = this.#nextExpectedChange();
-    const [found, expected] = [describeKeyValue(pair), describeKeyValue(change)];
-    check("Watches", found === expected && isDeletion === (pair.version === 0), () => {
+    const [found, expected] = [describeKeyValue(keyValue), describeKeyValue(change)];
+    check("Watches", found === expected && isDeletion === (keyValue.version === 0), () => {
       return `a watch from revision ${this.#nextRevision} on gets ${isDeletion ? "the deletion" : "the put"} ${found} instead of ${expected}`;
     });
-    if (former === null && pair.modRevision <= this.#model.compactedRevision) return;
-    const expectedFormer = describeKeyValue(this.#filter.wantsFormer ? (change?.former ?? null) : null);
-    check("Watches", describeKeyValue(former) === expectedFormer, () => {
-      return `a watch is told that ${found} has replaced ${describeKeyValue(former)} instead of ${expectedFormer}`;
+    if (prevKv === null && keyValue.modRevision <= this.#model.compactedRevision) return;
+    const expectedFormer = describeKeyValue(
+      this.#filter.wantsFormer ? (change?.previousVersion ?? null) : null,
+    );
+    check("Watches", describeKeyValue(prevKv) === expectedFormer, () => {
+      return `a watch is told that ${found} has replaced ${describeKeyValue(prevKv)} instead of ${expectedFormer}`;
     });
   }
 
@@ -104,7 +106,8 @@ export class WatchEventChecker {
       change = changes[++this.#nextChangeIndex]
     ) {
       const isWanted = change.version === 0 ? wantsDeletions : wantsPuts;
-      if (isWanted && change.modRevision >= this.#nextRevision && contains(range, change.key)) return change;
+      if (isWanted && change.modRevision >= this.#nextRevision && rangeContains(range, change.key))
+        return change;
     }
     return null;
   }

@@ -51,7 +51,7 @@ export class LeaseChecker {
     this.#minUsPerTtlSecond = 1_000_000 / MAX_CLOCK_RATE / leaseSpeed;
   }
 
-  get now(): TimeAndRevision {
+  get currentTimeAndRevision(): TimeAndRevision {
     return { atUs: this.#timeline.nowUs, revision: this.#model.revision };
   }
 

@@ -13,9 +13,9 @@ import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
-import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import type { ServerFiles } from "../../engine/storage/server-files.ts";
+import type { ServerPaths } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/storage/storage.ts";
 import { versionListsIn } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
@@ -28,39 +28,39 @@ import type { ObservedNode } from "./raft/raft-invariants.ts";
 import { check } from "./violation.ts";
 
 export class ObservedStateMachine extends KvStateMachine {
-  readonly #id: MemberId;
+  readonly #serverId: MemberId;
   readonly #checks: Checks;
   /** Counts the events that invalidate pinned revisions, such as a snapshot replacing the state. */
-  historyLossCount = 0;
+  pinInvalidationCount = 0;
   /** The command that is being applied over several steps, if any. */
   #commandInProgress: Command | null = null;
 
-  readonly #faults: FaultCounter;
+  readonly #faultCounter: FaultCounter;
   readonly #maxKeysPerLeaf: number;
 
   constructor(
     id: MemberId,
     checks: Checks,
-    { settings, faults }: Pick<SimEnvironment, "settings" | "faults">,
+    { settings, faultCounter }: Pick<SimEnvironment, "settings" | "faultCounter">,
   ) {
     super(settings.retryWindow, settings.store);
-    this.#id = id;
+    this.#serverId = id;
     this.#checks = checks;
-    this.#faults = faults;
+    this.#faultCounter = faultCounter;
     this.#maxKeysPerLeaf = settings.leafKeys;
-    this.store.index.leafKeys = settings.leafKeys;
+    this.store.index.maxKeysPerLeaf = settings.leafKeys;
   }
 
-  override begin(index: LogIndex, command: Command): ApplyResult | null {
+  override beginApply(index: LogIndex, command: Command): ApplyResult | null {
     const { revision } = this;
-    const result = super.begin(index, command);
+    const result = super.beginApply(index, command);
     if (result !== null) {
       this.#checkApplied(index, command, result);
       return result;
     }
     this.#commandInProgress = command;
     this.#checks.onApplyBegin(index, command);
-    this.#faults.count("appliedInSteps");
+    this.#faultCounter.increment("appliedInSteps");
     this.#checkPartialApplyInvisible(revision);
     return null;
   }
@@ -71,13 +71,13 @@ export class ObservedStateMachine extends KvStateMachine {
     const seen = [...store.versionsAt(FULL_KEY_RANGE, store.revision)].filter(
       (version) => version !== null,
     ).length;
-    check("Revisions", store.revision === revision && seen === store.size, () => {
-      return `server ${this.#id} shows a part of entry ${this.appliedIndex + 1}: ${seen} of ${store.size} keys at revision ${store.revision}`;
+    check("Revisions", store.revision === revision && seen === store.keyCount, () => {
+      return `server ${this.#serverId} shows a part of entry ${this.appliedIndex + 1}: ${seen} of ${store.keyCount} keys at revision ${store.revision}`;
     });
   }
 
-  override resume(): ApplyResult | null {
-    const result = super.resume();
+  override resumeApply(): ApplyResult | null {
+    const result = super.resumeApply();
     const command = this.#commandInProgress;
     if (result === null || command === null) return result;
     this.#commandInProgress = null;
@@ -92,44 +92,44 @@ export class ObservedStateMachine extends KvStateMachine {
       alarm === undefined,
       () => `entry ${index} raises the alarm CORRUPT for member ${alarm?.member}`,
     );
-    this.#checks.onApplied(this.#id, index, command, result);
+    this.#checks.onApplied(this.#serverId, index, command, result);
     if (result.kind === "applied" && result.long !== undefined && this.#hasLostValue(result.long))
-      this.#checks.stateMachine.onResponseLost(index);
-    this.#checks.stateMachine.stamps.checkLatestStamp(this.#id, this.store);
-    if (command.kind === "putMany" && result.kind === "applied") this.#checkBatch(index, command);
+      this.#checks.stateMachineChecker.onCachedResponseLost(index);
+    this.#checks.stateMachineChecker.stampChecker.checkLatestStamp(this.#serverId, this.store);
+    if (command.kind === "putMany" && result.kind === "applied") this.#checkPutManyApplied(index, command);
   }
 
   #hasLostValue(result: OperationResult): boolean {
-    const { unrepaired } = this.store.segments.damaged;
+    const { unrepaired } = this.store.segments.damagedValues;
     return versionListsIn(result).some((list) =>
-      [...list].some(({ id }) => unrepaired.get(id)?.searchState === "lost"),
+      [...list].some(({ id }) => unrepaired.get(id)?.copySearchState === "lost"),
     );
   }
 
   /** Checks that all writes of a batch took effect. If the batch writes a key several times, the last write wins. */
-  #checkBatch(index: LogIndex, { writes }: PutManyCommand): void {
+  #checkPutManyApplied(index: LogIndex, { writes }: PutManyCommand): void {
     for (const [key, value] of new Map(writes.map(({ key, value }) => [key, value]))) {
       const found = this.get(key);
       check("State Machine Safety", found === value, () => {
-        return `server ${this.#id} applied the batch of entry ${index}, and ${key} is ${found}, not ${value}`;
+        return `server ${this.#serverId} applied the batch of entry ${index}, and ${key} is ${found}, not ${value}`;
       });
     }
   }
 
-  override skip(index: LogIndex): void {
-    super.skip(index);
-    this.#checks.stateMachine.onEntrySkipped(index);
+  override skipNonCommandEntry(index: LogIndex): void {
+    super.skipNonCommandEntry(index);
+    this.#checks.stateMachineChecker.onEntrySkipped(index);
   }
 
   override restore(state: KvState): void {
     check("Server invariants", state.appliedIndex >= this.appliedIndex, () => {
-      return `server ${this.#id} has applied entry ${this.appliedIndex} and goes back to snapshot ${state.appliedIndex}`;
+      return `server ${this.#serverId} has applied entry ${this.appliedIndex} and goes back to snapshot ${state.appliedIndex}`;
     });
     super.restore(state);
-    this.store.index.leafKeys = this.#maxKeysPerLeaf;
+    this.store.index.maxKeysPerLeaf = this.#maxKeysPerLeaf;
     this.#commandInProgress = null;
-    this.historyLossCount += 1;
-    this.#checks.stateMachine.checkState(this.#id, this);
+    this.pinInvalidationCount += 1;
+    this.#checks.stateMachineChecker.checkState(this.#serverId, this);
   }
 }
 
@@ -140,22 +140,22 @@ export interface StorageObserver {
   readonly id: MemberId;
   readonly checks: Checks;
   readonly node: () => ObservedNode;
-  readonly faults: FaultCounter;
-  readonly files: ServerFiles;
+  readonly faultCounter: FaultCounter;
+  readonly filePaths: ServerPaths;
   /** Returns the files as they would be after a power loss now. Returns null if the simulator has damaged them on purpose. */
-  readonly durableFiles: () => FileSystem | null;
+  readonly filesAfterPowerLoss: () => FileSystem | null;
   /** Called when the store has reported that a group of writes is durable. */
   readonly onPersisted: () => void;
 }
 
 export function observeStorage(storage: Storage, observer: StorageObserver): Storage {
-  const { id, checks, node, faults, files, durableFiles, onPersisted } = observer;
+  const { id, checks, node, faultCounter, filePaths, filesAfterPowerLoss, onPersisted } = observer;
   let snapshots = 0;
   const checkCheckpoint = async (): Promise<void> => {
-    const fs = durableFiles();
-    const state = fs === null ? null : await readCheckpoint(fs, files, id);
+    const fs = filesAfterPowerLoss();
+    const state = fs === null ? null : await readCheckpoint(fs, filePaths, id);
     if (state !== null)
-      checks.stateMachine.checkCheckpoint(id, state, snapshots % SNAPSHOTS_PER_DIGEST_CHECK === 1);
+      checks.stateMachineChecker.checkCheckpoint(id, state, snapshots % SNAPSHOTS_PER_DIGEST_CHECK === 1);
   };
   return {
     get snapshotInfo() {
@@ -171,18 +171,18 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       return storage.hasDamagedValues;
     },
     replacedFiles: storage.replacedFiles,
-    firstIndexWithin: (index, maxBytes) => storage.firstIndexWithin(index, maxBytes),
-    verifyWrittenSegments: () => storage.verifyWrittenSegments(),
+    firstIndexWithinBytes: (index, maxBytes) => storage.firstIndexWithinBytes(index, maxBytes),
+    verifyNextWrittenChunk: () => storage.verifyNextWrittenChunk(),
     readLog: async (from, limits) => {
       const read = await storage.readLog(from, limits);
-      if (read !== null && from < node().status().firstLogIndex) faults.count("oldEntriesSent");
+      if (read !== null && from < node().status().firstLogIndex) faultCounter.increment("oldEntriesSent");
       for (const entry of read?.entries ?? []) checks.checkEntryFromDisk(id, entry);
       return read;
     },
     spill: (segments) => storage.spill(segments),
     writeBack: (minBytes) => storage.writeBack(minBytes),
-    lookUpSpareCopy: (name) => storage.lookUpSpareCopy(name),
-    scrub: () => storage.scrub(),
+    lookUpCopyOfDamagedValue: (name) => storage.lookUpCopyOfDamagedValue(name),
+    scrubNextChunk: () => storage.scrubNextChunk(),
     fileScrubber: storage.fileScrubber,
     persist: async (persist) => {
       checks.onPersistBegin(id, persist, node());
@@ -190,7 +190,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       await storage.persist(persist);
       const after = storage.snapshotInfo;
       if (after !== before && after?.position.index === before?.position.index)
-        faults.count("checkpointRepeated");
+        faultCounter.increment("checkpointRepeated");
       if (after !== before && storage.snapshotFile?.hasKeys === false) await checkCheckpoint();
       checks.expectedDiskOf(id).onPersisted(persist);
       onPersisted();
@@ -201,14 +201,14 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       snapshots += 1;
       if (snapshots % SNAPSHOTS_PER_DIGEST_CHECK !== 1) return writer;
       return observeSnapshotWriter(writer, (sections) =>
-        checks.stateMachine.checkState(id, decodeSnapshotState(position, sections)),
+        checks.stateMachineChecker.checkState(id, decodeSnapshotState(position, sections)),
       );
     },
     receiveSnapshot: async (info) =>
-      observeIncomingSnapshot(await storage.receiveSnapshot(info), faults, (configuration) =>
+      observeIncomingSnapshot(await storage.receiveSnapshot(info), faultCounter, (configuration) =>
         checks.checkSnapshot(id, info.position, configuration),
       ),
-    saveCommitted: (...args) => storage.saveCommitted(...args),
+    saveCommitIndex: (...args) => storage.saveCommitIndex(...args),
     openPreparedSnapshot: () => storage.openPreparedSnapshot(),
     openSnapshot: () => storage.openSnapshot(),
     close: (keepsValues) => storage.close(keepsValues),
@@ -250,13 +250,13 @@ function observeIncomingSnapshot(
 ): IncomingSnapshot {
   return {
     info: incoming.info,
-    get size() {
-      return incoming.size;
+    get nextOffset() {
+      return incoming.nextOffset;
     },
     append: async (data) => {
-      const end = incoming.size + data.length;
+      const end = incoming.nextOffset + data.length;
       await incoming.append(data);
-      if (incoming.size > end) faults.count("segmentReused");
+      if (incoming.nextOffset > end) faults.increment("segmentReused");
     },
     finish: async () => {
       const content = await incoming.finish();
@@ -268,7 +268,7 @@ function observeIncomingSnapshot(
 }
 
 /** Returns the state that a snapshot holds. */
-function decodeSnapshotState({ index }: SnapshotPosition, sections: readonly string[]): KvState {
+function decodeSnapshotState({ index }: LogPosition, sections: readonly string[]): KvState {
   const loader = new KvStateLoader(index);
   const refusal = sections.map((section) => loader.add(section)).find((why) => why !== null);
   const state = refusal === undefined ? loader.finish() : null;
@@ -298,9 +298,9 @@ export function observeTransport(
     send: (to, request, settle) => {
       checks.checkRequest(id, request);
       if (request.kind === "timeoutNow" && server.node !== null)
-        checks.transfer.onTimeoutNowSent(server.node, to);
+        checks.leaderTransferChecker.onTimeoutNowSent(server.node, to);
       const onOutcome = queues.onSend(to, request);
-      const onReply = checks.reads.onSend(id, to, request);
+      const onReply = checks.readIndexChecker.onSend(id, to, request);
       transport.send(to, request, (reply) => {
         onOutcome();
         onReply(reply);
@@ -310,7 +310,7 @@ export function observeTransport(
           reply.kind !== "fetchValuesReply" &&
           reply.kind !== "versionsReply"
         )
-          checks.timeouts.onPeerResponse(id, to);
+          checks.timeoutChecker.onPeerResponse(id, to);
         settle(reply);
         if (server.node !== null && !server.isStopping)
           checks.checkTermAdopted(termToAdoptFromReply(reply), server.node.status());

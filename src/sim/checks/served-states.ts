@@ -7,8 +7,8 @@ export class MonotonicStateChecker {
   #highestServedIndex: LogIndex = 0;
 
   /** Called after each event of the server. */
-  afterStep(node: Node | null): void {
-    if (node === null || !node.hasResumed) return;
+  checkAfterEvent(node: Node | null): void {
+    if (node === null || !node.hasCaughtUpAfterRestart) return;
     check("Recovery", node.appliedIndex >= this.#highestServedIndex, () => {
       return `server ${node.status().id} has served entry ${this.#highestServedIndex}, and now serves the state after ${node.appliedIndex}`;
     });

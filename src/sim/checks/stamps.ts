@@ -53,7 +53,7 @@ export class RevisionStampChecker {
       this.#expectedStamps.set(createdRevision, { timeMs: this.#latestTimestampMs, author });
   }
 
-  timeAfterEntry(index: number): number {
+  latestStampMsAtIndex(index: number): number {
     return this.#timestampMsByIndex.findLast((timeMs, at) => at <= index && timeMs !== undefined) ?? 0;
   }
 

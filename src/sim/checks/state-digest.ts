@@ -13,10 +13,10 @@ import { FULL_KEY_RANGE, type RevisionStore } from "../../engine/kv/store/revisi
  * component, joined by "-". Cached responses for the log indexes in `lostAnswers` are left out.
  */
 export function stateDigest(
-  { appliedIndex, store, retries, auth, clusterInfo }: KvState,
+  { appliedIndex, store, retryWindow, auth, clusterInfo }: KvState,
   lostAnswers: ReadonlySet<number> = new Set(),
 ): string {
-  const { requests, calls, sessions } = retries.freeze();
+  const { requests, calls, sessions } = retryWindow.freeze();
   return [
     appliedIndex,
     store.revision,
@@ -27,7 +27,7 @@ export function stateDigest(
     digestOf(
       Array.from(calls, ([name, call]) => [
         name,
-        lostAnswers.has(call.index) ? { ...call, answer: null } : call,
+        lostAnswers.has(call.logIndex) ? { ...call, answer: null } : call,
       ]),
     ),
     digestOf(sessions),

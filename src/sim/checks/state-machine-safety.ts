@@ -7,7 +7,7 @@ import type { Command } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { KvStateMachine, type ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { Entry, LogIndex, MemberId } from "../../engine/raft/entry.ts";
-import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import { StoreModel } from "../model/store-model.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
 import { describeCommand, isSameCommand, isSameEntry } from "./raft/log-matching.ts";
@@ -21,13 +21,13 @@ interface AppliedCommand {
   readonly result: ApplyResult["kind"];
 }
 
-export class StateMachineSafety {
+export class StateMachineSafetyChecker {
   readonly #committedLog: CommittedLog;
   readonly #referenceStateMachine: KvStateMachine;
   /** The commands that `#referenceStateMachine` has applied, from index 1. null stands for an entry without a command. */
-  readonly #commands: (Command | null)[] = [];
+  readonly #referenceCommandLog: (Command | null)[] = [];
   /** The revision and the compacted revision after each entry, by log index. Index 0 describes the empty store. */
-  readonly #revisionsByIndex: string[] = [];
+  readonly #revisionSummaryByIndex: string[] = [];
   /**
    * State machines that replay the log to verify snapshots, by descending applied index. They are kept so that later
    * replays need not start at entry 1.
@@ -37,14 +37,14 @@ export class StateMachineSafety {
   readonly #lostResponseIndexes = new Set<LogIndex>();
   readonly #initialClusterVersion: number | undefined;
   readonly model: StoreModel;
-  readonly stamps = new RevisionStampChecker();
+  readonly stampChecker = new RevisionStampChecker();
 
   constructor(committed: CommittedLog, retryWindow: number, firstVersion?: number) {
     this.#committedLog = committed;
     this.#initialClusterVersion = firstVersion;
     this.model = new StoreModel(firstVersion);
     this.#referenceStateMachine = this.#emptyMachine(retryWindow);
-    this.#revisionsByIndex.push(formatRevisions(this.#referenceStateMachine));
+    this.#revisionSummaryByIndex.push(formatRevisions(this.#referenceStateMachine));
   }
 
   #emptyMachine(retryWindow: number): KvStateMachine {
@@ -62,7 +62,7 @@ export class StateMachineSafety {
   }
 
   /** Checks that the last entry of a snapshot of server `id` is committed, with the same term. */
-  checkSnapshotPosition(id: MemberId, { index, term }: SnapshotPosition): void {
+  checkSnapshotPosition(id: MemberId, { index, term }: LogPosition): void {
     const committed = this.#committedLog.termAt(index);
     check("State Machine Safety", committed === term, () => {
       return `server ${id} has a snapshot at entry ${index} of term ${term}; committed there: ${committed === undefined ? "nothing" : `term ${committed}`}`;
@@ -73,7 +73,7 @@ export class StateMachineSafety {
    * Excludes the cached response for entry `index` from state comparisons. Called when a server cannot cache the
    * response because it has lost a value to disk damage. Other servers may still have the response.
    */
-  onResponseLost(index: LogIndex): void {
+  onCachedResponseLost(index: LogIndex): void {
     this.#lostResponseIndexes.add(index);
   }
 
@@ -85,27 +85,31 @@ export class StateMachineSafety {
   /** Checks that a snapshot which server `id` took or installed equals the replay of the log. */
   checkState(id: MemberId, state: KvState): void {
     const index = state.appliedIndex;
-    check("State Machine Safety", this.replicatedStateDigest(state) === this.#digestAfter(index), () => {
-      return `server ${id}: snapshot ${index} is not the state after entry ${index}`;
-    });
+    check(
+      "State Machine Safety",
+      this.replicatedStateDigest(state) === this.#stateDigestAtIndex(index),
+      () => {
+        return `server ${id}: snapshot ${index} is not the state after entry ${index}`;
+      },
+    );
   }
 
   /** Checks a durable checkpoint's keys and history against the model. `withDigest` adds a costly check of the whole state. */
   checkCheckpoint(id: MemberId, state: KvState, withDigest: boolean): void {
     const { appliedIndex: index, store } = state;
-    const isAtIndex = this.#revisionsByIndex[index] === formatRevisions(state);
+    const isAtIndex = this.#revisionSummaryByIndex[index] === formatRevisions(state);
     check("State Machine Safety", isAtIndex && historyMatchesModel(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
-    this.stamps.checkCheckpoint(id, store, this.#referenceStateMachine.store);
+    this.stampChecker.checkCheckpoint(id, store, this.#referenceStateMachine.store);
     if (withDigest) this.checkState(id, state);
   }
 
   /** Advances the reference state machine past an entry without a command, such as a leader's no-op. */
   onEntrySkipped(index: LogIndex): void {
     if (index !== this.#referenceStateMachine.appliedIndex + 1) return;
-    this.#referenceStateMachine.skip(index);
-    this.#recordAppliedEntry(null);
+    this.#referenceStateMachine.skipNonCommandEntry(index);
+    this.#recordApplied(null);
   }
 
   /**
@@ -118,13 +122,13 @@ export class StateMachineSafety {
     const next = model.revision + 1;
     const { version } = this.#referenceStateMachine.clusterInfo;
     const { kind } = this.#referenceStateMachine.apply(index, command);
-    this.stamps.recordCommand(
+    this.stampChecker.recordCommand(
       index,
       command,
       version,
       this.#referenceStateMachine.revision === next ? next : null,
     );
-    this.#recordAppliedEntry(command);
+    this.#recordApplied(command);
     // Take the state machine's word on whether the command is a retry. `ExactlyOnceChecker` checks that separately.
     const isNew = kind === "applied" || kind === "refused";
     const isRefused = isNew && typeof model.apply(index, command) === "string";
@@ -168,24 +172,24 @@ export class StateMachineSafety {
     return false;
   }
 
-  #recordAppliedEntry(command: Command | null): void {
-    this.#commands.push(command);
-    this.#revisionsByIndex.push(formatRevisions(this.#referenceStateMachine));
+  #recordApplied(command: Command | null): void {
+    this.#referenceCommandLog.push(command);
+    this.#revisionSummaryByIndex.push(formatRevisions(this.#referenceStateMachine));
   }
 
   /**
    * Returns the digest of the state after entry `index`, or null if no server has applied it. Replays the log on
    * demand, which is cheaper than a digest after every entry.
    */
-  #digestAfter(index: LogIndex): string | null {
-    if (index > this.#commands.length) return null;
+  #stateDigestAtIndex(index: LogIndex): string | null {
+    if (index > this.#referenceCommandLog.length) return null;
     let replay = this.#replayStateMachines.find(({ appliedIndex }) => appliedIndex <= index);
     if (replay === undefined)
       this.#replayStateMachines.push(
-        (replay = this.#emptyMachine(this.#referenceStateMachine.retries.capacity)),
+        (replay = this.#emptyMachine(this.#referenceStateMachine.retryWindow.capacity)),
       );
-    for (const command of this.#commands.slice(replay.appliedIndex, index)) {
-      if (command === null) replay.skip(replay.appliedIndex + 1);
+    for (const command of this.#referenceCommandLog.slice(replay.appliedIndex, index)) {
+      if (command === null) replay.skipNonCommandEntry(replay.appliedIndex + 1);
       else replay.apply(replay.appliedIndex + 1, command);
     }
     return this.replicatedStateDigest(replay);

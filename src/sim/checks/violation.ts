@@ -1,5 +1,5 @@
 /** The properties that the simulator checks, by the names that reports use. The first five are from Raft, figure 3. */
-export type Property =
+export type CheckedProperty =
   | "Election Safety"
   | "Leader Append-Only"
   | "Log Matching"
@@ -67,9 +67,9 @@ export type Property =
 /** The first violation of a run. It ends the run. */
 export class Violation extends Error {
   override readonly name = "Violation";
-  readonly property: Property;
+  readonly property: CheckedProperty;
 
-  constructor(property: Property, message: string) {
+  constructor(property: CheckedProperty, message: string) {
     super(message);
     this.property = property;
   }
@@ -82,6 +82,6 @@ export function errorToViolation(error: unknown): Violation {
 }
 
 /** Throws a Violation if the property does not hold. */
-export function check(property: Property, holds: boolean, message: () => string): void {
+export function check(property: CheckedProperty, holds: boolean, message: () => string): void {
   if (!holds) throw new Violation(property, message());
 }

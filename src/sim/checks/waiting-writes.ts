@@ -11,7 +11,7 @@ import type { WriteRouting } from "../../routing/write-routing.ts";
 import { check } from "./violation.ts";
 
 interface ResendCheckOptions {
-  readonly id: MemberId;
+  readonly serverId: MemberId;
   readonly clock: Clock;
   readonly linkTimeoutMs: number;
   readonly fail: (error: unknown) => void;
@@ -31,9 +31,9 @@ interface WaitingWrite {
  * Wraps `writes.write` to check that lost writes are resent. The wrapper sees each send, because `writer.isAllowed` is
  * called before it.
  */
-export function observeWrites(
+export function installResendCheck(
   writes: Pick<WriteRouting, "write">,
-  { id, clock, linkTimeoutMs, fail }: ResendCheckOptions,
+  { serverId, clock, linkTimeoutMs, fail }: ResendCheckOptions,
 ): void {
   const all = new Set<WaitingWrite>();
   const write = writes.write.bind(writes);
@@ -46,14 +46,14 @@ export function observeWrites(
         if (each.state === "overtaken" && nowMs < each.deadlineMs) each.state = "leftBehind";
       own.lastAttemptAtMs = nowMs;
       own.state = "sent";
-      return writer.isAllowed();
+      return writer.hasPermission();
     };
     all.add(own);
-    const outcome = write(command, { ...writer, isAllowed });
+    const outcome = write(command, { ...writer, hasPermission: isAllowed });
     const judge = ({ kind }: { readonly kind: string }): void => {
       all.delete(own);
       check("Pending requests are answered", own.state !== "leftBehind", () => {
-        return `server ${id} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.lastAttemptAtMs)} ms, while later writes were applied`;
+        return `server ${serverId} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.lastAttemptAtMs)} ms, while later writes were applied`;
       });
       // Ignore writes from a frontend. They may have reached the log earlier through another member, so their success
       // does not show that this member's older writes were lost.

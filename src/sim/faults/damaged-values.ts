@@ -18,8 +18,8 @@ const POLL_INTERVAL_US = 1_000_000;
 export function damageValues(healed: HealedCluster): void {
   const { random, timeline } = healed.cluster;
   healed.beginPhase("values are damaged at all members at once: they must repair each other");
-  const servers = healed.members.map(({ server }) => server);
-  if (servers.length < 2 || healed.members.some(({ node }) => node.clusterVersion === 1)) return;
+  const servers = healed.runningMembers.map(({ server }) => server);
+  if (servers.length < 2 || healed.runningMembers.some(({ node }) => node.clusterVersion === 1)) return;
   const keys = servers.map(({ id }) => `spared at ${id}`);
   for (const key of keys)
     if (
@@ -32,8 +32,8 @@ export function damageValues(healed: HealedCluster): void {
       })
     )
       return;
-  healed.converge("before values are damaged");
-  for (const { node } of healed.members)
+  healed.runUntilConverged("before values are damaged");
+  for (const { node } of healed.runningMembers)
     healed.runUntilSettled(node.maintenance.takeSnapshot().catch(() => null));
   for (const [at, server] of servers.entries())
     for (const key of keys.toSpliced(at, 1)) corruptValue(healed, server, expectedValueFor(key));
@@ -45,10 +45,10 @@ export function damageValues(healed: HealedCluster): void {
   const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.maxCatchUpUs;
   while (!servers.every(hasIntactFiles)) {
     check("Damage is repaired", timeline.nowUs < endUs, () => `values stay damaged: ${healed.describe()}`);
-    healed.run(POLL_INTERVAL_US);
+    healed.runFor(POLL_INTERVAL_US);
   }
-  healed.converge("after values were repaired");
-  for (const { server, node } of healed.members) {
+  healed.runUntilConverged("after values were repaired");
+  for (const { server, node } of healed.runningMembers) {
     server.isDamaged = false;
     const wrong = keys.find((key) => node.get(key) !== expectedValueFor(key));
     check(
@@ -64,7 +64,7 @@ function expectedValueFor(key: string): string {
 }
 
 function hasIntactFiles({ disk, id, node }: SimServer): boolean {
-  return node?.health.damagedValues === 0 && areFilesValid(disk, id);
+  return node?.health.damagedValueCount === 0 && areFilesValid(disk, id);
 }
 
 function executeAtLeader(healed: HealedCluster, command: Command): boolean {
@@ -88,13 +88,13 @@ function corruptValue({ cluster }: HealedCluster, server: SimServer, value: stri
   const { disk, id } = server;
   server.isDamaged = true;
   for (const path of valueFilePaths(disk, id)) {
-    const bytes = Buffer.from(runSynchronously(() => disk.files.readFile(path)) ?? []);
+    const bytes = Buffer.from(runSynchronously(() => disk.directFileSystem.readFile(path)) ?? []);
     const at = bytes.indexOf(value);
     if (at === -1) continue;
-    cluster.record({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
+    cluster.recordTraceEvent({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
     runSynchronously(async () => {
-      await disk.files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 1));
-      await disk.files.syncFile(path);
+      await disk.directFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 1));
+      await disk.directFileSystem.syncFile(path);
     });
   }
 }

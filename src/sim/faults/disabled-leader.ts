@@ -8,11 +8,11 @@ const STEP_DOWN_TIMEOUT_US = 5_500_000;
  * Checks that a leader is replaced after a partial network failure (rule E13). The failure either blocks its incoming
  * connections, or drops its log entries while heartbeats still arrive.
  */
-export function disableLeader(healed: HealedCluster): void {
+export function partiallyIsolateLeader(healed: HealedCluster): void {
   const { network, random } = healed.cluster;
   // Wait for the cool-down between voluntary step-downs to end. The leader may have stepped down during the random
   // faults.
-  healed.run(STEP_DOWN_TIMEOUT_US);
+  healed.runFor(STEP_DOWN_TIMEOUT_US);
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { server, node } = picked.leader;
@@ -28,5 +28,5 @@ export function disableLeader(healed: HealedCluster): void {
   );
   check("Convergence", isReplaced, () => `${what}, and no other server leads: ${healed.describe()}`);
   network.heal();
-  healed.converge(`after server ${server.id} gave way`);
+  healed.runUntilConverged(`after server ${server.id} gave way`);
 }

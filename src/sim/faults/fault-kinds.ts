@@ -329,7 +329,7 @@ export class FaultCounter {
     this.#timeline = timeline;
   }
 
-  count(kind: FaultKind): void {
+  increment(kind: FaultKind): void {
     this.#counts.set(kind, this.countOf(kind) + 1);
     const place = OVERLAP_TRACKED_KINDS.indexOf(kind);
     if (place === -1) return;

@@ -9,8 +9,8 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, stripLogPadding } from "../../engine/storage/log/log-file.ts";
-import { isLogFile, isSegmentFile, serverFiles } from "../../engine/storage/server-files.ts";
-import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
+import { isLogFile, isSegmentFile, serverPaths } from "../../engine/storage/server-files.ts";
+import { readServerContent } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
 
@@ -56,7 +56,7 @@ export const flipBit: DamageInjector = (parts) => {
 export const flipBitAtLogEnd: DamageInjector = (parts) => {
   const { random } = parts;
   return changeFile(parts, lastLogFilePath(parts), (bytes) =>
-    withFlippedBit(bytes, bytes.length - random.skewed(1, bytes.length), random.int(0, 7)),
+    withFlippedBit(bytes, bytes.length - random.intSkewedToMin(1, bytes.length), random.int(0, 7)),
   );
 };
 
@@ -90,7 +90,7 @@ export const loseLogTail: DamageInjector = (parts) => {
   return changeFile(parts, lastLogFilePath(parts), (bytes) => {
     const size = random.pick([
       random.int(0, bytes.length - 1),
-      bytes.length - random.skewed(1, bytes.length),
+      bytes.length - random.intSkewedToMin(1, bytes.length),
     ]);
     const sectorStart = size - (size % SECTOR_BYTES);
     return random.chance(0.5)
@@ -130,31 +130,33 @@ export const damageSegment: DamageInjector = (parts) => {
 
 /** Returns whether the server's files pass the checks that it runs at startup. */
 export function areFilesValid(disk: SimDisk, id: MemberId): boolean {
-  const files = serverFiles(STATE_DIRECTORY, id);
-  return runSynchronously(() => readServer(disk.files, files, id).catch(() => null)) !== null;
+  const files = serverPaths(STATE_DIRECTORY, id);
+  return (
+    runSynchronously(() => readServerContent(disk.directFileSystem, files, id).catch(() => null)) !== null
+  );
 }
 
 export function valueFilePaths(disk: SimDisk, id: MemberId): readonly string[] {
-  const { directory } = serverFiles(STATE_DIRECTORY, id);
-  const names = runSynchronously(() => disk.files.listDirectory(directory)) ?? [];
+  const { directory } = serverPaths(STATE_DIRECTORY, id);
+  const names = runSynchronously(() => disk.directFileSystem.listDirectory(directory)) ?? [];
   return names.filter(isSegmentFile).map((name) => `${directory}/${name}`);
 }
 
 /** Returns the size of the files of all value segments. */
-export function valueFileBytes(disk: SimDisk, id: MemberId): number {
-  const { files } = disk;
+export function totalValueFileBytes(disk: SimDisk, id: MemberId): number {
+  const { directFileSystem } = disk;
   const opened = runSynchronously(() =>
-    Promise.all(valueFilePaths(disk, id).map((path) => files.openRead(path))),
+    Promise.all(valueFilePaths(disk, id).map((path) => directFileSystem.openRead(path))),
   );
   return opened.reduce((sum, file) => sum + (file?.size ?? 0), 0);
 }
 
 function removeFile(parts: DamageTarget, path: string | null): string | null {
   if (path === null) return null;
-  const { files } = parts.disk;
+  const { directFileSystem } = parts.disk;
   runSynchronously(async () => {
-    await files.removeFile(path);
-    await files.syncDirectory(dirname(path));
+    await directFileSystem.removeFile(path);
+    await directFileSystem.syncDirectory(dirname(path));
   });
   return `loses ${path}`;
 }
@@ -165,12 +167,14 @@ function removeFile(parts: DamageTarget, path: string | null): string | null {
  */
 export const restoreOldStateFile: DamageInjector = (parts) => {
   const { disk, serverId } = parts;
-  const files = serverFiles(STATE_DIRECTORY, serverId);
-  const content = runSynchronously(() => readServer(disk.files, files, serverId).catch(() => null));
+  const files = serverPaths(STATE_DIRECTORY, serverId);
+  const content = runSynchronously(() =>
+    readServerContent(disk.directFileSystem, files, serverId).catch(() => null),
+  );
   if (content === null || content.state.log.length < 2) return null;
   const { state, log } = content;
   const last = log.logFiles.at(-1);
-  if (last?.terms.lastTerm !== state.hardState.currentTerm || last.offsets.length === 0) return null;
+  if (last?.terms.lastTerm !== state.hardState.currentTerm || last.entryOffsets.length === 0) return null;
   return changeFile(parts, files.stateFile, () => {
     const changed = encodeStateFile({ ...state, log: state.log.slice(0, -1) });
     return { description: "is an older copy", newContent: changed };
@@ -179,7 +183,7 @@ export const restoreOldStateFile: DamageInjector = (parts) => {
 
 /** Replaces the disk by an empty one. */
 export const loseDisk: DamageInjector = ({ disk }) => {
-  disk.replace();
+  disk.replaceWithEmpty();
   return "loses its disk";
 };
 
@@ -188,7 +192,9 @@ export const loseDisk: DamageInjector = ({ disk }) => {
  * null if the state file is damaged, because the name may be wrong then.
  */
 function lastLogFileName({ disk, serverId }: DamageTarget): string | null {
-  const state = runSynchronously(() => disk.files.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`));
+  const state = runSynchronously(() =>
+    disk.directFileSystem.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`),
+  );
   try {
     return decodeStateFile("", state ?? new Uint8Array()).log.at(-1) ?? null;
   } catch (error) {
@@ -211,7 +217,7 @@ function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): st
   const { disk, serverId, random } = parts;
   const last = lastLogFileName(parts) ?? "";
   const directory = `${STATE_DIRECTORY}/server_${serverId}`;
-  const names = runSynchronously(() => disk.files.listDirectory(directory)) ?? [];
+  const names = runSynchronously(() => disk.directFileSystem.listDirectory(directory)) ?? [];
   const allowed = names.filter(isAllowed);
   const snapshots = allowed.filter((name) => /^snapshot-[0-9-]+\.jsonl$/.test(name));
   const values = allowed.filter(isSegmentFile);
@@ -219,7 +225,7 @@ function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): st
   const checkpoint = values.length > 0 && random.chance(0.5) ? values : snapshots;
   const [first, ...others] = checkpoint.length > 0 && random.chance(0.5) ? checkpoint : segments;
   if (first !== undefined && random.chance(0.6)) return `${directory}/${random.pick([first, ...others])}`;
-  const hasState = runSynchronously(() => disk.files.readFile(`${directory}.json`)) !== null;
+  const hasState = runSynchronously(() => disk.directFileSystem.readFile(`${directory}.json`)) !== null;
   return hasState ? `${directory}.json` : null;
 }
 
@@ -228,22 +234,22 @@ function changeFile(
   path: string | null,
   change: (bytes: Uint8Array) => FileChange | null,
 ): string | null {
-  const { files } = disk;
-  const whole = path === null ? null : runSynchronously(() => files.readFile(path));
+  const { directFileSystem } = disk;
+  const whole = path === null ? null : runSynchronously(() => directFileSystem.readFile(path));
   if (path === null || whole === null) return null;
   // Leave out the padding of a log file. Damage there is harmless, so a server is not required to detect it.
   const bytes = isLogFile(basename(path)) ? stripLogPadding(whole) : whole;
   const result = bytes.length === 0 ? null : change(bytes);
   if (result === null) return null;
   const { description, newContent } = result;
-  disk.ignoringCapacity(() =>
+  disk.withUnlimitedCapacity(() =>
     runSynchronously(async () => {
       const isCut = newContent.length < bytes.length;
-      await files.writeFile(
+      await directFileSystem.writeFile(
         path,
         isCut ? newContent : Buffer.concat([newContent, whole.subarray(bytes.length)]),
       );
-      await files.syncFile(path);
+      await directFileSystem.syncFile(path);
     }),
   );
   return `${path} ${description}`;

@@ -1,6 +1,6 @@
 /** Clients fill the quota through any member. An operator then frees space and clears the NOSPACE alarm (rule I7). */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
-import { keysWithPrefix } from "../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { check } from "../checks/violation.ts";
 import { plainPut } from "../model/store-model.ts";
@@ -15,12 +15,12 @@ const FREE_QUOTA_BYTES = 3 * VALUE_BYTES;
 const REVISIONS_PER_QUOTA_TEST = 8;
 
 export function fillQuota(healed: HealedCluster): void {
-  const { cluster, leader, voters } = healed;
+  const { cluster, leader, runningVoters } = healed;
   if (leader === null) return;
   healed.beginPhase("clients fill the quota: writes must be refused until there is room again");
-  const servers = voters.map(({ server }) => server);
+  const servers = runningVoters.map(({ server }) => server);
   const client = new DirectClient("filler", cluster, servers, CONVERGENCE_TIMEOUT_US);
-  const { model } = cluster.checks.stateMachine;
+  const { model } = cluster.checks.stateMachineChecker;
   const put = (n: number) =>
     healed.runUntilSettled(
       client.call(operationRequest(plainPut({ key: `quota ${n}`, value: `${n}`.padEnd(VALUE_BYTES, "q") })), {
@@ -34,10 +34,12 @@ export function fillQuota(healed: HealedCluster): void {
   while (blockStartOf(model.revision + REVISIONS_PER_QUOTA_TEST) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });
-    healed.converge("before the quota is set");
+    healed.runUntilConverged("before the quota is set");
     if (model.revision === revision) return;
   }
-  const sizes = servers.map(({ state }) => (state.kind === "running" ? state.machine.store.byteLength : 0));
+  const sizes = servers.map(({ state }) =>
+    state.kind === "running" ? state.machine.store.liveAndHistoryBytes : 0,
+  );
   const quotaBytes = Math.max(...sizes) + FREE_QUOTA_BYTES;
   cluster.spaceLimits.quotaBytes = quotaBytes;
 
@@ -52,14 +54,14 @@ export function fillQuota(healed: HealedCluster): void {
       () => `${puts} puts have passed a quota of ${quotaBytes} bytes`,
     );
   }
-  healed.converge("after a write was refused");
+  healed.runUntilConverged("after a write was refused");
   check(
     "Alarms",
     puts > 0 && model.noSpaceAlarmMembers.size > 0,
     () => `put ${puts} is refused, with ${model.noSpaceAlarmMembers.size} alarms`,
   );
 
-  const range = keysWithPrefix("quota ");
+  const range = prefixKeyRange("quota ");
   commit({ kind: "operation", operation: { kind: "delete", range, wantsFormer: false } });
   commit({ kind: "compact", revision: model.revision });
   healed.clearAlarms();
@@ -70,5 +72,5 @@ export function fillQuota(healed: HealedCluster): void {
     () => `the quota has room again, but a put gets ${String(answer)}`,
   );
   cluster.spaceLimits.quotaBytes = null;
-  healed.converge("after the quota was filled");
+  healed.runUntilConverged("after the quota was filled");
 }

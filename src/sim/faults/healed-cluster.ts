@@ -4,8 +4,8 @@ import { votersOf, type Configuration, type ConfigurationChange } from "../../en
 import { majority } from "../../engine/raft/quorum.ts";
 import { describeConfiguration } from "../checks/raft/configurations.ts";
 import { check } from "../checks/violation.ts";
-import { NOSPACE } from "../model/store-model.ts";
-import { MIN_SERVERS_TO_REPLACE_ONE, type DiskSettings, type NetworkSettings } from "../settings.ts";
+import { NOSPACE_ALARM } from "../model/store-model.ts";
+import { MIN_SERVERS_FOR_REPLACEMENT, type DiskSettings, type NetworkSettings } from "../settings.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
 import { MAX_ETCD_ATTEMPT_TIMEOUT_US, type SimClient } from "../world/clients/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
@@ -18,7 +18,7 @@ import type { RandomFaults } from "./random-faults.ts";
 /** The time within which a healthy cluster must converge: twenty election timeouts. */
 export const CONVERGENCE_TIMEOUT_US = 20 * 300_000;
 /** The longest wait for a repair that need not succeed. Longer waits could use up all events that a run may have. */
-const MAX_OPTIONAL_REPAIR_US = 120_000_000;
+const OPTIONAL_REPAIR_TIMEOUT_US = 120_000_000;
 /** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
 const DISK_OPS_PER_LOG_FILE = 9;
 /** The number of disk operations needed to sync, send, receive and load one segment. */
@@ -70,7 +70,7 @@ export class HealedCluster {
 
   /** Repairs what the faults broke. Throws a Violation if the servers do not agree soon. */
   heal(): void {
-    this.converge("after healing");
+    this.runUntilConverged("after healing");
     this.clearAlarms();
     this.awaitLeaseExpiry();
     this.repairDamagedMembers();
@@ -79,12 +79,12 @@ export class HealedCluster {
 
   /** Clears all NOSPACE alarms. A simulated administrator may have stopped before clearing the one that it raised. */
   clearAlarms(): void {
-    for (const member of this.cluster.checks.stateMachine.model.noSpaceAlarmMembers) {
-      const change = { kind: "alarm", alarm: { member, type: NOSPACE }, isActive: false } as const;
+    for (const member of this.cluster.checks.stateMachineChecker.model.noSpaceAlarmMembers) {
+      const change = { kind: "alarm", alarm: { member, type: NOSPACE_ALARM }, isActive: false } as const;
       this.runUntilSettled(
         this.leader?.node.execute({ kind: "clusterInfo", change, request: null, routed: null }),
       );
-      this.converge("after the alarm has ended");
+      this.runUntilConverged("after the alarm has ended");
     }
   }
 
@@ -92,7 +92,7 @@ export class HealedCluster {
   awaitLeaseExpiry(): void {
     const leases = (): number =>
       Math.max(
-        ...this.members.map(({ server: { state } }) =>
+        ...this.runningMembers.map(({ server: { state } }) =>
           state.kind === "running" ? state.machine.store.leases.size : 0,
         ),
       );
@@ -102,7 +102,7 @@ export class HealedCluster {
       () => leases() === 0,
     );
     check("Leases", haveEnded, () => `${leases()} leases do not end: ${this.describe()}`);
-    this.converge("after the leases have ended");
+    this.runUntilConverged("after the leases have ended");
   }
 
   /**
@@ -115,20 +115,20 @@ export class HealedCluster {
       if (server?.state.kind !== "refused") continue;
       const voters = votersOf(this.configuration);
       const mustSucceed =
-        voters.length >= MIN_SERVERS_TO_REPLACE_ONE &&
-        this.voters.length === voters.filter((voter) => voter !== id).length;
+        voters.length >= MIN_SERVERS_FOR_REPLACEMENT &&
+        this.runningVoters.length === voters.filter((voter) => voter !== id).length;
       void server.repair();
       // Allow one full transfer per member, because a rebuild may try the snapshot of each.
-      const allowedUs = CONVERGENCE_TIMEOUT_US + this.members.length * this.maxCatchUpUs;
+      const allowedUs = CONVERGENCE_TIMEOUT_US + this.runningMembers.length * this.maxCatchUpUs;
       this.runUntil(
-        mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, MAX_OPTIONAL_REPAIR_US),
-        () => !server.recovery.isRunning,
+        mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, OPTIONAL_REPAIR_TIMEOUT_US),
+        () => !server.fileRecovery.isRunning,
       );
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
         return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
       });
-      server.recovery.endAttempt();
-      this.converge(`after server ${id} was replaced`);
+      server.fileRecovery.endAttempt();
+      this.runUntilConverged(`after server ${id} was replaced`);
     }
   }
 
@@ -141,17 +141,17 @@ export class HealedCluster {
       check("Membership", removed?.kind === "done", () => {
         return `server ${server.id} cannot be removed: ${JSON.stringify(removed)}: ${this.describe()}`;
       });
-      this.converge(`after server ${server.id} was removed`);
+      this.runUntilConverged(`after server ${server.id} was removed`);
     }
   }
 
   /** Adds the beginning of a phase to the trace. */
   beginPhase(what: string): void {
-    this.cluster.record({ subject: PHASE_EVENT_SUBJECT, what });
+    this.cluster.recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what });
   }
 
   /** Runs the simulation for some time. */
-  run(durationUs: number): void {
+  runFor(durationUs: number): void {
     this.#parts.runUntil(durationUs, () => false);
   }
 
@@ -177,7 +177,9 @@ export class HealedCluster {
     change: ConfigurationChange,
   ): ConfigurationChangeOutcome | null {
     if (asked === null) return null;
-    return this.runUntilSettled(this.cluster.checks.membershipResponses.requestChange(asked.server, change));
+    return this.runUntilSettled(
+      this.cluster.checks.membershipResponseChecker.requestChange(asked.server, change),
+    );
   }
 
   /** The leader of the highest term, or null. */
@@ -197,17 +199,19 @@ export class HealedCluster {
 
   /** The leader's configuration, or the committed configuration if there is no leader. */
   get configuration(): Configuration {
-    return this.leader?.node.status().configuration ?? this.cluster.checks.configurations.committed;
+    return (
+      this.leader?.node.status().configuration ?? this.cluster.checks.configurations.committedConfiguration
+    );
   }
 
   /** The running voters. */
-  get voters(): readonly ServerWithNode[] {
+  get runningVoters(): readonly ServerWithNode[] {
     const voters = votersOf(this.configuration);
     return this.#runningServers.filter(({ server }) => voters.includes(server.id));
   }
 
   /** The running members. */
-  get members(): readonly ServerWithNode[] {
+  get runningMembers(): readonly ServerWithNode[] {
     const ids = new Set(this.configuration.map(({ id }) => id));
     return this.#runningServers.filter(({ server }) => ids.has(server.id));
   }
@@ -223,10 +227,11 @@ export class HealedCluster {
    * leader.
    */
   pickFollower(): { readonly leader: ServerWithNode; readonly follower: ServerWithNode } | null {
-    const { leader, voters } = this;
-    const followers = voters.filter(({ server }) => server !== leader?.server);
+    const { leader, runningVoters } = this;
+    const followers = runningVoters.filter(({ server }) => server !== leader?.server);
     const [follower] = this.cluster.random.shuffle(followers);
-    const canSpareOne = voters.length - 1 >= majority(Math.max(1, votersOf(this.configuration).length));
+    const canSpareOne =
+      runningVoters.length - 1 >= majority(Math.max(1, votersOf(this.configuration).length));
     return leader === null || follower === undefined || !canSpareOne ? null : { leader, follower };
   }
 
@@ -239,13 +244,13 @@ export class HealedCluster {
    * Runs the simulation until the servers agree and each watcher has received every change. Throws a Violation on
    * timeout, with `what` in its message.
    */
-  converge(what: string): void {
+  runUntilConverged(what: string): void {
     this.#awaitConvergence(what);
     const { watchers } = this.#parts;
     const areComplete = (): boolean => watchers.every((watcher) => watcher.hasReceivedAllEvents);
     if (areComplete()) return;
     const allowedUs = CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs;
-    const servers = this.members.map(({ server }) => server);
+    const servers = this.runningMembers.map(({ server }) => server);
     for (const watcher of watchers) watcher.catchUpServers = servers;
     check("Watches", this.runUntil(allowedUs, areComplete), () => {
       return `a watch misses changes ${(allowedUs / 1e6).toFixed(1)} s after all servers have agreed`;
@@ -264,7 +269,7 @@ export class HealedCluster {
       // Wait longer if a client is still busy. It may be calling only removed servers, and then has to wait for its
       // last attempt to time out.
       agreeWithin(allowedUs) ||
-        (this.clients.some(({ idle }) => !idle) && agreeWithin(MAX_ETCD_ATTEMPT_TIMEOUT_US)),
+        (this.clients.some(({ isIdle }) => !isIdle) && agreeWithin(MAX_ETCD_ATTEMPT_TIMEOUT_US)),
       () => {
         return `the servers do not agree ${(allowedUs / 1e6).toFixed(1)} s ${what}: ${this.describe()}`;
       },
@@ -317,7 +322,7 @@ export class HealedCluster {
   get hasConverged(): boolean {
     const { clients, directClients, randomFaults, cluster } = this.#parts;
     if (randomFaults.isOperatorBusy || cluster.network.hasLateMessages) return false;
-    if (!clients.every((client) => client.idle) || !directClients.every((client) => client.idle))
+    if (!clients.every((client) => client.isIdle) || !directClients.every((client) => client.isIdle))
       return false;
     const { leader } = this;
     if (leader === null) return false;
@@ -329,9 +334,9 @@ export class HealedCluster {
       const status = node.status();
       return (
         status.currentTerm === currentTerm &&
-        !cluster.checks.elections.abstains(id) &&
+        !cluster.checks.electionChecker.abstains(id) &&
         !status.diskFull &&
-        node.hasResumed &&
+        node.hasCaughtUpAfterRestart &&
         status.lastLogIndex === lastLogIndex &&
         // Wait for durability too: a server whose disk was full may still be flushing its backlog, and answers no
         // heartbeats meanwhile.
@@ -348,10 +353,10 @@ export class HealedCluster {
     const servers = cluster.servers.map(({ id, state, node }) => {
       if (node === null) return `server ${id} ${state.kind}`;
       const { role, currentTerm, commitIndex, firstLogIndex, lastLogIndex, snapshotIndex } = node.status();
-      const waits = node.hasResumed ? "" : " (has not resumed)";
+      const waits = node.hasCaughtUpAfterRestart ? "" : " (has not resumed)";
       return `server ${id} ${role} term ${currentTerm} commit ${commitIndex} log ${firstLogIndex}..${lastLogIndex} snapshot ${snapshotIndex}${waits}`;
     });
-    const isIdle = clients.every((client) => client.idle);
+    const isIdle = clients.every((client) => client.isIdle);
     return [
       `members ${describeConfiguration(this.configuration)}`,
       ...servers,

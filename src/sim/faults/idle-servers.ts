@@ -10,14 +10,14 @@
  */
 import type { AutoCompactionRetention } from "../../base/config/retention.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { SEGMENTS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_SEGMENTS } from "../../engine/kv/cluster-version.ts";
 import { encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
 import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshots/snapshot-receiver.ts";
-import { MAX_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
-import { isLogFile, isSegmentFile, serverFiles } from "../../engine/storage/server-files.ts";
-import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
+import { MAX_FOLLOWER_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
+import { isLogFile, isSegmentFile, serverPaths } from "../../engine/storage/server-files.ts";
+import { readServerContent } from "../../engine/storage/recovery/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
 import { SIM_QUEUE_LIMITS } from "../world/node-options.ts";
@@ -32,9 +32,9 @@ const SETTLE_TIME_US = 1_200_000;
  * How many snapshots may be needed before the log is compacted. The leader cannot compact its log while it sends a
  * snapshot to a dead follower, but abandons that transfer within this many rounds.
  */
-const MAX_SNAPSHOT_ROUNDS = 6;
+const MAX_SNAPSHOTS_TO_COMPACT_LOG = 6;
 /** How many times a leak check may fail before that counts as a violation. */
-const MAX_ATTEMPTS = 4;
+const MAX_LEAK_CHECK_ATTEMPTS = 4;
 
 /** A snapshot chunk with a stale term. A server rejects it without reading its data, so it only occupies a queue slot. */
 const STALE_TERM_CHUNK: SnapshotChunk = {
@@ -50,24 +50,27 @@ const STALE_TERM_CHUNK: SnapshotChunk = {
 export function checkIdleServers(healed: HealedCluster): void {
   healed.beginPhase("nothing happens any more: no server may have collected anything");
   checkQueueCapacity(healed);
-  healed.converge("after the queues were filled");
+  healed.runUntilConverged("after the queues were filled");
   checkSnapshotsOnDemand(healed);
   checkLogLengths(healed);
   checkNoLeakedFiles(healed);
   const { settings, checks } = healed.cluster;
-  if (settings.retention === null || checks.stateMachine.model.clusterVersion < SEGMENTS_VERSION)
+  if (
+    settings.retention === null ||
+    checks.stateMachineChecker.model.clusterVersion < MIN_VERSION_FOR_SEGMENTS
+  )
     checkHistoryLimits(healed);
   else checkRetention(healed, settings.retention);
   checkSpaceReclaimed(healed);
   // Converge again, because the leader may have appended a compaction meanwhile.
-  healed.converge("after all servers were checked");
+  healed.runUntilConverged("after all servers were checked");
 }
 
 /** Requests two snapshots from every member. The second must be answered although nothing was written since the first. */
 function checkSnapshotsOnDemand(healed: HealedCluster): void {
   for (const what of ["a snapshot", "another snapshot"]) {
     const outcomes = healed.runUntilSettled(
-      Promise.allSettled(healed.members.map(({ node }) => node.maintenance.takeSnapshot())),
+      Promise.allSettled(healed.runningMembers.map(({ node }) => node.maintenance.takeSnapshot())),
     );
     check(
       "Pending requests are answered",
@@ -81,23 +84,23 @@ function checkSnapshotsOnDemand(healed: HealedCluster): void {
 function checkLogLengths(healed: HealedCluster): void {
   const { settings, fail } = healed.cluster;
   const { everyEntries, keepEntries } = settings.snapshot;
-  const { leader, members } = healed;
+  const { leader, runningMembers } = healed;
   if (everyEntries === 0 || leader === null) return;
   const maxEntries = Math.max(everyEntries, settings.keys + 1) + keepEntries;
   const tooLong = (): readonly string[] =>
-    members.flatMap(({ server: { id }, node }) => {
+    runningMembers.flatMap(({ server: { id }, node }) => {
       const { firstLogIndex, lastLogIndex } = node.status();
       const isTooLong = lastLogIndex - firstLogIndex + 1 > maxEntries;
       return isTooLong ? [`server ${id} has entries ${firstLogIndex} to ${lastLogIndex}`] : [];
     });
   let areShort = false;
-  for (let round = 0; round < MAX_SNAPSHOT_ROUNDS && !areShort; round += 1) {
+  for (let round = 0; round < MAX_SNAPSHOTS_TO_COMPACT_LOG && !areShort; round += 1) {
     // Without a new entry there would be nothing to take a snapshot of.
     const value = `end-${round}`;
     void leader.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
-    healed.run(SETTLE_TIME_US);
-    healed.converge("after one more entry");
-    for (const { node } of members) {
+    healed.runFor(SETTLE_TIME_US);
+    healed.runUntilConverged("after one more entry");
+    for (const { node } of runningMembers) {
       node.maintenance.takeSnapshot().catch((error: unknown) => {
         // Ignore expected errors: a leader refuses to take a snapshot if it cannot confirm its leadership.
         if (!(error instanceof RaftKvError)) fail(error);
@@ -106,7 +109,7 @@ function checkLogLengths(healed: HealedCluster): void {
     areShort = healed.runUntil(SETTLE_TIME_US, () => tooLong().length === 0);
   }
   check("Bounded log", areShort, () => {
-    return `after ${MAX_SNAPSHOT_ROUNDS} snapshots, at most ${maxEntries} entries may be left: ${tooLong().join(", ")}`;
+    return `after ${MAX_SNAPSHOTS_TO_COMPACT_LOG} snapshots, at most ${maxEntries} entries may be left: ${tooLong().join(", ")}`;
   });
 }
 
@@ -116,11 +119,13 @@ function checkLogLengths(healed: HealedCluster): void {
  * and one segment open, and retain old log files.
  */
 function checkNoLeakedFiles(healed: HealedCluster): void {
-  const transfers = healed.configuration.length - healed.members.length;
+  const transfers = healed.configuration.length - healed.runningMembers.length;
   const findNeedless = (): readonly string[] =>
-    healed.members.flatMap(({ server: { id, disk, state } }) => {
+    healed.runningMembers.flatMap(({ server: { id, disk, state } }) => {
       if (state.kind !== "running") return [];
-      const content = healed.runUntilSettled(readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id));
+      const content = healed.runUntilSettled(
+        readServerContent(disk.directFileSystem, serverPaths(STATE_DIRECTORY, id), id),
+      );
       const segments = state.machine.store.segments.all();
       // A segment's keys file and values file stay open for appending until a checkpoint covers the whole segment.
       const hasCheckpoint = content?.state.segments !== undefined;
@@ -147,7 +152,7 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
   let needless = retryUntilNoProblems(healed, findNeedless);
   if (needless.length > 0 && transfers > 0) {
     // A snapshot transfer to a stopped follower keeps its segment files until it times out, so wait for that timeout.
-    healed.run(MAX_SILENCE_MS * 1000);
+    healed.runFor(MAX_FOLLOWER_SILENCE_MS * 1000);
     needless = retryUntilNoProblems(healed, findNeedless);
   }
   check(
@@ -161,16 +166,18 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
 function checkHistoryLimits(healed: HealedCluster): void {
   const { revisions, bytes } = healed.cluster.settings.history;
   const tooLong = (): readonly string[] =>
-    healed.members.flatMap(({ server: { id, state } }) => {
+    healed.runningMembers.flatMap(({ server: { id, state } }) => {
       if (state.kind !== "running") return [];
       const { history, revision } = state.machine.store;
-      const isFull = history.length > revisions || history.byteLength > bytes;
+      const isFull = history.length > revisions || history.retainedBytes > bytes;
       // The latest revision is never compacted, even if its changes alone exceed the limits.
       const isTooLong = isFull && history.revisionAtOffset(0) !== revision;
-      return isTooLong ? [`server ${id} has ${history.length} changes of ${history.byteLength} bytes`] : [];
+      return isTooLong
+        ? [`server ${id} has ${history.length} changes of ${history.retainedBytes} bytes`]
+        : [];
     });
   let areShort = tooLong().length === 0;
-  for (let attempt = 0; attempt < MAX_ATTEMPTS && !areShort; attempt += 1) {
+  for (let attempt = 0; attempt < MAX_LEAK_CHECK_ATTEMPTS && !areShort; attempt += 1) {
     // Write once more: if a compaction ran during a snapshot, only the next write frees its memory.
     void healed.leader?.node.execute(createPut(`history ${attempt}`));
     areShort = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => tooLong().length === 0);
@@ -182,7 +189,7 @@ function checkHistoryLimits(healed: HealedCluster): void {
 
 /** Checks that the leader compacts all revisions that are outside the auto-compaction retention. */
 function checkRetention(healed: HealedCluster, retention: AutoCompactionRetention): void {
-  const { model } = healed.cluster.checks.stateMachine;
+  const { model } = healed.cluster.checks.stateMachineChecker;
   const due = model.revision - (retention.mode === "revision" ? retention.revisions : 0);
   const isCompacted = healed.runUntil(
     2 * CONVERGENCE_TIMEOUT_US,
@@ -196,12 +203,12 @@ function checkRetention(healed: HealedCluster, retention: AutoCompactionRetentio
 /** Checks that no queue slots have leaked: an idle server must accept exactly as many concurrent calls as its limits allow. */
 function checkQueueCapacity(healed: HealedCluster): void {
   // Disable authentication: with it, each watch message needs a read, which would occupy the read queue.
-  if (healed.cluster.checks.stateMachine.model.currentState.users.isEnabled)
+  if (healed.cluster.checks.stateMachineChecker.model.currentState.authState.isEnabled)
     commitAtLeader(healed, { kind: "auth", change: { kind: "disable" } });
   const refusals = retryUntilNoProblems(healed, (attempt) => [
     ...findReadQueueProblems(healed),
     ...findWriteQueueProblems(healed, attempt),
-    ...findChunkQueueProblems(healed),
+    ...findSnapshotChunkQueueProblems(healed),
   ]);
   check("Bounded queues", refusals.length === 0, () => `no other calls wait: ${refusals.join("; ")}`);
 }
@@ -217,10 +224,10 @@ function retryUntilNoProblems(
 ): readonly string[] {
   let found: readonly string[] = [];
   let leastBytes = storedBytes(healed);
-  for (let attempt = 0, left = MAX_ATTEMPTS; left > 0; attempt += 1) {
+  for (let attempt = 0, left = MAX_LEAK_CHECK_ATTEMPTS; left > 0; attempt += 1) {
     found = find(attempt);
     if (found.length === 0) break;
-    healed.run(SETTLE_TIME_US);
+    healed.runFor(SETTLE_TIME_US);
     const bytes = storedBytes(healed);
     if (bytes < leastBytes) leastBytes = bytes;
     else left -= 1;
@@ -228,16 +235,18 @@ function retryUntilNoProblems(
   return found;
 }
 
-function storedBytes({ members }: HealedCluster): number {
-  const sizes = members.map(({ server: { state } }) =>
-    state.kind === "running" ? state.machine.store.segments.size : 0,
+function storedBytes({ runningMembers }: HealedCluster): number {
+  const sizes = runningMembers.map(({ server: { state } }) =>
+    state.kind === "running" ? state.machine.store.segments.totalBytes : 0,
   );
   return sizes.reduce((sum, size) => sum + size, 0);
 }
 
 function findReadQueueProblems(healed: HealedCluster): readonly string[] {
-  return healed.members.flatMap(({ server, node }) => {
-    const reads = Array.from({ length: SIM_QUEUE_LIMITS.maxPendingReads + 1 }, () => node.read());
+  return healed.runningMembers.flatMap(({ server, node }) => {
+    const reads = Array.from({ length: SIM_QUEUE_LIMITS.maxPendingReads + 1 }, () =>
+      node.awaitLinearizableRead(),
+    );
     const outcomes = healed.runUntilSettled(Promise.all(reads)) ?? [];
     const refused = outcomes.filter(({ kind }) => kind === "overloaded").length;
     return refused === 1 ? [] : [`server ${server.id} refuses ${refused} of ${reads.length} reads, not one`];
@@ -260,8 +269,8 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
       ];
 }
 
-function findChunkQueueProblems(healed: HealedCluster): readonly string[] {
-  return healed.members.flatMap(({ server, node }) => {
+function findSnapshotChunkQueueProblems(healed: HealedCluster): readonly string[] {
+  return healed.runningMembers.flatMap(({ server, node }) => {
     const chunks = Array.from({ length: MAX_WAITING_CHUNKS }, () => node.handleRequest(STALE_TERM_CHUNK));
     const outcomes = healed.runUntilSettled(Promise.allSettled(chunks)) ?? [];
     const refused = outcomes.filter(({ status }) => status === "rejected").length;

@@ -8,7 +8,7 @@ const CALL_TIMEOUT_US = 1_000_000;
 /** A call that has reached a server, with the server's state at that time. A later crash leaves the call unanswered. */
 interface PendingCall {
   readonly server: SimServer;
-  readonly state: SimServer["state"];
+  readonly serverStateAtCall: SimServer["state"];
 }
 
 /** Sends an operator's calls to a server that believes it is the leader. The network may delay or lose them. */
@@ -28,7 +28,9 @@ export class OperatorLeaderClient {
 
   /** Whether an operator's call is still pending at a running server. */
   get hasPendingCall(): boolean {
-    return [...this.#pendingCalls].some(({ server, state }) => server.state === state);
+    return [...this.#pendingCalls].some(
+      ({ server, serverStateAtCall }) => server.state === serverStateAtCall,
+    );
   }
 
   /** Returns a server that claims to lead, or null. */
@@ -55,7 +57,7 @@ export class OperatorLeaderClient {
       if (server.node === null) return;
       server.process.scheduleInput(0, () => {
         if (server.node === null || this.#isStopped) return;
-        const call = { server, state: server.state };
+        const call = { server, serverStateAtCall: server.state };
         this.#pendingCalls.add(call);
         action(server, server.node)
           .finally(() => this.#pendingCalls.delete(call))

@@ -21,8 +21,8 @@ import type { FaultKind } from "./fault-kinds.ts";
 import type { DamagedServers } from "./file-damage.ts";
 import type { OperatorLeaderClient } from "./leader-calls.ts";
 
-const RETRY_DELAY_US = 200_000;
-const MAX_ATTEMPTS = 15;
+const MAX_CHANGE_RETRY_DELAY_US = 200_000;
+const MAX_CHANGE_ATTEMPTS = 15;
 /** The longest pause between two steps of an operator. */
 const MAX_OPERATOR_PAUSE_US = 300_000;
 /**
@@ -41,14 +41,14 @@ const RETRYABLE_REFUSALS: ReadonlySet<ChangeRefusal> = new Set([
   "notCaughtUp",
 ]);
 /** The changes that the simulated operator makes. "move" is left out because simulated servers have no real addresses. */
-type Change = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
+type MembershipChange = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
 /** For each kind of change, the refusal which means that the change has already been made. */
-const ALREADY_DONE_REFUSALS: Readonly<Record<Change["kind"], ChangeRefusal>> = {
+const ALREADY_DONE_REFUSALS: Readonly<Record<MembershipChange["kind"], ChangeRefusal>> = {
   add: "member",
   promote: "voter",
   remove: "unknownMember",
 };
-const FAULT_KIND_BY_CHANGE: Readonly<Record<Change["kind"], FaultKind>> = {
+const FAULT_KIND_BY_CHANGE: Readonly<Record<MembershipChange["kind"], FaultKind>> = {
   add: "memberAdded",
   promote: "memberPromoted",
   remove: "memberRemoved",
@@ -56,7 +56,7 @@ const FAULT_KIND_BY_CHANGE: Readonly<Record<Change["kind"], FaultKind>> = {
 
 export interface MembershipParts {
   readonly cluster: SimCluster;
-  readonly damaged: DamagedServers;
+  readonly damagedServers: DamagedServers;
   readonly leaderClient: OperatorLeaderClient;
   /** Replaces the disk of a server by an empty one, unless too few intact copies of the data would be left. */
   readonly loseDisk: (server: SimServer) => void;
@@ -68,16 +68,16 @@ export class MembershipActions {
   readonly #leaderClient: OperatorLeaderClient;
   readonly #loseDisk: MembershipParts["loseDisk"];
   /** For each removed server, whether it has kept its old files or was given new ones. */
-  readonly #removedServers = new Map<MemberId, "oldFiles" | "newFiles">();
+  readonly #fileStateByRemovedServer = new Map<MemberId, "oldFiles" | "newFiles">();
   readonly #serversWithReplacedFiles = new Set<MemberId>();
   /** The term of the leader that made the latest change. */
   #lastChangeTerm = Infinity;
   #isStopped = false;
 
-  constructor({ cluster, damaged, leaderClient, loseDisk }: MembershipParts) {
+  constructor({ cluster, damagedServers, leaderClient, loseDisk }: MembershipParts) {
     this.#cluster = cluster;
     this.#loseDisk = loseDisk;
-    this.#damagedServers = damaged;
+    this.#damagedServers = damagedServers;
     this.#leaderClient = leaderClient;
     if (cluster.settings.faults.includes("membership")) this.#runActionLoop().catch(cluster.fail);
   }
@@ -111,11 +111,11 @@ export class MembershipActions {
     const members = servers.filter(({ id }) => memberOf(configuration, id) !== null);
     const member = random.chance(0.3) ? leader.server : (random.shuffle(members)[0] ?? leader.server);
     const actions = [
-      ...(outsider === undefined ? [] : [() => this.#add(outsider)]),
+      ...(outsider === undefined ? [] : [() => this.#addMember(outsider)]),
       ...(nonVoter === undefined
         ? []
         : [() => this.#changeWithRetries({ kind: "promote", id: nonVoter.id })]),
-      () => this.#remove(member),
+      () => this.#removeMember(member),
       () => this.#removeAndAddBack(member),
       () => this.#removeAndAddBack(member),
       () => this.#changeAcrossElection(member, outsider),
@@ -136,7 +136,7 @@ export class MembershipActions {
       this.#removeAndAddBack(server).catch(fail);
   }
 
-  async #remove({ id }: SimServer): Promise<boolean> {
+  async #removeMember({ id }: SimServer): Promise<boolean> {
     const { random, servers } = this.#cluster;
     const isRemoved = await this.#changeWithRetries({ kind: "remove", id });
     // Sometimes kill the removed server, as a frontend does with a server that it supervises.
@@ -146,14 +146,14 @@ export class MembershipActions {
 
   async #removeAndAddBack(server: SimServer): Promise<void> {
     if (this.#cluster.random.chance(0.3)) server.kill();
-    const isRemoved = await this.#remove(server);
+    const isRemoved = await this.#removeMember(server);
     await this.#sleepUpTo(MAX_OPERATOR_PAUSE_US);
-    if (isRemoved) await this.#add(server);
+    if (isRemoved) await this.#addMember(server);
     else server.start();
   }
 
   /** Adds a server as a non-voter, with its old files or with new ones, and usually promotes it. */
-  async #add(server: SimServer): Promise<void> {
+  async #addMember(server: SimServer): Promise<void> {
     const { random, checks } = this.#cluster;
     const { id, state } = server;
     const needsNewFiles = state.kind === "empty" || state.kind === "refused" || random.chance(0.5);
@@ -173,22 +173,22 @@ export class MembershipActions {
     server.removeFiles();
     if (!(await server.join())) return false;
     this.#damagedServers.delete(id);
-    if (this.#removedServers.has(id)) this.#removedServers.set(id, "newFiles");
+    if (this.#fileStateByRemovedServer.has(id)) this.#fileStateByRemovedServer.set(id, "newFiles");
     return true;
   }
 
   /** Requests a membership change, disrupts the leader right afterwards, and requests another change from the next leader. */
   async #changeAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
     const { random, servers } = this.#cluster;
-    const first: Change = { kind: "remove", id: member.id };
+    const first: MembershipChange = { kind: "remove", id: member.id };
     void this.#leaderClient.callLeader((server) => {
-      this.#scheduleUnlessStopped(random.skewed(0, MAX_LEADER_FAILURE_DELAY_US), () =>
+      this.#scheduleUnlessStopped(random.intSkewedToMin(0, MAX_LEADER_FAILURE_DELAY_US), () =>
         this.#disruptLeader(server),
       );
       return this.#requestChangeAt(server, first);
     });
     await this.#sleepUpTo(2 * MIN_LEADER_OUTAGE_US);
-    if (outsider !== undefined && random.chance(0.5)) await this.#add(outsider);
+    if (outsider !== undefined && random.chance(0.5)) await this.#addMember(outsider);
     else await this.#removeAndAddBack(random.pick(servers));
   }
 
@@ -210,12 +210,12 @@ export class MembershipActions {
   }
 
   /**
-   * Retries a membership change until it succeeds, is refused permanently, or has been tried `MAX_ATTEMPTS` times.
+   * Retries a membership change until it succeeds, is refused permanently, or has been tried `MAX_CHANGE_ATTEMPTS` times.
    * Resolves to whether the change is known to be in effect.
    */
-  async #changeWithRetries(change: Change): Promise<boolean> {
-    for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
-      if (attempt > 0) await this.#sleepUpTo(RETRY_DELAY_US);
+  async #changeWithRetries(change: MembershipChange): Promise<boolean> {
+    for (let attempt = 0; attempt < MAX_CHANGE_ATTEMPTS; attempt += 1) {
+      if (attempt > 0) await this.#sleepUpTo(MAX_CHANGE_RETRY_DELAY_US);
       const outcome = await this.#leaderClient.callLeader((server) => this.#requestChangeAt(server, change));
       if (outcome?.kind === "done") return true;
       if (outcome?.kind !== "refused") continue;
@@ -228,45 +228,50 @@ export class MembershipActions {
    * Requests a membership change from `server`. Resolves to null without asking if too few intact copies of the data
    * would remain.
    */
-  async #requestChangeAt(server: SimServer, change: Change): Promise<ConfigurationChangeOutcome | null> {
-    const { random, checks, record } = this.#cluster;
+  async #requestChangeAt(
+    server: SimServer,
+    change: MembershipChange,
+  ): Promise<ConfigurationChangeOutcome | null> {
+    const { random, checks, recordTraceEvent } = this.#cluster;
     const { configuration = [], currentTerm = 0 } = server.node?.status() ?? {};
     if (!this.#damagedServers.hasIntactMajority(configurationAfter(configuration, change))) return null;
-    const answer = checks.membershipResponses.requestChange(server, change);
+    const answer = checks.membershipResponseChecker.requestChange(server, change);
     // Sometimes another operator asks for another change at the same time.
-    const other: Change = { kind: "remove", id: server.id };
+    const other: MembershipChange = { kind: "remove", id: server.id };
     const isRivalled =
       random.chance(0.1) && this.#damagedServers.hasIntactMajority(configurationAfter(configuration, other));
-    const rival = isRivalled ? checks.membershipResponses.requestChange(server, other) : null;
+    const rival = isRivalled ? checks.membershipResponseChecker.requestChange(server, other) : null;
     const outcome = await answer;
     const why = outcome !== null && "why" in outcome ? ` (${outcome.why})` : "";
     const what = `asks server ${server.id} to ${change.kind} server ${change.id}: ${outcome?.kind}${why}`;
-    record({ subject: "operator", what });
-    if (outcome?.kind === "done") this.#countChange(change, server, currentTerm);
+    recordTraceEvent({ subject: "operator", what });
+    if (outcome?.kind === "done") this.#recordCompletedChange(change, server, currentTerm);
     await rival;
     return outcome;
   }
 
-  #countChange({ kind, id }: Change, leader: SimServer, term: number): void {
-    const { faults, servers } = this.#cluster;
-    faults.count(FAULT_KIND_BY_CHANGE[kind]);
-    if (term > this.#lastChangeTerm) faults.count("changeNextLeader");
+  #recordCompletedChange({ kind, id }: MembershipChange, leader: SimServer, term: number): void {
+    const { faultCounter, servers } = this.#cluster;
+    faultCounter.increment(FAULT_KIND_BY_CHANGE[kind]);
+    if (term > this.#lastChangeTerm) faultCounter.increment("changeNextLeader");
     this.#lastChangeTerm = term;
     if (kind === "remove") {
-      if (id === leader.id) faults.count("leaderRemoved");
-      if (servers[id]?.node === null) faults.count("removedWhileDown");
-      if (this.#serversWithReplacedFiles.delete(id)) faults.count("replacedRemoved");
-      this.#removedServers.set(id, "oldFiles");
-    } else if (kind === "add" && this.#removedServers.has(id)) {
-      faults.count(this.#removedServers.get(id) === "newFiles" ? "readdedNewFiles" : "readdedOldFiles");
-      this.#removedServers.delete(id);
+      if (id === leader.id) faultCounter.increment("leaderRemoved");
+      if (servers[id]?.node === null) faultCounter.increment("removedWhileDown");
+      if (this.#serversWithReplacedFiles.delete(id)) faultCounter.increment("replacedRemoved");
+      this.#fileStateByRemovedServer.set(id, "oldFiles");
+    } else if (kind === "add" && this.#fileStateByRemovedServer.has(id)) {
+      faultCounter.increment(
+        this.#fileStateByRemovedServer.get(id) === "newFiles" ? "readdedNewFiles" : "readdedOldFiles",
+      );
+      this.#fileStateByRemovedServer.delete(id);
     }
   }
 
   /** Resolves after a random delay. Never resolves if `stop` is called first. */
   #sleepUpTo(maxUs: number): Promise<void> {
     return new Promise((resolve) =>
-      this.#scheduleUnlessStopped(this.#cluster.random.skewed(0, maxUs), resolve),
+      this.#scheduleUnlessStopped(this.#cluster.random.intSkewedToMin(0, maxUs), resolve),
     );
   }
 
@@ -278,7 +283,7 @@ export class MembershipActions {
 }
 
 /** Returns the configuration after a change, for counting voters. Ignores "add", because a new member is a non-voter. */
-function configurationAfter(configuration: Configuration, { kind, id }: Change): Configuration {
+function configurationAfter(configuration: Configuration, { kind, id }: MembershipChange): Configuration {
   if (kind === "add") return configuration;
   if (kind === "remove") return configuration.filter((member) => member.id !== id);
   return configuration.map((member) => (member.id === id ? { ...member, voter: true } : member));

@@ -6,10 +6,10 @@ const LARGE_VALUE = "x".repeat(1000);
  * How long the large put takes to cross a throttled link. This is longer than every message deadline, and longer than
  * the leader's timeout for stalled replication.
  */
-const TRANSFER_SECONDS = 4;
+const LARGE_PUT_TRANSIT_SECONDS = 4;
 
 /** Throttles the leader's links. A put that takes seconds to replicate must commit without an election (rule R12). */
-export function narrowLinks(healed: HealedCluster): void {
+export function throttleLeaderLinks(healed: HealedCluster): void {
   const { network } = healed.cluster;
   const picked = healed.pickFollower();
   if (picked === null) return;
@@ -17,15 +17,15 @@ export function narrowLinks(healed: HealedCluster): void {
   const { currentTerm, lastLogIndex } = node.status();
   const what = `the links of server ${server.id}, the leader, are narrow`;
   healed.beginPhase(`${what}: it must commit a large put`);
-  network.throttle(server.id, LARGE_VALUE.length / TRANSFER_SECONDS);
+  network.throttle(server.id, LARGE_VALUE.length / LARGE_PUT_TRANSIT_SECONDS);
   void node.execute({ kind: "put", key: "end", value: LARGE_VALUE, request: null, routed: null });
   const leads = (): boolean => node.status().role === "leader" && node.status().currentTerm === currentTerm;
   const isCommitted = (): boolean => node.status().commitIndex > lastLogIndex;
-  healed.runUntil(TRANSFER_SECONDS * 1e6 + CONVERGENCE_TIMEOUT_US, () => isCommitted() || !leads());
+  healed.runUntil(LARGE_PUT_TRANSIT_SECONDS * 1e6 + CONVERGENCE_TIMEOUT_US, () => isCommitted() || !leads());
   check("Convergence", leads() && isCommitted(), () => {
     return `${what}, and it ${leads() ? "commits nothing" : "has lost its term"}: ${healed.describe()}`;
   });
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !network.hasBusyThrottledLink);
   network.heal();
-  healed.converge("after the narrow links");
+  healed.runUntilConverged("after the narrow links");
 }

@@ -13,15 +13,15 @@ import { MembershipActions } from "./membership-actions.ts";
 export class OperatorActions {
   readonly #cluster: SimCluster;
   readonly #leaderClient: OperatorLeaderClient;
-  readonly #membership: MembershipActions;
+  readonly #membershipActions: MembershipActions;
 
   /** `loseDisk` replaces the disk of a server by an empty one, if the cluster can do without its data. */
   constructor(cluster: SimCluster, damaged: DamagedServers, loseDisk: (server: SimServer) => void) {
     this.#cluster = cluster;
     this.#leaderClient = new OperatorLeaderClient(cluster);
-    this.#membership = new MembershipActions({
+    this.#membershipActions = new MembershipActions({
       cluster,
-      damaged,
+      damagedServers: damaged,
       leaderClient: this.#leaderClient,
       loseDisk,
     });
@@ -30,7 +30,7 @@ export class OperatorActions {
   /** Starts no new actions. */
   stop(): void {
     this.#leaderClient.stop();
-    this.#membership.stop();
+    this.#membershipActions.stop();
   }
 
   /** Whether an operator's call is still pending at a running server. */
@@ -40,12 +40,12 @@ export class OperatorActions {
 
   /** Starts a random membership change, if a server claims to lead. */
   changeMembership(): void {
-    this.#membership.startRandomAction();
+    this.#membershipActions.startRandomAction();
   }
 
   /** Asks a leader to transfer leadership. The request usually names a random target; otherwise the leader chooses one. */
   transferLeadership(): void {
-    const { random, faults, servers, record } = this.#cluster;
+    const { random, faultCounter, servers, recordTraceEvent } = this.#cluster;
     const to = random.chance(0.3) ? null : random.pick(servers).id;
     void this.#leaderClient.callLeader(async ({ id }, node) => {
       const outcome = await node.transferLeadership(to);
@@ -53,8 +53,8 @@ export class OperatorActions {
         return `server ${id} reports that it has transferred leadership, and leads again`;
       });
       const what = `asks for a transfer of leadership to server ${to ?? "(any)"}: ${outcome.kind}`;
-      record({ subject: "operator", what });
-      if (outcome.kind === "done") faults.count("transferDone");
+      recordTraceEvent({ subject: "operator", what });
+      if (outcome.kind === "done") faultCounter.increment("transferDone");
     });
   }
 
@@ -65,11 +65,11 @@ export class OperatorActions {
   requestSnapshot({ id, node, isPaused }: SimServer): boolean {
     const { checks, fail } = this.#cluster;
     if (node === null || isPaused) return false;
-    const acknowledged = node.status().role === "leader" ? checks.clientResponses.acknowledgedIndex : 0;
+    const acknowledged = node.status().role === "leader" ? checks.clientResponseChecker.acknowledgedIndex : 0;
     const before = Math.max(node.appliedIndex, acknowledged);
     node.maintenance
       .takeSnapshot()
-      .then(({ position }) => checks.clientResponses.checkRead(id, before, position.index))
+      .then(({ position }) => checks.clientResponseChecker.checkRead(id, before, position.index))
       .catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) fail(error);
       });
@@ -78,7 +78,7 @@ export class OperatorActions {
 
   /** Called when a server's damaged files have been replaced. */
   onFilesReplaced(server: SimServer): void {
-    this.#cluster.faults.count("serverReplaced");
-    this.#membership.onFilesReplaced(server);
+    this.#cluster.faultCounter.increment("serverReplaced");
+    this.#membershipActions.onFilesReplaced(server);
   }
 }

@@ -22,7 +22,7 @@ import { OperatorActions } from "./operator-actions.ts";
 const MIN_FAULT_DURATION_US = 50_000;
 const MAX_FAULT_DURATION_US = 3_000_000;
 /** The window within which simultaneous faults begin. Most faults last longer, so they overlap. */
-const OVERLAP_WINDOW_US = 200_000;
+const FAULT_START_SPREAD_US = 200_000;
 /** The longest delay between a server's reaching a crash point and its crash. */
 const MAX_CRASH_DELAY_US = 50_000;
 /** A full disk has at most this much free space left. */
@@ -33,27 +33,27 @@ const ALL_DISKS_FULL_CHANCE = 0.2;
 export class RandomFaults {
   readonly #cluster: SimCluster;
   readonly #damagedServers = new DamagedServers();
-  readonly #operator: OperatorActions;
+  readonly #operatorActions: OperatorActions;
   /** The next server that reaches one of these points crashes there. */
   readonly #armedCrashPoints = new Set<CrashPoint>();
   #isStopped = false;
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
-    this.#operator = new OperatorActions(cluster, this.#damagedServers, (server) => {
+    this.#operatorActions = new OperatorActions(cluster, this.#damagedServers, (server) => {
       this.#damageFiles(server, loseDisk);
     });
-    this.#scheduleNext();
+    this.#scheduleNextFault();
   }
 
   /** Injects no more faults, and repairs everything but damaged files. */
   stopAndHeal(): void {
     this.#isStopped = true;
-    this.#operator.stop();
+    this.#operatorActions.stop();
     this.#cluster.network.heal();
     for (const server of this.#cluster.servers) {
       // Abort running repairs, because they can change the membership. `HealedCluster` restarts them later.
-      server.recovery.endAttempt();
+      server.fileRecovery.endAttempt();
       server.disk.removeCapacityLimit();
       server.resume();
       server.start();
@@ -62,11 +62,11 @@ export class RandomFaults {
 
   /** Whether an operator waits for an answer. */
   get isOperatorBusy(): boolean {
-    return this.#operator.hasPendingCall;
+    return this.#operatorActions.hasPendingCall;
   }
 
   onFilesReplaced(server: SimServer): void {
-    this.#operator.onFilesReplaced(server);
+    this.#operatorActions.onFilesReplaced(server);
   }
 
   /** Called when a server refuses to start because its files are damaged. Retries the repair until it succeeds. */
@@ -85,14 +85,14 @@ export class RandomFaults {
 
   /** Called when a server reaches a crash point. If that point is armed, crashes the server shortly or fills its disk. */
   onCrashPoint(server: SimServer, point: CrashPoint): void {
-    const { timeline, random, faults, settings } = this.#cluster;
+    const { timeline, random, faultCounter, settings } = this.#cluster;
     if (this.#isStopped || !this.#armedCrashPoints.delete(point)) return;
-    faults.count("crashPoint");
+    faultCounter.increment("crashPoint");
     if (settings.faults.includes("diskFull") && random.chance(0.5)) {
       this.#fillDisk(server, 0);
       return;
     }
-    timeline.schedule(random.skewed(0, MAX_CRASH_DELAY_US), () => this.#crash(server));
+    timeline.schedule(random.intSkewedToMin(0, MAX_CRASH_DELAY_US), () => this.#crash(server));
     // Sometimes crash the server again soon after its restart, perhaps before it has done anything.
     if (random.chance(0.5))
       timeline.schedule(random.int(MAX_CRASH_DELAY_US, 10 * MAX_CRASH_DELAY_US), () => this.#crash(server));
@@ -106,7 +106,7 @@ export class RandomFaults {
     else this.#afterRandomDelay(() => server.start());
   }
 
-  #scheduleNext(): void {
+  #scheduleNextFault(): void {
     const { timeline, random, settings, servers } = this.#cluster;
     const [first, ...others] = settings.faults;
     if (first === undefined) return;
@@ -118,14 +118,16 @@ export class RandomFaults {
         // Half of the extra faults hit the same server, so that it is killed while it stops, for example.
         const server = random.chance(0.5) ? target : random.pick(servers);
         const kind = random.pick([first, ...others]);
-        timeline.schedule(random.skewed(0, OVERLAP_WINDOW_US), () => this.#injectAndCount(kind, server));
+        timeline.schedule(random.intSkewedToMin(0, FAULT_START_SPREAD_US), () =>
+          this.#injectAndCount(kind, server),
+        );
       }
-      this.#scheduleNext();
+      this.#scheduleNextFault();
     });
   }
 
   #injectAndCount(kind: RandomFault, server: SimServer): void {
-    if (!this.#isStopped && this.#inject(kind, server)) this.#cluster.faults.count(kind);
+    if (!this.#isStopped && this.#inject(kind, server)) this.#cluster.faultCounter.increment(kind);
   }
 
   /**
@@ -181,16 +183,16 @@ export class RandomFaults {
         return this.#damageFiles(server, random.pick([loseFile, loseDisk, restoreOldStateFile]));
       case "diskFull":
         for (const each of random.chance(ALL_DISKS_FULL_CHANCE) ? servers : [server])
-          this.#fillDisk(each, random.skewed(0, FULL_DISK_MAX_FREE_BYTES));
+          this.#fillDisk(each, random.intSkewedToMin(0, FULL_DISK_MAX_FREE_BYTES));
         return false;
       case "membership":
-        this.#operator.changeMembership();
+        this.#operatorActions.changeMembership();
         return true;
       case "transfer":
-        this.#operator.transferLeadership();
+        this.#operatorActions.transferLeadership();
         return true;
       case "backup":
-        return this.#operator.requestSnapshot(server);
+        return this.#operatorActions.requestSnapshot(server);
     }
   }
 
@@ -201,7 +203,9 @@ export class RandomFaults {
     const size = random.int(1, servers.length - 1);
     const [left, right] = [shuffled.slice(0, size), shuffled.slice(size)];
     for (const server of left) network.cutBothWays(server, right);
-    return this.#healLater(`servers [${left.map(({ id }) => id).join(" ")}] are cut off from the others`);
+    return this.#traceAndHealLinksLater(
+      `servers [${left.map(({ id }) => id).join(" ")}] are cut off from the others`,
+    );
   }
 
   #partitionOneWay(server: SimServer): true {
@@ -211,7 +215,7 @@ export class RandomFaults {
       if (receivesNothing) network.cut(other.id, server.id);
       else network.cut(server.id, other.id);
     }
-    return this.#healLater(
+    return this.#traceAndHealLinksLater(
       `server ${server.id} ${receivesNothing ? "receives nothing" : "reaches no other server"}`,
     );
   }
@@ -222,28 +226,28 @@ export class RandomFaults {
     const [a, b] = random.shuffle(servers);
     if (a === undefined || b === undefined) return false;
     network.cutBothWays(a, [b]);
-    return this.#healLater(`server ${a.id} is cut off from server ${b.id}`);
+    return this.#traceAndHealLinksLater(`server ${a.id} is cut off from server ${b.id}`);
   }
 
-  #healLater(what: string): true {
-    const { record, network } = this.#cluster;
-    record({ subject: "network", what });
+  #traceAndHealLinksLater(what: string): true {
+    const { recordTraceEvent, network } = this.#cluster;
+    recordTraceEvent({ subject: "network", what });
     this.#afterRandomDelay(() => {
-      record({ subject: "network", what: "all links work again" });
+      recordTraceEvent({ subject: "network", what: "all links work again" });
       network.heal();
     });
     return true;
   }
 
   #fillDisk(server: SimServer, freeBytes: number): void {
-    const { record } = this.#cluster;
+    const { recordTraceEvent } = this.#cluster;
     if (server.disk.hasCapacityLimit) return;
     const subject = `server ${server.id}`;
     server.disk.fill(freeBytes);
-    record({ subject, what: "has a full disk", detail: { freeBytes } });
+    recordTraceEvent({ subject, what: "has a full disk", detail: { freeBytes } });
     this.#afterRandomDelay(() => {
       server.disk.removeCapacityLimit();
-      record({ subject, what: "has free disk space again" });
+      recordTraceEvent({ subject, what: "has free disk space again" });
     });
   }
 
@@ -270,7 +274,7 @@ export class RandomFaults {
    * there was nothing to damage.
    */
   #damageFiles(server: SimServer, damage: DamageInjector, { whileRunning = false } = {}): boolean {
-    const { random, record, checks } = this.#cluster;
+    const { random, recordTraceEvent, checks } = this.#cluster;
     const { id } = server;
     if (server.state.kind === "empty") return false;
     const isAllowed = checks.configurations.possibleConfigurations.every((each) =>
@@ -283,14 +287,14 @@ export class RandomFaults {
     if (what === null) return false;
     this.#damagedServers.add(id);
     server.isDamaged = true;
-    record({ subject: `server ${id}`, what });
+    recordTraceEvent({ subject: `server ${id}`, what });
     return true;
   }
 
   /** Runs `action` after a random time, unless the random faults are over by then. */
   #afterRandomDelay(action: () => void): void {
     const { timeline, random } = this.#cluster;
-    timeline.schedule(random.skewed(MIN_FAULT_DURATION_US, MAX_FAULT_DURATION_US), () => {
+    timeline.schedule(random.intSkewedToMin(MIN_FAULT_DURATION_US, MAX_FAULT_DURATION_US), () => {
       if (!this.#isStopped) action();
     });
   }

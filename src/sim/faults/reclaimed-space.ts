@@ -1,14 +1,14 @@
-import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
+import { RECORD_HEADER_BYTES } from "../../engine/kv/store/value-segment.ts";
 import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
-import { MAX_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
+import { MAX_FOLLOWER_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
 import { check } from "../checks/violation.ts";
-import { valueFileBytes } from "./file-damage.ts";
+import { totalValueFileBytes } from "./file-damage.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const NO_DEDUP_IDS = { request: null, routed: null } as const;
 /** The key ranges to delete. They spare the prefix "k", whose keys are checked for linearizability. */
-const DELETED_RANGES = [
+const KEY_RANGES_TO_DELETE = [
   { start: "\0", end: "k" },
   { start: "l", end: null },
 ] as const;
@@ -18,14 +18,15 @@ const POLL_INTERVAL_US = 200_000;
 
 /** Checks that deleting and compacting keys frees their disk space without any further write (rule G5). */
 export function checkSpaceReclaimed(healed: HealedCluster): void {
-  const { leader, members, cluster } = healed;
+  const { leader, runningMembers, cluster } = healed;
   if (leader === null) return;
-  const { model } = cluster.checks.stateMachine;
-  const sizes = (): number[] => members.map(({ server }) => valueFileBytes(server.disk, server.id));
+  const { model } = cluster.checks.stateMachineChecker;
+  const sizes = (): number[] =>
+    runningMembers.map(({ server }) => totalValueFileBytes(server.disk, server.id));
   const segmentBytes = Math.max(cluster.settings.store.segmentBytes, ...sizes().map((size) => size / 64));
   healed.beginPhase("most keys are deleted: their disk space must come back");
   const writes = [
-    ...DELETED_RANGES.map((range) =>
+    ...KEY_RANGES_TO_DELETE.map((range) =>
       leader.node.execute({
         kind: "operation",
         operation: { kind: "delete", range, wantsFormer: false },
@@ -44,19 +45,20 @@ export function checkSpaceReclaimed(healed: HealedCluster): void {
     state.kind === "running" ? (state.machine.store.stamps.blockRecordFor(start)?.valueLength ?? 0) : 0;
   const blocks = new Set(live.map(({ modRevision }) => blockStartOf(modRevision)));
   const liveBytes =
-    live.reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0) +
+    live.reduce((sum, { key, value }) => sum + RECORD_HEADER_BYTES + key.length + value.length, 0) +
     blocks.values().reduce((sum, start) => sum + stampBytes(start), 0);
   // Allow for two segments that cannot be freed: the one with the latest write, and the one into which garbage
   // collection copies live values.
   const maxBytes = MAX_SPACE_AMPLIFICATION * liveBytes + 2 * segmentBytes;
   // Allow extra time if a member is down: a snapshot transfer to it keeps the snapshot's files until the transfer times
   // out.
-  const heldUs = leader.node.status().configuration.length > members.length ? 1000 * MAX_SILENCE_MS : 0;
+  const heldUs =
+    leader.node.status().configuration.length > runningMembers.length ? 1000 * MAX_FOLLOWER_SILENCE_MS : 0;
   const endUs = cluster.timeline.nowUs + CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs + heldUs;
   while (Math.max(...sizes()) > maxBytes) {
     check("Bounded files", cluster.timeline.nowUs < endUs, () => {
       return `${liveBytes} bytes are live, and the segments of the members take ${sizes().join(", ")} bytes`;
     });
-    healed.run(POLL_INTERVAL_US);
+    healed.runFor(POLL_INTERVAL_US);
   }
 }

@@ -1,9 +1,9 @@
-import { keysWithPrefix } from "../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../engine/kv/key-range.ts";
 import { DEFAULT_TUNING } from "../../engine/kv/store/tuning.ts";
 import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { check } from "../checks/violation.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { checkedOperation } from "../world/clients/checked-calls.ts";
+import { sendAndCheckOperation } from "../world/clients/checked-calls.ts";
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 import { plainRangeOperation } from "../../net/requests/request-format.ts";
@@ -16,10 +16,10 @@ const DISK_READ_LATENCY_US = 4000;
 /** How many times the transaction reads all keys, so that it lasts several election timeouts. */
 const RANGE_READS_PER_TXN = 12;
 /** A chunk size so small that every value is evicted from memory at once, and needs a disk read of its own. */
-const CHUNK_BYTES = 8;
+const TINY_SEGMENT_CHUNK_BYTES = 8;
 
 /** Makes each disk read block the leader's process. The leader must answer a large read without losing leadership (rule E14). */
-export function slowDownReads(healed: HealedCluster): void {
+export function slowDownLeaderDiskReads(healed: HealedCluster): void {
   const { cluster } = healed;
   const picked = healed.pickFollower();
   if (picked === null) return;
@@ -31,13 +31,13 @@ export function slowDownReads(healed: HealedCluster): void {
   const what = `each read from the disk of server ${server.id}, the leader, takes ${DISK_READ_LATENCY_US / 1000} ms`;
   healed.beginPhase(`${what}: it must stay the leader`);
   const { stepKeys } = DEFAULT_TUNING;
-  segments.tuning = { ...tuning, chunkBytes: CHUNK_BYTES, stepKeys, nowMs: () => clock.nowMs() };
+  segments.tuning = { ...tuning, chunkBytes: TINY_SEGMENT_CHUNK_BYTES, stepKeys, nowMs: () => clock.nowMs() };
   for (const segment of segments.all()) segment.values.closeChunk();
   const operations = new RandomOperations(cluster);
   const puts = RANGE_WORKLOAD_KEYS.map((key) => operations.put(key, 0));
   const fill = { kind: "transaction", compare: [], success: puts, failure: [] } as const;
   healed.runUntilSettled(node.execute({ kind: "operation", operation: fill, request: null, routed: null }));
-  healed.converge("after the keys for slow reads were written");
+  healed.runUntilConverged("after the keys for slow reads were written");
 
   const { currentTerm } = node.status();
   const leads = (): boolean => node.status().role === "leader" && node.status().currentTerm === currentTerm;
@@ -46,17 +46,17 @@ export function slowDownReads(healed: HealedCluster): void {
       CONVERGENCE_TIMEOUT_US + 2 * RANGE_READS_PER_TXN * RANGE_WORKLOAD_KEYS.length * DISK_READ_LATENCY_US;
     const client = new DirectClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
     const ranges = Array.from({ length: RANGE_READS_PER_TXN }, () =>
-      plainRangeOperation(keysWithPrefix("r/")),
+      plainRangeOperation(prefixKeyRange("r/")),
     );
     server.disk.blockingReadLatencyUs = DISK_READ_LATENCY_US;
-    checkedOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
-    const isAnswered = healed.runUntil(allowedUs, () => client.idle);
+    sendAndCheckOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
+    const isAnswered = healed.runUntil(allowedUs, () => client.isIdle);
     server.disk.blockingReadLatencyUs = 0;
     healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !clock.isBlocked);
-    healed.run(ELECTION_TIMEOUT_US);
+    healed.runFor(ELECTION_TIMEOUT_US);
     check("Stable leader", leads(), () => `${what}, and it has lost its term: ${healed.describe()}`);
     check("Pending requests are answered", isAnswered, () => `${what}, and a long read gets no answer`);
   }
   segments.tuning = tuning;
-  healed.converge("after the slow disk");
+  healed.runUntilConverged("after the slow disk");
 }

@@ -4,7 +4,7 @@
  */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { checkedOperation } from "../world/clients/checked-calls.ts";
+import { sendAndCheckOperation } from "../world/clients/checked-calls.ts";
 import { RandomOperations } from "../world/clients/random-operations.ts";
 import { sendRandomRead } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";
@@ -18,11 +18,11 @@ const COMPACTION_ROUNDS = 8;
 const READS_PER_ROUND = 3;
 const WATCH_COUNT = 10;
 
-export function compactUnderReaders(healed: HealedCluster): void {
+export function compactDuringSlowReads(healed: HealedCluster): void {
   const { cluster, leader } = healed;
   const { random, settings, checks, fail } = cluster;
   if (leader === null || settings.rangeClients === 0 || settings.store.stepKeys >= 10) return;
-  const { server } = random.pick([leader, ...healed.voters]);
+  const { server } = random.pick([leader, ...healed.runningVoters]);
   if (server.state.kind !== "running" || !random.chance(SLOW_READER_TEST_CHANCE)) return;
   healed.beginPhase(`server ${server.id} reads slowly while keys are compacted: its answers must stay right`);
   const { cpuTimeClock } = server.state.services;
@@ -38,17 +38,17 @@ export function compactUnderReaders(healed: HealedCluster): void {
     commit({ kind: "operation", operation: operations.bulkPut(0.8) });
     cpuTimeClock.fixedTurnDurationUs = healed.meanReplicationLatencyUs * random.pick([0.02, 0.1, 0.5, 4]);
     for (let read = 0; read < READS_PER_ROUND; read += 1) sendRandomRead(client, operations).catch(fail);
-    checkedOperation(client, operations.readAndDelete()).catch(fail);
-    healed.run(random.int(1, 3 * healed.meanReplicationLatencyUs));
+    sendAndCheckOperation(client, operations.readAndDelete()).catch(fail);
+    healed.runFor(random.int(1, 3 * healed.meanReplicationLatencyUs));
     commit({
       kind: "operation",
       operation: random.chance(0.3) ? operations.delete() : operations.bulkPut(0.5),
     });
-    commit({ kind: "compact", revision: checks.stateMachine.model.revision });
+    commit({ kind: "compact", revision: checks.stateMachineChecker.model.revision });
   }
   cpuTimeClock.fixedTurnDurationUs = null;
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => client.idle);
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => client.isIdle);
   watcher.stop();
   Object.assign(cluster.historyLimits, settings.history);
-  healed.converge("after the slow reads");
+  healed.runUntilConverged("after the slow reads");
 }

@@ -9,9 +9,9 @@ const DISK_STALL_DURATION_US = 8_500_000;
  * voters form a majority, one of them must lead (rule P11).
  */
 export function stallDisk(healed: HealedCluster): void {
-  const { leader, voters } = healed;
-  if (leader === null || voters.length === 0) return;
-  const { server, node } = healed.cluster.random.pick([leader, ...voters]);
+  const { leader, runningVoters } = healed;
+  if (leader === null || runningVoters.length === 0) return;
+  const { server, node } = healed.cluster.random.pick([leader, ...runningVoters]);
   const canSpareOne = healed.pickFollower() !== null;
   healed.beginPhase(`the disk of server ${server.id} hangs: it must say so, and writes must end`);
   const { settings } = server.disk;
@@ -34,5 +34,5 @@ export function stallDisk(healed: HealedCluster): void {
   server.disk.settings = settings;
   const hasRecovered = healed.runUntil(2 * DISK_STALL_DURATION_US, () => !node.status().diskStalled);
   check("Convergence", hasRecovered, () => `server ${server.id} still reports that its disk hangs`);
-  healed.converge(`after the disk of server ${server.id} hung`);
+  healed.runUntilConverged(`after the disk of server ${server.id} hung`);
 }

@@ -39,18 +39,18 @@ import type { TargetedFault } from "./fault-kinds.ts";
 import { fillQuota } from "./full-quota.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
-import { narrowLinks } from "./narrow-links.ts";
-import { slowDownReads } from "./slow-disk.ts";
-import { compactUnderReaders } from "./slow-readers.ts";
+import { throttleLeaderLinks } from "./narrow-links.ts";
+import { slowDownLeaderDiskReads } from "./slow-disk.ts";
+import { compactDuringSlowReads } from "./slow-readers.ts";
 import { damageMajority } from "./damage/rebuilds.ts";
-import { rotFiles } from "./damage/rotting-files.ts";
+import { injectBitRot } from "./damage/rotting-files.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges, removeNeededVoter } from "./targeted-membership-changes.ts";
-import { disableLeader } from "./disabled-leader.ts";
-import { serveWaitingClients } from "./waiting-clients.ts";
+import { partiallyIsolateLeader } from "./disabled-leader.ts";
+import { runLeaseOrLockScenario } from "./waiting-clients.ts";
 import {
-  cutFollowersLog,
-  damageEndAfterPowerLoss,
+  truncateFollowerLogTail,
+  damageLogTailAfterPowerLoss,
   disturbFollowers,
   leaveFollowerBehind,
   loseFollowersDisk,
@@ -59,14 +59,14 @@ import {
   killLeader,
   loseTwoLeaders,
   pauseLeader,
-  replaceProposals,
+  overwriteLeaderProposals,
   restartOnSlowDisk,
 } from "./targeted/leaders.ts";
-import { reachLimits } from "./targeted/limits.ts";
-import { fillWithStore } from "./targeted/full-store.ts";
+import { hitQuotaAndRateLimits } from "./targeted/limits.ts";
+import { fillDisksWithKeys } from "./targeted/full-store.ts";
 import { fillDiskAtCheckpoint, fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
-import { repeatForgottenCalls } from "./targeted/forgotten-calls.ts";
-import { skipForwardedWrite } from "./targeted/skipped-write.ts";
+import { retryEvictedCalls } from "./targeted/forgotten-calls.ts";
+import { skipForwardedPutViaSnapshot } from "./targeted/skipped-write.ts";
 
 /** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
 const LOST_DISK_CHANCE = 0.2;
@@ -81,7 +81,7 @@ const BIT_ROT_CHANCE = 0.2;
 /** The fraction of runs in which clients fill the quota. */
 const FULL_QUOTA_CHANCE = 0.3;
 /** The probability of the fault in which clients reach the quota and the rate limit of a key prefix. */
-const REACH_LIMITS_CHANCE = 0.4;
+const QUOTA_AND_RATE_LIMIT_CHANCE = 0.4;
 const TWO_LOST_LEADERS_CHANCE = 0.5;
 /** The probability that the leader is paused instead of killed. It is low because a pause takes longer to simulate. */
 const LEADER_PAUSE_CHANCE = 0.3;
@@ -89,7 +89,7 @@ const LEADER_PAUSE_CHANCE = 0.3;
 const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {
   disturbFollowers,
   leaveFollowerBehind,
-  cutFollowersLog,
+  cutFollowersLog: truncateFollowerLogTail,
   takeSnapshotOnFullDisk,
   fillLeadersDisk,
   makeTargetedMembershipChanges,
@@ -98,23 +98,23 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   pauseLeader,
   killLeader,
   restartOnSlowDisk,
-  repeatForgottenCalls,
-  serveWaitingClients,
-  compactUnderReaders,
+  repeatForgottenCalls: retryEvictedCalls,
+  serveWaitingClients: runLeaseOrLockScenario,
+  compactUnderReaders: compactDuringSlowReads,
   checkIdleServers,
   fillQuota,
-  disableLeader,
+  disableLeader: partiallyIsolateLeader,
   stallDisk,
-  narrowLinks,
-  rotFiles,
-  slowDownReads,
+  narrowLinks: throttleLeaderLinks,
+  rotFiles: injectBitRot,
+  slowDownReads: slowDownLeaderDiskReads,
   damageMajority,
-  fillWithStore,
-  reachLimits,
-  replaceProposals,
-  damageEndAfterPowerLoss,
+  fillWithStore: fillDisksWithKeys,
+  reachLimits: hitQuotaAndRateLimits,
+  replaceProposals: overwriteLeaderProposals,
+  damageEndAfterPowerLoss: damageLogTailAfterPowerLoss,
   removeNeededVoter,
-  skipForwardedWrite,
+  skipForwardedWrite: skipForwardedPutViaSnapshot,
   fillDiskAtCheckpoint,
 };
 
@@ -151,7 +151,7 @@ function* pickRandomFaults(random: Random): Generator<TargetedFault> {
   if (random.chance(SLOW_READS_CHANCE)) yield "slowDownReads";
   if (random.chance(DAMAGED_MAJORITY_CHANCE)) yield "damageMajority";
   if (random.chance(FULL_STORE_CHANCE)) yield "fillWithStore";
-  else if (random.chance(REACH_LIMITS_CHANCE)) yield "reachLimits";
+  else if (random.chance(QUOTA_AND_RATE_LIMIT_CHANCE)) yield "reachLimits";
   else
     yield random.pick<TargetedFault>([
       "replaceProposals",

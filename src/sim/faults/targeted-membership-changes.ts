@@ -26,7 +26,7 @@ const HEARTBEAT_WAIT_US = 300_000;
 /** The probability that a run tests any given scenario. Skipping the rest keeps runs short. */
 const SCENARIO_CHANCE = 0.5;
 /** With a slow network and slow disks, the first attempts may time out. */
-const MAX_ATTEMPTS = 5;
+const MAX_REQUEST_ATTEMPTS = 5;
 
 /** Runs a random subset of the transfer and membership scenarios. Throws a Violation if one has the wrong result. */
 export function makeTargetedMembershipChanges(healed: HealedCluster): void {
@@ -40,13 +40,13 @@ export function makeTargetedMembershipChanges(healed: HealedCluster): void {
     addSpareServer,
   ];
   // Wait for a few heartbeats, so that the leader hears from any server that was silent while its disk was full.
-  healed.run(HEARTBEAT_WAIT_US);
-  for (const change of healed.cluster.random.some(changes, SCENARIO_CHANCE)) change(healed);
+  healed.runFor(HEARTBEAT_WAIT_US);
+  for (const change of healed.cluster.random.subset(changes, SCENARIO_CHANCE)) change(healed);
 }
 
 function transferLeadership(healed: HealedCluster): void {
-  const { leader, voters } = healed;
-  const followers = voters.filter(({ server }) => server !== leader?.server);
+  const { leader, runningVoters } = healed;
+  const followers = runningVoters.filter(({ server }) => server !== leader?.server);
   const [follower] = healed.cluster.random.shuffle(followers);
   if (leader === null || follower === undefined) return;
   const { currentTerm } = leader.node.status();
@@ -54,7 +54,7 @@ function transferLeadership(healed: HealedCluster): void {
   healed.beginPhase(`server ${from} transfers leadership to server ${to}`);
   let candidacies = 0;
   let outcome: string | null = null;
-  for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome !== "done"; attempt += 1) {
+  for (let attempt = 0; attempt < MAX_REQUEST_ATTEMPTS && outcome !== "done"; attempt += 1) {
     // Count only the elections during the last attempt. If an earlier attempt timed out just after sending TimeoutNow,
     // the leader accepted writes again, which may have caused an extra election.
     candidacies = follower.server.electionsStarted;
@@ -69,7 +69,7 @@ function transferLeadership(healed: HealedCluster): void {
   check("Leadership transfer", follower.server.electionsStarted === candidacies, () => {
     return `an election timeout passed during the transfer from server ${from}: ${healed.describe()}`;
   });
-  healed.converge("after a leadership transfer");
+  healed.runUntilConverged("after a leadership transfer");
 }
 
 function transferToDeadServer(healed: HealedCluster): void {
@@ -89,18 +89,18 @@ function transferToDeadServer(healed: HealedCluster): void {
     return `server ${from} led term ${currentTerm}; the transfer to dead server ${to}: ${transfer?.kind}, a write after it: ${put?.kind}: ${healed.describe()}`;
   });
   follower.server.start();
-  healed.converge("after a failed leadership transfer");
+  healed.runUntilConverged("after a failed leadership transfer");
 }
 
 function stopLeader(healed: HealedCluster): void {
-  const { leader, voters } = healed;
-  if (leader === null || voters.length < 2) return;
+  const { leader, runningVoters } = healed;
+  if (leader === null || runningVoters.length < 2) return;
   const { id } = leader.server;
   const { currentTerm } = leader.node.status();
   const candidacies = countElectionsStarted(healed);
   healed.beginPhase(`server ${id}, the leader, is stopped: it must transfer leadership first`);
   leader.server.stop();
-  const others = voters.filter(({ server }) => server !== leader.server);
+  const others = runningVoters.filter(({ server }) => server !== leader.server);
   let isTransferred = false;
   const hasNewLeader = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
     const isElected = others.some(({ node }) => node.status().role === "leader");
@@ -113,7 +113,7 @@ function stopLeader(healed: HealedCluster): void {
   check("Leadership transfer", hasNewLeader && isTransferred, () => {
     return `server ${id} led term ${currentTerm} and stopped without a leadership transfer: ${healed.describe()}`;
   });
-  healed.converge("after the leader stopped");
+  healed.runUntilConverged("after the leader stopped");
 }
 
 function removeFollower(healed: HealedCluster): void {
@@ -123,9 +123,9 @@ function removeFollower(healed: HealedCluster): void {
   const { currentTerm } = leader.node.status();
   healed.isolate(follower.server);
   requireMembershipChange(healed, leader, { kind: "remove", id: follower.server.id });
-  healed.run(SETTLE_TIME_US);
+  healed.runFor(SETTLE_TIME_US);
   healed.cluster.network.heal();
-  healed.run(SETTLE_TIME_US);
+  healed.runFor(SETTLE_TIME_US);
   const status = leader.node.status();
   check("Stable leader", status.role === "leader" && status.currentTerm === currentTerm, () => {
     return `server ${follower.server.id} was removed while it was cut off; server ${leader.server.id} led term ${currentTerm}: ${healed.describe()}`;
@@ -147,7 +147,7 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
   // Without a new entry there would be nothing to take a snapshot of.
   const put = { kind: "put", key: "end", value: "undone", request: null, routed: null } as const;
   healed.runUntilSettled(node.execute(put));
-  checks.membershipResponses.requestChange(server, { kind: "remove", id }).catch(fail);
+  checks.membershipResponseChecker.requestChange(server, { kind: "remove", id }).catch(fail);
   healed.isolate(server);
   const isReplaced = (): boolean => node.status().role !== "leader" && healed.leader !== null;
   check("Convergence", healed.runUntil(CONVERGENCE_TIMEOUT_US, isReplaced), () => {
@@ -160,13 +160,13 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
     healed.runUntil(CONVERGENCE_TIMEOUT_US, () => server.node === null);
   }
   network.heal();
-  healed.converge("after a removal was undone");
+  healed.runUntilConverged("after a removal was undone");
   check("Membership", memberOf(healed.configuration, id) !== null, () => {
     return `server ${id} was removed by a change that only server ${server.id} had: ${healed.describe()}`;
   });
   server.kill();
   server.start();
-  healed.converge(`after server ${server.id} was killed`);
+  healed.runUntilConverged(`after server ${server.id} was killed`);
 }
 
 /** Kills one of three voters. The leader must then refuse to remove itself, because that would leave no quorum. */
@@ -177,19 +177,19 @@ export function removeNeededVoter(healed: HealedCluster): void {
   const { id } = leader.server;
   healed.beginPhase(`server ${follower.server.id} is dead: server ${id} must refuse to remove itself`);
   follower.server.kill();
-  healed.run(SETTLE_TIME_US);
+  healed.runFor(SETTLE_TIME_US);
   const outcome = healed.changeMembership(leader, { kind: "remove", id });
   check("Membership", outcome?.kind === "refused", () => {
     return `a removal that leaves no quorum ends as ${JSON.stringify(outcome)}: ${healed.describe()}`;
   });
   follower.server.start();
-  healed.converge("after a removal was refused");
+  healed.runUntilConverged("after a removal was refused");
 }
 
 function removeLeader(healed: HealedCluster): void {
-  const { leader, voters } = healed;
+  const { leader, runningVoters } = healed;
   const votersLeft = votersOf(healed.configuration).length - 1;
-  if (leader === null || votersLeft === 0 || voters.length - 1 < majority(votersLeft)) return;
+  if (leader === null || votersLeft === 0 || runningVoters.length - 1 < majority(votersLeft)) return;
   requireMembershipChange(healed, leader, { kind: "remove", id: leader.server.id });
   const newLeader = (): ServerWithNode | null => {
     const next = healed.leader;
@@ -202,7 +202,7 @@ function removeLeader(healed: HealedCluster): void {
       return `server ${leader.server.id} was removed, and no other server leads: ${healed.describe()}`;
     },
   );
-  healed.converge("after the leader was removed");
+  healed.runUntilConverged("after the leader was removed");
   const next = newLeader();
   if (next !== null) addServer(healed, next, leader.server);
 }
@@ -232,10 +232,10 @@ function addServer(healed: HealedCluster, leader: ServerWithNode, server: SimSer
     id,
     address: isFirstMember ? "" : spareServerAddress(id),
   });
-  healed.converge(`after server ${id} was added`);
+  healed.runUntilConverged(`after server ${id} was added`);
   // Look up the leader again: a server with its old files may have had a higher term, and so forced an election.
   requireMembershipChange(healed, healed.leader ?? leader, { kind: "promote", id });
-  healed.converge(`after server ${id} was promoted`);
+  healed.runUntilConverged(`after server ${id} was promoted`);
 }
 
 function requireMembershipChange(
@@ -247,16 +247,16 @@ function requireMembershipChange(
   healed.beginPhase(`server ${id} must ${wanted.kind} server ${wanted.id}`);
   let outcome: ConfigurationChangeOutcome | null = null;
   let wasUnknown = false;
-  for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome?.kind !== "done"; attempt += 1) {
+  for (let attempt = 0; attempt < MAX_REQUEST_ATTEMPTS && outcome?.kind !== "done"; attempt += 1) {
     // Wait before a retry: the followers may not know the commit index yet, and a new server may not have caught up.
-    if (attempt > 0) healed.run(SETTLE_TIME_US);
+    if (attempt > 0) healed.runFor(SETTLE_TIME_US);
     outcome = healed.changeMembership(leader, wanted);
     wasUnknown ||= outcome?.kind === "unknown";
   }
   // Accept an unknown outcome if the change was committed. An added server with a higher term deposes the leader, and
   // the next leader may then commit the change.
-  const { committed } = healed.cluster.checks.configurations;
-  const isAdded = wasUnknown && wanted.kind === "add" && memberOf(committed, wanted.id) !== null;
+  const { committedConfiguration } = healed.cluster.checks.configurations;
+  const isAdded = wasUnknown && wanted.kind === "add" && memberOf(committedConfiguration, wanted.id) !== null;
   check("Membership", outcome?.kind === "done" || isAdded, () => {
     return `server ${id} does not ${wanted.kind} server ${wanted.id}: ${JSON.stringify(outcome)}: ${healed.describe()}`;
   });
@@ -264,5 +264,5 @@ function requireMembershipChange(
 
 /** Returns how often members have started an election. */
 function countElectionsStarted(healed: HealedCluster): number {
-  return healed.members.reduce((sum, { server }) => sum + server.electionsStarted, 0);
+  return healed.runningMembers.reduce((sum, { server }) => sum + server.electionsStarted, 0);
 }

@@ -4,21 +4,17 @@ import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
 import { lock, unlock } from "../world/clients/contender.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { checkedOperation, checkedWrite } from "../world/clients/checked-calls.ts";
-import {
-  grantWithAutoId,
-  checkedLeaseRenewal,
-  checkedLeaseTimeToLive,
-} from "../world/clients/leaseholder.ts";
+import { sendAndCheckOperation, sendAndCheckWrite } from "../world/clients/checked-calls.ts";
+import { grantWithAutoId, renewLeaseAndCheck, queryLeaseTtlAndCheck } from "../world/clients/leaseholder.ts";
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** The virtual time in which the slowest server clock advances by one second. */
-const SLOWEST_CLOCK_SECOND_US = 1_000_000 / 0.9;
+const MAX_US_PER_CLOCK_SECOND = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const MAX_LEASE_EXPIRY_DELAY_US = 600_000;
 /** The interval at which the leader checkpoints a long lease's remaining TTL. It is also the least TTL that is saved. */
-const TTL_CHECKPOINT_SECONDS = 10;
+const TTL_CHECKPOINT_INTERVAL_SECONDS = 10;
 const LONG_TTL_SECONDS = 120;
 const RENEWAL_INTERVAL_US = 400_000;
 /** How long the slow write takes to apply: longer than a short lease's TTL plus the expiry delay. */
@@ -29,14 +25,14 @@ const SCANS_PER_LONG_WRITE = 30;
 const UNUSED_ROUTER_ID = 1_000_004;
 
 /** Runs at most one lease or lock scenario, to keep runs short. */
-export function serveWaitingClients(healed: HealedCluster): void {
+export function runLeaseOrLockScenario(healed: HealedCluster): void {
   const { random, settings, checks } = healed.cluster;
   if (healed.leader === null) return;
   const hasLeases = settings.leaseholders > 0;
-  const savesTimes = settings.leaseSpeed > 1 && checks.stateMachine.model.clusterVersion > 1;
+  const savesTimes = settings.leaseSpeed > 1 && checks.stateMachineChecker.model.clusterVersion > 1;
   const [scenario] = random.shuffle([
     ...(settings.contenders > 0 ? [checkLockHandover] : []),
-    ...(hasLeases ? [checkTimelyExpiry] : []),
+    ...(hasLeases ? [checkLeasesExpireOnTime] : []),
     ...(hasLeases && savesTimes ? [checkTtlCheckpoints, checkTtlCheckpoints] : []),
     ...(hasLeases && settings.store.stepKeys < 10 ? [renewDuringLongWrite, renewDuringLongWrite] : []),
   ]);
@@ -44,16 +40,16 @@ export function serveWaitingClients(healed: HealedCluster): void {
   const client = new DirectClient(
     "waiting client",
     healed.cluster,
-    healed.members.map(({ server }) => server),
+    healed.runningMembers.map(({ server }) => server),
   );
   scenario(healed, client);
   // Revoke the remaining leases, because waiting for their expiry would lengthen the run.
-  const { leases } = checks.stateMachine.model;
+  const { leases } = checks.stateMachineChecker.model;
   healed.runUntilSettled(
-    Promise.all([...leases.keys()].map((lease) => checkedWrite(client, { kind: "revokeLease", lease }))),
+    Promise.all([...leases.keys()].map((lease) => sendAndCheckWrite(client, { kind: "revokeLease", lease }))),
   );
   healed.awaitLeaseExpiry();
-  healed.converge("after a client has waited");
+  healed.runUntilConverged("after a client has waited");
 }
 
 /** Grants a lease. Returns null if the call times out on slow disks. */
@@ -62,29 +58,29 @@ function grantLease(healed: HealedCluster, client: DirectClient, seconds: number
 }
 
 /** Checks that leases expire on time, and cannot be renewed afterwards (rule W6). */
-function checkTimelyExpiry(healed: HealedCluster, client: DirectClient): void {
+function checkLeasesExpireOnTime(healed: HealedCluster, client: DirectClient): void {
   const { random, timeline, checks } = healed.cluster;
   healed.beginPhase("leases are not renewed, or only once: each must end in time");
   // Wait for the leader's first lease poll, because a new leader starts counting TTLs only then.
-  healed.run(MAX_LEASE_EXPIRY_DELAY_US);
+  healed.runFor(MAX_LEASE_EXPIRY_DELAY_US);
   const ends = new Map<LeaseId, number>();
   const granted = random.shuffle([2, 2, 3, 4, 5]).flatMap((seconds) => {
     const lease = grantLease(healed, client, seconds);
-    if (lease !== null) ends.set(lease, timeline.nowUs + seconds * SLOWEST_CLOCK_SECOND_US);
+    if (lease !== null) ends.set(lease, timeline.nowUs + seconds * MAX_US_PER_CLOCK_SECOND);
     return lease === null ? [] : [{ lease, seconds }];
   });
-  for (const { lease, seconds } of random.some(granted, 0.3)) {
-    if (healed.runUntilSettled(checkedLeaseRenewal(client, lease)) === null) ends.delete(lease);
-    else ends.set(lease, timeline.nowUs + seconds * SLOWEST_CLOCK_SECOND_US);
+  for (const { lease, seconds } of random.subset(granted, 0.3)) {
+    if (healed.runUntilSettled(renewLeaseAndCheck(client, lease)) === null) ends.delete(lease);
+    else ends.set(lease, timeline.nowUs + seconds * MAX_US_PER_CLOCK_SECOND);
   }
   for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
     // A renewal must fail once the TTL is over, even if the leader has not revoked the lease yet.
-    healed.run(endUs - timeline.nowUs);
-    const seconds = random.chance(0.5) ? healed.runUntilSettled(checkedLeaseRenewal(client, lease)) : null;
+    healed.runFor(endUs - timeline.nowUs);
+    const seconds = random.chance(0.5) ? healed.runUntilSettled(renewLeaseAndCheck(client, lease)) : null;
     check("Leases", (seconds ?? 0) === 0, () => `lease ${lease} is renewed after its time`);
     const allowedUs =
       endUs + MAX_LEASE_EXPIRY_DELAY_US + 5 * healed.meanReplicationLatencyUs - timeline.nowUs;
-    const hasEnded = (): boolean => !checks.stateMachine.model.leases.has(lease);
+    const hasEnded = (): boolean => !checks.stateMachineChecker.model.leases.has(lease);
     check(
       "Leases",
       hasEnded() || healed.runUntil(allowedUs, hasEnded),
@@ -105,27 +101,27 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
   );
   const [idle = null, ...renewed] = leases;
   if (idle === null) return;
-  healed.run((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * SLOWEST_CLOCK_SECOND_US);
-  const before = healed.runUntilSettled(checkedLeaseTimeToLive(client, idle));
+  healed.runFor((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * MAX_US_PER_CLOCK_SECOND);
+  const before = healed.runUntilSettled(queryLeaseTtlAndCheck(client, idle));
   const savedSeconds = (): number =>
-    checks.stateMachine.model.leases.get(idle)?.checkpointedTtlSeconds ?? Infinity;
-  const maxSeconds = (before ?? LONG_TTL_SECONDS) + TTL_CHECKPOINT_SECONDS;
+    checks.stateMachineChecker.model.leases.get(idle)?.checkpointedTtlSeconds ?? Infinity;
+  const maxSeconds = (before ?? LONG_TTL_SECONDS) + TTL_CHECKPOINT_INTERVAL_SECONDS;
   check(
     "Leases",
-    healed.runUntil(SLOWEST_CLOCK_SECOND_US, () => savedSeconds() <= maxSeconds),
+    healed.runUntil(MAX_US_PER_CLOCK_SECOND, () => savedSeconds() <= maxSeconds),
     () => {
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
   );
   // The second renewal must clear a remaining TTL that the previous leader has checkpointed.
   for (const lease of renewed.filter((each) => each !== null)) {
-    healed.runUntilSettled(checkedLeaseRenewal(client, lease));
+    healed.runUntilSettled(renewLeaseAndCheck(client, lease));
     const { server } = healed.leader ?? {};
     server?.kill();
     server?.start();
-    healed.converge("after the leader has restarted");
-    checkedLeaseTimeToLive(client, lease).catch(fail);
-    const after = healed.runUntilSettled(checkedLeaseTimeToLive(client, idle)) ?? 0;
+    healed.runUntilConverged("after the leader has restarted");
+    queryLeaseTtlAndCheck(client, lease).catch(fail);
+    const after = healed.runUntilSettled(queryLeaseTtlAndCheck(client, idle)) ?? 0;
     check("Leases", after <= maxSeconds, () => `lease ${idle} had ${before} s left, and now ${after} s`);
   }
 }
@@ -141,7 +137,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
     (key) => ({ kind: "put", key, value: "", lease: NO_LEASE, wantsFormer: false }) as const,
   );
   healed.runUntilSettled(
-    checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] }),
+    sendAndCheckOperation(client, { kind: "transaction", compare: [], success, failure: [] }),
   );
   const reused = [2, 6].map((seconds) => grantLease(healed, client, seconds));
   const lease = grantLease(healed, client, 2);
@@ -149,7 +145,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
   const stepUs =
     (LONG_WRITE_DURATION_US * settings.store.stepKeys) / (SCANS_PER_LONG_WRITE * RANGE_WORKLOAD_KEYS.length);
   const untilUs = timeline.nowUs + LONG_WRITE_DURATION_US;
-  for (const { server } of healed.members) {
+  for (const { server } of healed.runningMembers) {
     if (server.state.kind !== "running") continue;
     const { process: clock, machine } = server.state;
     clock.extraTurnDelayUs = () => (machine.isApplying && timeline.nowUs < untilUs ? stepUs : 0);
@@ -172,12 +168,12 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
     healed.leader?.node.execute({ ...content, request: null, routed }).catch(fail);
   }
   while (timeline.nowUs < untilUs + MAX_LEASE_EXPIRY_DELAY_US) {
-    checkedLeaseRenewal(client, lease).catch(fail);
-    healed.run(RENEWAL_INTERVAL_US);
+    renewLeaseAndCheck(client, lease).catch(fail);
+    healed.runFor(RENEWAL_INTERVAL_US);
   }
   check(
     "Leases",
-    checks.stateMachine.model.leases.has(lease),
+    checks.stateMachineChecker.model.leases.has(lease),
     () => `lease ${lease} was renewed in time, and has ended`,
   );
 }
@@ -189,11 +185,11 @@ function checkLockHandover(healed: HealedCluster, client: DirectClient): void {
   const key = first === null ? null : healed.runUntilSettled(lock(client, first));
   if (key === null || second === null) return;
   const waiting = lock(
-    new DirectClient("next client", healed.cluster, client.servers, 3 * SLOWEST_CLOCK_SECOND_US),
+    new DirectClient("next client", healed.cluster, client.servers, 3 * MAX_US_PER_CLOCK_SECOND),
     second,
   );
   waiting.catch(fail);
-  healed.run(5 * healed.meanReplicationLatencyUs);
+  healed.runFor(5 * healed.meanReplicationLatencyUs);
   healed.runUntilSettled(unlock(client, key));
   check(
     "Locks",

@@ -2,17 +2,17 @@
  * Clients that check the cluster as a black box. Each checked key is written only once, so every linearizable read
  * after the write must return the same value.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { methodPathsWhere } from "../../net/methods.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
 import { check } from "../checks/violation.ts";
-import { parseKeyValueFields, request } from "../world/clients/etcd-messages.ts";
+import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 import { valueOfWrite } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 
-const MAX_PAUSE_MS = 400;
+const MAX_THINK_TIME_MS = 400;
 /**
  * The peer RPCs that must refuse anonymous callers. Three are left out: a member without files accepts the Claim RPC
  * from anyone, and the Admit and Restore RPCs need --auto-join.
@@ -30,13 +30,13 @@ export interface OutcomeCounts {
 export class Clients {
   /** Set to false to leave the cluster idle, so that its log tail stays unchanged and it takes no checkpoints. */
   areWriting = true;
-  readonly #site: Site;
-  readonly #outcomes: OutcomeCounts;
+  readonly #site: ClusterSite;
+  readonly #outcomeCounts: OutcomeCounts;
   #writeCount = 0;
 
-  constructor(site: Site, outcomes: OutcomeCounts) {
+  constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     this.#site = site;
-    this.#outcomes = outcomes;
+    this.#outcomeCounts = outcomes;
   }
 
   /** Sends reads and writes to random members until the simulation ends. */
@@ -44,35 +44,36 @@ export class Clients {
     const site = this.#site;
     const { random, fail } = site.environment;
     for (;;) {
-      await site.sleep(this.areWriting ? random.skewed(5, MAX_PAUSE_MS) : MAX_PAUSE_MS);
+      await site.sleep(this.areWriting ? random.intSkewedToMin(5, MAX_THINK_TIME_MS) : MAX_THINK_TIME_MS);
       const machine = random.pick(site.machines);
-      const { acknowledgedWrites } = site.ledger;
-      const write = acknowledgedWrites.at(-1 - random.skewed(0, acknowledgedWrites.length));
+      const { acknowledgedWrites } = site.writeLedger;
+      const write = acknowledgedWrites.at(-1 - random.intSkewedToMin(0, acknowledgedWrites.length));
       if (random.chance(0.5)) {
         if (this.areWriting) this.put(machine).catch(fail);
       } else if (random.chance(0.3)) {
         // Overwrite one key repeatedly, to trigger garbage collection of value segments.
-        if (this.areWriting) void site.call(machine, request("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
+        if (this.areWriting)
+          void site.callEtcdApi(machine, etcdRequest("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
       } else if (write !== undefined)
         this.#readAndVerify(machine, [write], keyOfWrite(write), "").catch(fail);
       const waiting = site.machines.find(
         ({ isServing, address }) => !isServing && site.network.ports.has(address),
       );
       if (site.isAuthEnabled && random.chance(waiting ? 0.3 : 0.01))
-        this.#callWithoutLogin(waiting ?? machine).catch(fail);
+        this.#checkAnonymousCallsFail(waiting ?? machine).catch(fail);
     }
   }
 
   /** Puts a new key, and resolves to whether the put was acknowledged. */
   async put(machine: SimMachine): Promise<boolean> {
     const write = (this.#writeCount += 1);
-    const answer = await this.#site.call(
+    const answer = await this.#site.callEtcdApi(
       machine,
-      request("KV/Put", [1, keyOfWrite(write)], [2, valueOfWrite(write)]),
+      etcdRequest("KV/Put", [1, keyOfWrite(write)], [2, valueOfWrite(write)]),
     );
     const isDone = this.#site.isFromExpectedCluster(answer);
-    this.#outcomes[isDone ? "done" : "unknown"] += 1;
-    if (isDone) this.#site.ledger.acknowledgedWrites.push(write);
+    this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
+    if (isDone) this.#site.writeLedger.acknowledgedWrites.push(write);
     return isDone;
   }
 
@@ -81,8 +82,8 @@ export class Clients {
    * member does not answer.
    */
   async verifyAllWrites(machine: SimMachine): Promise<boolean> {
-    const { acknowledgedWrites } = this.#site.ledger;
-    const lost = this.#site.ledger.lostWrites();
+    const { acknowledgedWrites } = this.#site.writeLedger;
+    const lost = this.#site.writeLedger.unreadableWrites();
     if (lost.size === 0) return this.#readAndVerify(machine, [...acknowledgedWrites], "key", "kez");
     const writes = acknowledgedWrites.filter((write) => !lost.has(write));
     return (
@@ -96,9 +97,9 @@ export class Clients {
     key: string,
     end: string,
   ): Promise<boolean> {
-    const answer = await this.#site.call(machine, request("KV/Range", [1, key], [2, end]));
+    const answer = await this.#site.callEtcdApi(machine, etcdRequest("KV/Range", [1, key], [2, end]));
     const isDone = this.#site.isFromExpectedCluster(answer);
-    this.#outcomes[isDone ? "done" : "failed"] += 1;
+    this.#outcomeCounts[isDone ? "done" : "failed"] += 1;
     if (!isDone) return false;
     const found = new Map(
       answer
@@ -114,23 +115,23 @@ export class Clients {
   }
 
   /** Calls every peer RPC, and a Range, without credentials. None may succeed, whatever state the member is in. */
-  async #callWithoutLogin(machine: SimMachine): Promise<void> {
+  async #checkAnonymousCallsFail(machine: SimMachine): Promise<void> {
     const site = this.#site;
-    const { clusterId, authenticator } = site;
+    const { expectedClusterId, authenticator } = site;
     // Skip a member without files: it knows no users, so it cannot authenticate these calls.
     if (!machine.drive.volume.hasMemberFiles || !(machine.hasStartedWithFiles || machine.isServing)) return;
     const client = new RpcClient("KeyValueStore", machine.address, authenticator.dialer);
-    const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };
+    const fields = { clusterId: expectedClusterId, to: site.machines.indexOf(machine), name: "state" };
     const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => PEER_ONLY_PATHS.has(path));
     await Promise.all(
       calls.map(async ([method]) => {
-        const answer = await client.call(method as "ReadFile", fields, 1000).catch(nullIfExpected);
+        const answer = await client.call(method as "ReadFile", fields, 1000).catch(nullIfRaftKvError);
         check("Users", answer === null, () => `${machine.host} answers ${method} without a login`);
       }),
     );
-    const read = await site.call(
+    const read = await site.callEtcdApi(
       machine,
-      request("KV/Range", [1, "key"], [2, "kez"], [7, 1]),
+      etcdRequest("KV/Range", [1, "key"], [2, "kez"], [7, 1]),
       authenticator.dialer,
     );
     check(

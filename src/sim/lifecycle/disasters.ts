@@ -1,10 +1,10 @@
 /** Disaster recovery with --force-new-cluster and --restore. The operator leaves these flags set afterwards. */
-import { takeSnapshotOf } from "../../backup/leader-snapshot.ts";
-import { nullIfExpected } from "../../base/errors.ts";
+import { requestSnapshotFromServer } from "../../backup/leader-snapshot.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { STATE_COPY_FILE, serverIdOfStateFile } from "../../engine/storage/server-files.ts";
-import { compactionRequest, nestedField, request } from "../world/clients/etcd-messages.ts";
+import { compactionRequest, nestedField, etcdRequest } from "../world/clients/etcd-messages.ts";
 import type { SimMachine } from "./machine.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 export const FSYNC_WAIT_MS = 500;
@@ -17,22 +17,22 @@ const CALL_DRAIN_WAIT_MS = 3000;
  * Restarts one member with --force-new-cluster. The other members then start with their old files, and must exit.
  * Finally they are added to the new cluster with empty volumes.
  */
-export async function forceCluster(
-  site: Site,
+export async function runForceNewClusterScenario(
+  site: ClusterSite,
   hasRead: (survivor: SimMachine) => Promise<boolean>,
 ): Promise<void> {
-  const { machines, ledger, environment } = site;
+  const { machines, writeLedger, environment } = site;
   const survivor = environment.random.pick(machines);
   if (survivor.flags.forceNewCluster) return;
   const others = machines.filter((machine) => machine !== survivor);
-  await site.call(survivor, request("KV/Put", [1, "compared"], [2, COMPARED_VALUE]));
+  await site.callEtcdApi(survivor, etcdRequest("KV/Put", [1, "compared"], [2, COMPARED_VALUE]));
   // Only the writes acknowledged so far must survive. Later ones may never reach the survivor.
-  const kept = [...ledger.acknowledgedWrites];
+  const kept = [...writeLedger.acknowledgedWrites];
   await site.requireEventually(`${survivor.host} has all writes`, () => hasRead(survivor));
   // Wait for the survivor's fsync: a member can serve a committed write before its own disk has it.
   await site.sleep(FSYNC_WAIT_MS);
-  site.record(`forces a new cluster at ${survivor.host}`);
-  environment.faults.count("forcedCluster");
+  site.traceOperatorAction(`forces a new cluster at ${survivor.host}`);
+  environment.faultCounter.increment("forcedCluster");
   await abandonCluster(site, kept);
   if (environment.random.chance(0.5)) destroyStateFile(site, survivor);
   survivor.flags.forceNewCluster = true;
@@ -55,13 +55,13 @@ export async function forceCluster(
 }
 
 /** Deletes or empties the state file, but only if the member has written an up-to-date copy of it. */
-function destroyStateFile(site: Site, { host, drive }: SimMachine): void {
+function destroyStateFile(site: ClusterSite, { host, drive }: SimMachine): void {
   const files = drive.volume.files();
   const state = files.find(({ path }) => serverIdOfStateFile(path) !== null);
   const copy = files.find(({ path }) => path === state?.path.replace(".json", `/${STATE_COPY_FILE}`));
   if (state === undefined || copy === undefined || Buffer.compare(state.file.read(), copy.file.read()) !== 0)
     return;
-  site.record(`finds the state file of ${host} destroyed`);
+  site.traceOperatorAction(`finds the state file of ${host} destroyed`);
   if (site.environment.random.chance(0.5)) state.parent.remove(state.name);
   else state.file.truncate(0);
 }
@@ -70,21 +70,24 @@ function destroyStateFile(site: Site, { host, drive }: SimMachine): void {
  * Destroys a value that a transaction in the log compares, so that the entry cannot be replayed. A second
  * --force-new-cluster must still succeed (rule B5).
  */
-async function forceClusterWithLostValue(site: Site, machine: SimMachine): Promise<void> {
+async function forceClusterWithLostValue(site: ClusterSite, machine: SimMachine): Promise<void> {
   const isGreater = nestedField(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
-  await site.call(machine, request("KV/Txn", isGreater, nestedField(2, nestedField(2, [1, "churn"]))));
-  await site.call(machine, request("KV/DeleteRange", [1, "compared"]));
+  await site.callEtcdApi(
+    machine,
+    etcdRequest("KV/Txn", isGreater, nestedField(2, nestedField(2, [1, "churn"]))),
+  );
+  await site.callEtcdApi(machine, etcdRequest("KV/DeleteRange", [1, "compared"]));
   machine.kill();
-  site.record(`finds a value lost that the log of ${machine.host} needs`);
+  site.traceOperatorAction(`finds a value lost that the log of ${machine.host} needs`);
   for (const { name, file } of machine.drive.volume.files()) {
     const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(COMPARED_VALUE) : -1;
     if (offset >= 0) file.overwrite(offset, Buffer.from("?"));
   }
   repeatForceNewCluster(machine);
   await site.learnClusterIdFrom(machine);
-  const answer = await site.call(machine, request("KV/Put", [1, "churn"]));
+  const answer = await site.callEtcdApi(machine, etcdRequest("KV/Put", [1, "churn"]));
   if (site.isFromExpectedCluster(answer))
-    await site.call(machine, compactionRequest(Number(answer.messages(1)[0]?.bigInteger(3))));
+    await site.callEtcdApi(machine, compactionRequest(Number(answer.messages(1)[0]?.bigInteger(3))));
 }
 
 /** Deletes the `.forced` marker file, so that --force-new-cluster applies again, and starts the member. */
@@ -95,14 +98,17 @@ export function repeatForceNewCluster(machine: SimMachine): void {
 }
 
 /** Restores a backup at all members. --restore stays set afterwards, and must have no effect at later starts. */
-export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Promise<void>): Promise<void> {
-  const { machines, ledger, environment } = site;
-  const kept = [...ledger.acknowledgedWrites];
-  const backup = await takeBackup(site, machines[0]).catch(nullIfExpected);
+export async function restoreSiteFromBackup(
+  site: ClusterSite,
+  afterBackup?: () => Promise<void>,
+): Promise<void> {
+  const { machines, writeLedger, environment } = site;
+  const kept = [...writeLedger.acknowledgedWrites];
+  const backup = await takeBackup(site, machines[0]).catch(nullIfRaftKvError);
   if (backup === null) return;
   if (afterBackup) await afterBackup();
-  site.record("restores a backup");
-  environment.faults.count("repeatedRestore");
+  site.traceOperatorAction("restores a backup");
+  environment.faultCounter.increment("repeatedRestore");
   await abandonCluster(site, kept);
   const initialCluster = machines.map(({ address }) => address);
   for (const machine of machines) {
@@ -114,7 +120,7 @@ export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Prom
     machine.flags = {
       ...machine.flags,
       initialCluster,
-      state: "new",
+      initialClusterState: "new",
       forceNewCluster: false,
       restore: BACKUP_PATH,
     };
@@ -123,9 +129,12 @@ export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Prom
   for (const machine of machines) await site.learnClusterIdFrom(machine);
 }
 
-export async function takeBackup({ authenticator }: Site, { address }: SimMachine): Promise<Buffer | null> {
+export async function takeBackup(
+  { authenticator }: ClusterSite,
+  { address }: SimMachine,
+): Promise<Buffer | null> {
   const request = { anyServer: true, withoutLeader: false };
-  using snapshot = await takeSnapshotOf(
+  using snapshot = await requestSnapshotFromServer(
     authenticator.privilegedDialer,
     { id: 0, address },
     request,
@@ -135,15 +144,15 @@ export async function takeBackup({ authenticator }: Site, { address }: SimMachin
 }
 
 /** Kills all members before the cluster is replaced. From now on, only the writes in `kept` are required to survive. */
-export async function abandonCluster(site: Site, kept: number[]): Promise<void> {
+export async function abandonCluster(site: ClusterSite, kept: number[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.ledger.acknowledgedWrites = kept;
+  site.writeLedger.acknowledgedWrites = kept;
   site.forgetClusterId();
 }
 
-export function mountEmptyVolume({ ledger }: Site, machine: SimMachine): void {
+export function mountEmptyVolume({ writeLedger }: ClusterSite, machine: SimMachine): void {
   machine.kill();
-  ledger.volumes.delete(machine.drive.volume);
+  writeLedger.volumes.delete(machine.drive.volume);
   machine.drive.mount(new Volume());
 }

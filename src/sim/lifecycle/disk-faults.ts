@@ -3,42 +3,42 @@ import type { Random } from "../../base/random.ts";
 import { END_MARK_FILE } from "../../engine/storage/server-files.ts";
 import type { DiskFault } from "../faults/fault-kinds.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
-import type { DriveError } from "./drive.ts";
+import type { InjectedIoError } from "./drive.ts";
 import type { FaultEffect } from "./exposure.ts";
 import { stopOrKill, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import type { VolumeFile } from "./volume.ts";
 
-const VALUES_FILE = /\.values$/;
-const LOG_FILE = /log-\d+\.bin$/;
-const STATE_FILE = /^server_\d+\.json$/;
+const VALUES_FILE_PATTERN = /\.values$/;
+const LOG_FILE_PATTERN = /log-\d+\.bin$/;
+const STATE_FILE_PATTERN = /^server_\d+\.json$/;
 const SECTOR_BYTES = 512;
 const ELECTION_WAIT_MS = 2000;
 const CATCH_UP_TIMEOUT_MS = 10_000;
-const ANY_FILE = /./;
+const ANY_FILE_PATTERN = /./;
 /** The kinds of files that a fault may hit. A kind is listed several times to make it more likely. */
 const WEIGHTED_FILE_PATTERNS = [
-  VALUES_FILE,
-  VALUES_FILE,
-  LOG_FILE,
-  LOG_FILE,
-  LOG_FILE,
+  VALUES_FILE_PATTERN,
+  VALUES_FILE_PATTERN,
+  LOG_FILE_PATTERN,
+  LOG_FILE_PATTERN,
+  LOG_FILE_PATTERN,
   /\.keys$/,
   /snapshot-/,
-  STATE_FILE,
-  ANY_FILE,
+  STATE_FILE_PATTERN,
+  ANY_FILE_PATTERN,
 ] as const;
 
-interface Block extends VolumeFile {
+interface FileBlock extends VolumeFile {
   readonly offset: number;
   readonly length: number;
 }
 
 export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   zeroedBlock: blockDamageFault("zeroes", (block) => overwriteBlock(block, undefined)),
-  staleBlock: blockDamageFault("loses the writes to", (block, { volumeCopies }, machine) => {
-    const former = volumeCopies
+  staleBlock: blockDamageFault("loses the writes to", (block, { volumeCopiesBeforeRound }, machine) => {
+    const former = volumeCopiesBeforeRound
       .get(machine)
       ?.files()
       .find(({ path }) => path === block.path);
@@ -61,7 +61,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   async lostCache(context, machine) {
     await context.clients.put(machine);
     await context.clients.put(machine);
-    context.faultImpact.add(machine, "markBehind");
+    context.faultImpact.addEffects(machine, "markBehind");
     machine.losePower();
     const undo = await loseLastSectors(context, machine);
     // Keep the member down while the others elect a leader and replicate. It may not notice its lost writes, and could
@@ -74,12 +74,12 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   async olderStateFile(context, machine) {
     const { site, faultImpact, machinesWithVolumeFault } = context;
     const find = (): VolumeFile | undefined =>
-      machine.drive.volume.files().find(({ path }) => STATE_FILE.test(path));
+      machine.drive.volume.files().find(({ path }) => STATE_FILE_PATTERN.test(path));
     const former = find()?.file.read();
     if (former === undefined || machinesWithVolumeFault.has(machine)) return null;
     for (const each of site.machines) {
       if ((await site.statusOf(each))?.role !== "leader") continue;
-      faultImpact.add(each);
+      faultImpact.addEffects(each);
       await stopOrKill(context, each);
       each.start();
     }
@@ -103,7 +103,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   /** Zeroes the oldest values at every member except `spared`, which then holds the only copy of those values. */
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
-      const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE.test(name));
+      const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE_PATTERN.test(name));
       if (found === undefined || context.machinesWithVolumeFault.has(machine)) continue;
       const block = { ...found, offset: 0, length: Math.min(4096, found.file.size) };
       damageBlock(context, machine, "zeroes", block, () => overwriteBlock(block, undefined));
@@ -119,7 +119,9 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     // program had already taken the released space.
     const hasReserve = random.chance(0.7);
     for (const { name, file } of volume.files()) if (name === "reserve" && !hasReserve) file.truncate(0);
-    site.record(`the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`);
+    site.traceOperatorAction(
+      `the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`,
+    );
     disk.capacityBytes = disk.usedBytes;
     // Leave the disk full. `FaultRound` frees it later, after checking that the member can start by releasing its reserve
     // file.
@@ -133,16 +135,16 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
  * snapshot while a missing file may hold the last copy of a value. The operator follows the advice in the server's log:
  * create an empty file in place of the missing one, and restart the member that lost the file.
  */
-export async function recreateLostValueFiles(site: Site): Promise<void> {
+export async function recreateLostValueFiles(site: ClusterSite): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>
-    site.ledger.irreplaceableFiles(drive.volume);
+    site.writeLedger.irreplaceableFiles(drive.volume);
   const waiting = site.machines.filter((machine) => missingAt(machine).length > 0);
   if (waiting.length === 0 || (await site.pollUntil(() => haveAllMembersCaughtUp(site), CATCH_UP_TIMEOUT_MS)))
     return;
   for (const machine of waiting) {
     await machine.stop();
     for (const { parent, name, path } of missingAt(machine)) {
-      site.record(`creates an empty ${path} at ${machine.host}`);
+      site.traceOperatorAction(`creates an empty ${path} at ${machine.host}`);
       parent.set(name, new MemoryFile());
       parent.sync();
     }
@@ -150,7 +152,7 @@ export async function recreateLostValueFiles(site: Site): Promise<void> {
   }
 }
 
-async function haveAllMembersCaughtUp(site: Site): Promise<boolean> {
+async function haveAllMembersCaughtUp(site: ClusterSite): Promise<boolean> {
   const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
   return statuses.every((status) => status !== null && status.lastApplied === statuses[0]?.lastApplied);
 }
@@ -176,18 +178,18 @@ function sometimesWhileStopped(fault: FaultInjector): FaultInjector {
   };
 }
 
-function ioErrorFault(code: DriveError["code"]): FaultInjector {
+function ioErrorFault(code: InjectedIoError["code"]): FaultInjector {
   return sometimesWhileStopped(async ({ site, random }, { host, drive }) => {
     const existing = new Set(drive.volume.files().map(({ file }) => file));
     const error = {
-      existing,
+      filesAtInjection: existing,
       code,
-      paths:
+      pathPattern:
         code === "EIO" || code === "EACCES"
-          ? random.pick([VALUES_FILE, random.pick(WEIGHTED_FILE_PATTERNS)])
-          : ANY_FILE,
+          ? random.pick([VALUES_FILE_PATTERN, random.pick(WEIGHTED_FILE_PATTERNS)])
+          : ANY_FILE_PATTERN,
     };
-    site.record(`${host} gets ${code} for ${error.paths}`);
+    site.traceOperatorAction(`${host} gets ${code} for ${error.pathPattern}`);
     drive.injectedErrors.add(error);
     return () => void drive.injectedErrors.delete(error);
   });
@@ -195,7 +197,7 @@ function ioErrorFault(code: DriveError["code"]): FaultInjector {
 
 function blockDamageFault(
   verb: string,
-  change: (block: Block, context: FaultContext, machine: SimMachine) => void,
+  change: (block: FileBlock, context: FaultContext, machine: SimMachine) => void,
 ): FaultInjector {
   return sometimesWhileStopped(async (context, machine) => {
     const block = pickBlock(context.random, machine);
@@ -209,31 +211,34 @@ function damageBlock(
   { site, faultImpact }: FaultContext,
   machine: SimMachine,
   verb: string,
-  block: Block,
+  block: FileBlock,
   change: () => void,
 ): void {
   const { path, offset, length, file } = block;
-  site.record(`the disk of ${machine.host} ${verb} ${path} at ${offset}+${length} of ${file.size}`);
-  faultImpact.add(machine, ...effectsOfDamage(block));
-  site.ledger.damageFile(machine.drive.volume, block, change);
+  site.traceOperatorAction(
+    `the disk of ${machine.host} ${verb} ${path} at ${offset}+${length} of ${file.size}`,
+  );
+  faultImpact.addEffects(machine, ...effectsOfDamage(block));
+  site.writeLedger.damageFile(machine.drive.volume, block, change);
   file.sync();
 }
 
-function effectsOfDamage({ name }: Block): readonly FaultEffect[] {
-  if (VALUES_FILE.test(name)) return ["values"];
-  if (STATE_FILE.test(name)) return ["stateLost"];
+function effectsOfDamage({ name }: FileBlock): readonly FaultEffect[] {
+  if (VALUES_FILE_PATTERN.test(name)) return ["values"];
+  if (STATE_FILE_PATTERN.test(name)) return ["stateLost"];
   if (name === END_MARK_FILE) return ["markBehind"];
-  return LOG_FILE.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
+  return LOG_FILE_PATTERN.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
 }
 
 /**
  * Picks a block to damage. Prefers the first or last written block, so that faults at different members often hit the
  * same data.
  */
-function pickBlock(random: Random, { drive }: SimMachine): Block | null {
+function pickBlock(random: Random, { drive }: SimMachine): FileBlock | null {
   const kind = random.pick(WEIGHTED_FILE_PATTERNS);
   const files = drive.volume.dataFiles().filter(({ name }) => kind.test(name));
-  const share = kind === ANY_FILE ? null : random.pick([0, 1, kind === LOG_FILE ? 1 : 0, null]);
+  const share =
+    kind === ANY_FILE_PATTERN ? null : random.pick([0, 1, kind === LOG_FILE_PATTERN ? 1 : 0, null]);
   const place = (last: number): number => (share === null ? random.int(0, last) : share * last);
   const found = files[place(files.length - 1)];
   if (found === undefined) return null;
@@ -250,7 +255,7 @@ function lastNonZeroOffset({ file }: VolumeFile): number {
 }
 
 /** Replaces the block by `content`, followed by zeros. */
-function overwriteBlock({ file, offset, length }: Block, content: Uint8Array | undefined): void {
+function overwriteBlock({ file, offset, length }: FileBlock, content: Uint8Array | undefined): void {
   const bytes = new Uint8Array(length);
   bytes.set(content ?? []);
   file.overwrite(offset, bytes);

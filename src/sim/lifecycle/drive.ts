@@ -25,28 +25,28 @@ const FAILING_OPERATIONS_BY_ERRNO = {
 } as const;
 
 /** The operations that modify a file by path instead of through an open handle. */
-const MODIFYING_OPERATIONS = /^(?:writeFile|rename|removeFile|openAppend)$/;
+const MODIFY_BY_PATH_OPERATIONS = /^(?:writeFile|rename|removeFile|openAppend)$/;
 const DESTRUCTIVE_OPERATIONS = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
 
-export interface DriveError {
+export interface InjectedIoError {
   readonly code: keyof typeof FAILING_OPERATIONS_BY_ERRNO;
-  readonly paths: RegExp;
+  readonly pathPattern: RegExp;
   /** The files that existed when the error was injected. EACCES applies only to these, because it simulates a chown. */
-  readonly existing: ReadonlySet<MemoryFile>;
+  readonly filesAtInjection: ReadonlySet<MemoryFile>;
 }
 
 export class Drive {
-  readonly injectedErrors: Set<DriveError> = new Set();
+  readonly injectedErrors: Set<InjectedIoError> = new Set();
   readonly disk: MemoryDisk;
   onOperation: (name: FileOperation["name"]) => void = () => {};
   readonly #root = new MemoryDirectory();
   readonly #environment: SimEnvironment;
-  readonly #ledger: WriteLedger;
+  readonly #writeLedger: WriteLedger;
   #volume = new Volume();
 
   constructor(environment: SimEnvironment, ledger: WriteLedger) {
     this.#environment = environment;
-    this.#ledger = ledger;
+    this.#writeLedger = ledger;
     this.disk = new MemoryDisk(this.#root);
     this.mount(this.#volume);
   }
@@ -59,7 +59,7 @@ export class Drive {
   mount(volume: Volume): void {
     this.#volume.sync();
     this.#volume = volume;
-    this.#ledger.volumes.add(volume);
+    this.#writeLedger.volumes.add(volume);
     this.#root.set(MOUNT_POINT, volume.root);
     this.#root.sync();
   }
@@ -73,17 +73,20 @@ export class Drive {
     const { random, settings, fail } = this.#environment;
     const latency = (): Promise<void> =>
       new Promise((resolve) => {
-        clock.scheduleInput(random.skewed(settings.disk.latencyMinUs, settings.disk.latencyMaxUs), resolve);
+        clock.scheduleInput(
+          random.intSkewedToMin(settings.disk.latencyMinUs, settings.disk.latencyMaxUs),
+          resolve,
+        );
       });
     let own: Volume | null = null;
     const files = this.disk.mount(({ name, path, target = path }) => {
       this.#throwIfErrorInjected(name, path);
       this.onOperation(name);
       const what = `${subject} calls ${name} for ${target}`;
-      if (MODIFYING_OPERATIONS.test(name) && (own ??= this.#volume) !== this.#volume)
+      if (MODIFY_BY_PATH_OPERATIONS.test(name) && (own ??= this.#volume) !== this.#volume)
         fail(new Violation("Foreign files are untouched", `${what} on a volume that was mounted later`));
       if (DESTRUCTIVE_OPERATIONS.test(name))
-        this.#ledger.checkLastCopyKept(this.#volume, target.slice(DATA_DIRECTORY.length + 1), what);
+        this.#writeLedger.checkLastCopyKept(this.#volume, target.slice(DATA_DIRECTORY.length + 1), what);
       return null;
     });
     return new DelayedFileSystem(
@@ -96,11 +99,11 @@ export class Drive {
   }
 
   #throwIfErrorInjected(name: FileOperation["name"], path: string): void {
-    for (const { code, paths, existing } of this.injectedErrors) {
-      if (!FAILING_OPERATIONS_BY_ERRNO[code].test(name) || !paths.test(path)) continue;
+    for (const { code, pathPattern, filesAtInjection } of this.injectedErrors) {
+      if (!FAILING_OPERATIONS_BY_ERRNO[code].test(name) || !pathPattern.test(path)) continue;
       const file = this.#volume.files().find((each) => path === `${DATA_DIRECTORY}/${each.path}`)?.file;
       if (name.startsWith("read") && file === undefined) continue;
-      if (code === "EACCES" && (file === undefined || !existing.has(file))) continue;
+      if (code === "EACCES" && (file === undefined || !filesAtInjection.has(file))) continue;
       const cause = Object.assign(new Error(code), { code });
       throw new RaftKvError(code === "EMFILE" ? "diskFull" : "io", `cannot use ${path}: ${code}`, { cause });
     }

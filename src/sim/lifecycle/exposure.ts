@@ -33,14 +33,14 @@ export class FaultImpact {
     this.#memberCount = members;
   }
 
-  add(machine: SimMachine, ...effects: readonly FaultEffect[]): void {
+  addEffects(machine: SimMachine, ...effects: readonly FaultEffect[]): void {
     this.#effectsByMachine.set(
       machine,
       new Set([...(this.#effectsByMachine.get(machine) ?? []), "disturbed", ...effects]),
     );
   }
 
-  has(machine: SimMachine, effect: FaultEffect): boolean {
+  hasEffect(machine: SimMachine, effect: FaultEffect): boolean {
     return this.#effectsByMachine.get(machine)?.has(effect) === true;
   }
 
@@ -65,7 +65,7 @@ export class FaultImpact {
    * Whether the cluster is allowed to stay down until --force-new-cluster. Damaged members need a quorum of intact
    * members to rejoin, and too few may be left.
    */
-  get mayStayDown(): boolean {
+  get clusterMayStayDown(): boolean {
     // A member rebuilds a lost state file by asking all voters for their terms. That needs every voter's other files to
     // be intact, and an exact record of the member's last synced entry.
     const canPollTerms =

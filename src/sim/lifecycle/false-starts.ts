@@ -5,16 +5,16 @@
 import { defined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
-import { request } from "../world/clients/etcd-messages.ts";
+import { etcdRequest } from "../world/clients/etcd-messages.ts";
 import { repeatForceNewCluster, FSYNC_WAIT_MS } from "./disasters.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 /**
  * How long to watch for a member that wrongly bootstraps a second cluster. This is longer than a starting member waits
  * to hear from an existing cluster.
  */
-const BOOTSTRAP_WAIT_MS = 4000;
+const WRONG_BOOTSTRAP_WAIT_MS = 4000;
 /** Time for the service manager to start a member twice. */
 const TWO_RESTARTS_WAIT_MS = 5000;
 
@@ -22,12 +22,12 @@ const TWO_RESTARTS_WAIT_MS = 5000;
  * Checks that --force-new-cluster is refused while the cluster has a leader, and stays refused after the other members
  * go down (rule B6).
  */
-export async function forceClusterDespiteLeader(site: Site): Promise<void> {
-  const { random, faults } = site.environment;
+export async function forceClusterDespiteLeader(site: ClusterSite): Promise<void> {
+  const { random, faultCounter } = site.environment;
   const machine = random.pick(site.machines);
   if (machine.flags.forceNewCluster || (await site.statusOf(machine))?.role !== "follower") return;
-  site.record(`forces a new cluster at ${machine.host} by mistake`);
-  faults.count("forcedBesideLeader");
+  site.traceOperatorAction(`forces a new cluster at ${machine.host} by mistake`);
+  faultCounter.increment("forcedBesideLeader");
   await machine.stop();
   machine.lastExitError = "";
   machine.flags.forceNewCluster = true;
@@ -40,7 +40,7 @@ export async function forceClusterDespiteLeader(site: Site): Promise<void> {
   const others = site.machines.filter((each) => each !== machine);
   const ahead = defined(others[0], "a follower has a leader");
   await site.requireEventually(`${ahead.host} has a later write`, async () =>
-    site.isFromExpectedCluster(await site.call(ahead, request("KV/Put", [1, "churn"]))),
+    site.isFromExpectedCluster(await site.callEtcdApi(ahead, etcdRequest("KV/Put", [1, "churn"]))),
   );
   await site.sleep(FSYNC_WAIT_MS);
   for (const other of others) other.kill();
@@ -67,11 +67,11 @@ export async function forceClusterDespiteLeader(site: Site): Promise<void> {
  * Kills all members, and restarts a majority on empty volumes. The members that still have data start later. Checks
  * that no second cluster results (rules P9, P19).
  */
-export async function startWithoutVolumes(site: Site): Promise<void> {
-  const { machines, ledger, environment } = site;
+export async function startWithoutVolumes(site: ClusterSite): Promise<void> {
+  const { machines, writeLedger, environment } = site;
   if (machines.length === 1) return;
-  site.record("starts a majority without its volumes");
-  environment.faults.count("majorityUnmounted");
+  site.traceOperatorAction("starts a majority without its volumes");
+  environment.faultCounter.increment("majorityUnmounted");
   const unmounted = machines.slice(0, majority(machines.length));
   const volumes = new Map(unmounted.map((machine) => [machine, machine.drive.volume]));
   for (const machine of machines) machine.kill();
@@ -79,7 +79,7 @@ export async function startWithoutVolumes(site: Site): Promise<void> {
     machine.drive.mount(new Volume());
     machine.start();
   }
-  await site.sleep(BOOTSTRAP_WAIT_MS);
+  await site.sleep(WRONG_BOOTSTRAP_WAIT_MS);
   for (const { host, flags, isServing } of unmounted) {
     const mayServe = flags.initialCluster.length === 1;
     check("One cluster", mayServe || !isServing, () => `${host} serves without the members that have data`);
@@ -91,7 +91,7 @@ export async function startWithoutVolumes(site: Site): Promise<void> {
     });
   for (const [machine, volume] of volumes) {
     machine.kill();
-    ledger.volumes.delete(machine.drive.volume);
+    writeLedger.volumes.delete(machine.drive.volume);
     machine.drive.mount(volume);
   }
   for (const machine of unmounted) machine.start();

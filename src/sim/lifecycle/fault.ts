@@ -2,16 +2,16 @@ import type { Random } from "../../base/random.ts";
 import type { Clients } from "./clients.ts";
 import type { FaultImpact } from "./exposure.ts";
 import type { SimMachine } from "./machine.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import type { Volume } from "./volume.ts";
 
 export interface FaultContext {
-  readonly site: Site;
+  readonly site: ClusterSite;
   readonly clients: Clients;
   readonly random: Random;
   readonly faultImpact: FaultImpact;
   /** Copies of the volumes, taken before this round of faults began. */
-  readonly volumeCopies: ReadonlyMap<SimMachine, Volume>;
+  readonly volumeCopiesBeforeRound: ReadonlyMap<SimMachine, Volume>;
   /** The machines that run on a wrong volume, or that have a running clone. No further volume fault is injected into them. */
   readonly machinesWithVolumeFault: Set<SimMachine>;
 }

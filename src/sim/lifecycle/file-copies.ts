@@ -4,7 +4,7 @@ import { MemoryDirectory, MemoryFile, type MemoryNode } from "../world/memory-di
 import type { Clients } from "./clients.ts";
 import { abandonCluster } from "./disasters.ts";
 import type { SimMachine } from "./machine.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 /**
@@ -14,7 +14,7 @@ import { Volume } from "./volume.ts";
 const MAX_COPY_DURATION_MS = 6000;
 /** Limits the puts during a copy. On a fast network they would otherwise exceed the run's event limit. */
 const MAX_PUTS_DURING_COPY = 300;
-const CHUNK_BYTES = 1024;
+const COPY_CHUNK_BYTES = 1024;
 /**
  * The delay between two members' starts. It is shorter than the timeout of the term poll that a member runs when it
  * starts from copied files.
@@ -25,17 +25,17 @@ const DELAY_BETWEEN_STARTS_MS = 500;
  * Copies the files of one member, a majority or all members, and later restores the copies. Resolves when the cluster
  * is healthy again. Rejects with Violation.
  */
-export async function restoreFileCopies(site: Site, clients: Clients): Promise<void> {
-  const { machines, ledger } = site;
-  const { random, faults } = site.environment;
+export async function restoreFileCopies(site: ClusterSite, clients: Clients): Promise<void> {
+  const { machines, writeLedger } = site;
+  const { random, faultCounter } = site.environment;
   const copied = random
     .shuffle(machines)
     .slice(0, random.pick([1, majority(machines.length), machines.length]));
   await requireAllWritesServed(site, clients);
-  const before = [...ledger.acknowledgedWrites];
+  const before = [...writeLedger.acknowledgedWrites];
   const copies = new Map<SimMachine, MemoryDirectory>();
   for (const machine of copied) {
-    site.record(`copies the files of ${machine.host}`);
+    site.traceOperatorAction(`copies the files of ${machine.host}`);
     const endMs = site.clock.nowMs() + MAX_COPY_DURATION_MS;
     let puts = 0;
     const meanwhile = async (): Promise<void> => {
@@ -46,10 +46,10 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
   }
   for (let left = random.int(0, 20); left > 0; left--) await clients.put(random.pick(machines));
   // Writes made after the copy must survive unless every member is rolled back.
-  const kept = copied.length === machines.length ? before : [...ledger.acknowledgedWrites];
+  const kept = copied.length === machines.length ? before : [...writeLedger.acknowledgedWrites];
   await requireAllWritesServed(site, clients);
   await site.sleep(DELAY_BETWEEN_STARTS_MS);
-  faults.count("fileCopies");
+  faultCounter.increment("fileCopies");
   if (copied.length >= majority(machines.length)) await abandonCluster(site, kept);
   for (const [machine, copy] of copies) restoreCopy(site, machine, copy);
   for (const machine of random.shuffle(machines)) {
@@ -60,7 +60,7 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
   await requireAllWritesServed(site, clients);
 }
 
-export async function requireAllWritesServed(site: Site, clients: Clients): Promise<void> {
+export async function requireAllWritesServed(site: ClusterSite, clients: Clients): Promise<void> {
   for (const machine of site.machines) {
     const serves = async (): Promise<boolean> =>
       (await site.isVoting(machine)) && (await clients.verifyAllWrites(machine)) && clients.put(machine);
@@ -73,7 +73,7 @@ export async function requireAllWritesServed(site: Site, clients: Clients): Prom
  * the copy.
  */
 async function copyDirectory(
-  site: Site,
+  site: ClusterSite,
   source: MemoryDirectory,
   meanwhile: () => Promise<void>,
 ): Promise<MemoryDirectory> {
@@ -87,29 +87,35 @@ async function copyDirectory(
   return copy;
 }
 
-async function copyFile(site: Site, source: MemoryFile, meanwhile: () => Promise<void>): Promise<MemoryFile> {
+async function copyFile(
+  site: ClusterSite,
+  source: MemoryFile,
+  meanwhile: () => Promise<void>,
+): Promise<MemoryFile> {
   // Sometimes copy only as many bytes as the file had when the copy began, as tar and rsync do.
   const size = site.environment.random.pick([source.size, Infinity]);
   const copy = new MemoryFile();
   while (copy.size < Math.min(size, source.size)) {
-    const chunk = source.read(copy.size, Math.min(CHUNK_BYTES, size - copy.size));
+    const chunk = source.read(copy.size, Math.min(COPY_CHUNK_BYTES, size - copy.size));
     copy.append(chunk);
-    if (chunk.length < CHUNK_BYTES) break;
+    if (chunk.length < COPY_CHUNK_BYTES) break;
     await meanwhile();
   }
   return copy;
 }
 
 /** Writes the copy to an empty volume, or over the member's files. */
-export function restoreCopy(site: Site, machine: SimMachine, copy: MemoryDirectory): void {
+export function restoreCopy(site: ClusterSite, machine: SimMachine, copy: MemoryDirectory): void {
   const { random, timeline } = site.environment;
   const isInPlace = random.chance(0.4);
-  site.record(`puts the copy of ${machine.host} ${isInPlace ? "over its files" : "on an empty volume"}`);
+  site.traceOperatorAction(
+    `puts the copy of ${machine.host} ${isInPlace ? "over its files" : "on an empty volume"}`,
+  );
   machine.kill();
   const volume = new Volume(isInPlace ? machine.drive.volume.copy().root : undefined);
   overwriteDirectory(volume.root, copy, timeline.nowUs / 1000);
   volume.sync();
-  site.ledger.volumes.delete(machine.drive.volume);
+  site.writeLedger.volumes.delete(machine.drive.volume);
   machine.drive.mount(volume);
 }
 
@@ -124,12 +130,12 @@ function overwriteDirectory(target: MemoryDirectory, source: MemoryDirectory, no
       overwriteDirectory(directory, node, nowMs);
       node = directory;
     }
-    node.stamp = {
+    node.metadata = {
       id: String(nowMs),
-      createdMs: nowMs,
-      ...former?.stamp,
-      modifiedMs: nowMs,
-      changedMs: nowMs,
+      createdAtMs: nowMs,
+      ...former?.metadata,
+      modifiedAtMs: nowMs,
+      statusChangedAtMs: nowMs,
     };
     target.set(name, node);
   }

@@ -2,7 +2,7 @@
  * Tracks the acknowledged writes, and which volumes hold them. Each value contains its write's number in a fixed
  * pattern, so intact copies are found by searching the raw bytes, without the storage code.
  */
-import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
+import { RECORD_HEADER_BYTES } from "../../engine/kv/store/value-segment.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
@@ -26,11 +26,11 @@ export class WriteLedger {
    * The writes whose value is damaged, by volume. A second copy in that volume's log does not count, because the member
    * may compact its log before it notices the damage.
    */
-  readonly #damagedWrites = new Map<Volume, ReadonlySet<number>>();
+  readonly #damagedWritesByVolume = new Map<Volume, ReadonlySet<number>>();
   /** The value files that faults have deleted, with the writes that each contained. */
-  readonly #removedValueFiles = new Map<VolumeFile, readonly number[]>();
+  readonly #writesByRemovedValueFile = new Map<VolumeFile, readonly number[]>();
   /** Maps a `.values` file to the original content of its `.keys` file, if a fault has damaged the `.keys` file. */
-  readonly #originalKeysFiles = new Map<MemoryFile, string>();
+  readonly #intactKeysFileByValueFile = new Map<MemoryFile, string>();
   readonly #environment: SimEnvironment;
 
   constructor(environment: SimEnvironment) {
@@ -42,8 +42,8 @@ export class WriteLedger {
     const { parent, name, file } = damaged;
     const before = findWritesByOffset(file);
     const values = name.endsWith(".keys") ? parent.get(name.replace(".keys", ".values")) : null;
-    if (values instanceof MemoryFile && !this.#originalKeysFiles.has(values))
-      this.#originalKeysFiles.set(values, readAsLatin1(file));
+    if (values instanceof MemoryFile && !this.#intactKeysFileByValueFile.has(values))
+      this.#intactKeysFileByValueFile.set(values, readAsLatin1(file));
     change();
     volume.noteDamage(damaged);
     // A value that is no longer at its original offset counts as damaged, because the keys file refers to values by
@@ -52,15 +52,18 @@ export class WriteLedger {
     const hit = [...before]
       .filter(([offset, write]) => after?.get(offset) !== write)
       .map(([, write]) => write);
-    this.#damagedWrites.set(volume, new Set([...(this.#damagedWrites.get(volume) ?? []), ...hit]));
+    this.#damagedWritesByVolume.set(
+      volume,
+      new Set([...(this.#damagedWritesByVolume.get(volume) ?? []), ...hit]),
+    );
     this.#markDestroyedIfNoCopy(hit);
-    if (after === null && name.endsWith(".values")) this.#removedValueFiles.set(damaged, hit);
+    if (after === null && name.endsWith(".values")) this.#writesByRemovedValueFile.set(damaged, hit);
   }
 
   /** Returns the volume's deleted value files that contained a write of which no intact copy is left. */
   irreplaceableFiles(volume: Volume): readonly VolumeFile[] {
     const directories = new Set(volume.files().map(({ parent }) => parent));
-    return [...this.#removedValueFiles]
+    return [...this.#writesByRemovedValueFile]
       .filter(([, writes]) => writes.some((write) => this.destroyedWrites.has(write)))
       .map(([removed]) => removed)
       .filter(({ parent, name }) => directories.has(parent) && parent.get(name) === null);
@@ -70,7 +73,7 @@ export class WriteLedger {
    * Returns the writes whose reads may fail. Either every copy of the value is destroyed, or the remaining copies
    * cannot be found because their keys files are damaged.
    */
-  lostWrites(): ReadonlySet<number> {
+  unreadableWrites(): ReadonlySet<number> {
     const unlocated = new Map([...this.volumes].map((volume) => [volume, this.#unlocatableWritesOn(volume)]));
     let left = new Set(unlocated.values().flatMap((writes) => writes));
     for (const [volume, writes] of unlocated)
@@ -85,11 +88,11 @@ export class WriteLedger {
   }
 
   /** Notes that all members have intact copies again. */
-  markRepaired(): void {
+  markAllVolumesRepaired(): void {
     for (const volume of this.volumes) volume.noteRepair();
-    this.#damagedWrites.clear();
-    this.#removedValueFiles.clear();
-    this.#originalKeysFiles.clear();
+    this.#damagedWritesByVolume.clear();
+    this.#writesByRemovedValueFile.clear();
+    this.#intactKeysFileByValueFile.clear();
   }
 
   /**
@@ -105,7 +108,7 @@ export class WriteLedger {
       let missing = new Set(writes)
         .intersection(new Set(this.acknowledgedWrites))
         .difference(this.destroyedWrites);
-      missing = missing.difference(this.#damagedWrites.get(volume) ?? new Set());
+      missing = missing.difference(this.#damagedWritesByVolume.get(volume) ?? new Set());
       for (const each of this.volumes)
         if (missing.size > 0) missing = missing.difference(writesStoredOn(each));
       if (missing.size === 0) return;
@@ -125,14 +128,14 @@ export class WriteLedger {
   #unlocatableWritesOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();
     for (const { path, parent, name, file } of volume.files()) {
-      const intact = this.#originalKeysFiles.get(file);
+      const intact = this.#intactKeysFileByValueFile.get(file);
       if (intact === undefined || !path.includes("/set-aside-")) continue;
       const keys = parent.get(name.replace(".values", ".keys"));
       const present = keys instanceof MemoryFile ? readAsLatin1(keys) : "";
       const values = readAsLatin1(file);
       const records = Array.from(intact.matchAll(KEY_PATTERN), ({ 0: key, 1: write, index }) => ({
         write: Number(write),
-        start: Math.max(0, index - RECORD_HEAD_BYTES),
+        start: Math.max(0, index - RECORD_HEADER_BYTES),
         end: index + key.length,
       }));
       for (const [at, { write, start, end }] of records.entries()) {
@@ -148,7 +151,7 @@ export class WriteLedger {
   }
 
   #intactWritesOn(volume: Volume): ReadonlySet<number> {
-    return writesStoredOn(volume).difference(this.#damagedWrites.get(volume) ?? new Set());
+    return writesStoredOn(volume).difference(this.#damagedWritesByVolume.get(volume) ?? new Set());
   }
 
   #markDestroyedIfNoCopy(writes: readonly number[]): void {

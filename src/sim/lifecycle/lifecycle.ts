@@ -8,21 +8,21 @@ import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../../base/assert.ts";
 import { Random } from "../../base/random.ts";
 import { BackupRounds } from "../backup/backup-rounds.ts";
-import { check, type Violation, errorToViolation, type Property } from "../checks/violation.ts";
+import { check, type Violation, errorToViolation, type CheckedProperty } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS, type LifecycleFault } from "../faults/fault-kinds.ts";
 import { enabledFaults, isResizingRun, enabledNetworkFaults, type SimulationSettings } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
 import { runOutageRound } from "../outages/outage-rounds.ts";
 import { runResizingRounds } from "../resizing/resizing-rounds.ts";
-import { StandbyRounds } from "../standby/standby-rounds.ts";
+import { StandbyFaultRounds } from "../standby/standby-rounds.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
 import { Clients, type OutcomeCounts } from "./clients.ts";
-import { forceCluster, restoreSiteFromBackup } from "./disasters.ts";
+import { runForceNewClusterScenario, restoreSiteFromBackup } from "./disasters.ts";
 import { forceClusterDespiteLeader, startWithoutVolumes } from "./false-starts.ts";
 import { FaultRound } from "./round.ts";
-import { Site } from "./site.ts";
+import { ClusterSite } from "./site.ts";
 import { rollBackMajority } from "./rollback.ts";
 import { restoreFileCopies } from "./file-copies.ts";
 import { injectMixedDamage } from "./mixed-damage.ts";
@@ -37,12 +37,12 @@ const SINGLE_FAULT_ROUND_COUNT = 2;
 /** Multiplies the number of rounds in a simulation of DNS, address and connection faults. */
 const OUTAGE_ROUND_MULTIPLIER = 2;
 /** A run with more events than this counts as a livelock. */
-const MAX_EVENTS = 1_000_000;
+const MAX_EVENTS_PER_RUN = 1_000_000;
 /**
  * The violations that are tolerated when the faults may have lost writes. "No crash" is among them because a member
  * that notices the loss fails an assertion.
  */
-const TOLERATED_AFTER_DATA_LOSS: ReadonlySet<Property> = new Set([
+const PROPERTIES_WAIVED_BY_DATA_LOSS: ReadonlySet<CheckedProperty> = new Set([
   "Linearizable reads",
   "Last copy is kept",
   "No crash",
@@ -54,7 +54,7 @@ export class LifecycleRun {
   readonly #environment: SimEnvironment;
   readonly #outcomeCounts: OutcomeCounts = { done: 0, unknown: 0, failed: 0 };
   #roundsLeft = 0;
-  #round: FaultRound | null = null;
+  #currentRound: FaultRound | null = null;
   #failure: Violation | null = null;
   #eventCount = 0;
   #electionCount = 0;
@@ -67,39 +67,40 @@ export class LifecycleRun {
       timeline,
       settings,
       random: new Random(seed, 2),
-      faults: new FaultCounter(timeline),
-      record: (event) => {
+      faultCounter: new FaultCounter(timeline),
+      recordTraceEvent: (event) => {
         if (event.what === "becameLeader") this.#electionCount += 1;
         if (this.#failure === null) this.#trace.add(timeline.nowUs, event);
       },
       fail: (error) => {
         const violation = errorToViolation(error);
         const isExpected =
-          this.#round?.faultImpact.mayLoseWrites && TOLERATED_AFTER_DATA_LOSS.has(violation.property);
+          this.#currentRound?.faultImpact.mayLoseWrites &&
+          PROPERTIES_WAIVED_BY_DATA_LOSS.has(violation.property);
         if (!isExpected) this.#failure ??= violation;
       },
     };
   }
 
   run(): SimulationResult {
-    const { timeline, settings, faults, fail } = this.#environment;
+    const { timeline, settings, faultCounter, fail } = this.#environment;
     let isOver = false;
     const rounds = Math.ceil(settings.faultPhaseUs / ROUND_DURATION_US);
-    void this.#runClusters(
+    void this.#runRoundsAcrossClusters(
       1,
       enabledNetworkFaults(settings).length > 0 || isResizingRun(settings) ? 0 : rounds,
     )
-      .then(() => this.#runClusters(settings.servers, rounds))
+      .then(() => this.#runRoundsAcrossClusters(settings.servers, rounds))
       .finally(() => (isOver = true));
     const goesOn = (): boolean => !isOver && this.#failure === null;
     for (drainMicrotasks(); goesOn(); drainMicrotasks()) {
-      const action = defined(timeline.next(), "the operator always has a timer");
+      const action = defined(timeline.advanceToNextAction(), "the operator always has a timer");
       this.#eventCount += 1;
       try {
         check(
           "Convergence",
-          this.#eventCount < MAX_EVENTS,
-          () => `more than ${MAX_EVENTS} events: a member spins`,
+          this.#eventCount < MAX_EVENTS_PER_RUN,
+          () => `more than ${MAX_EVENTS_PER_RUN} events: a member spins`,
         );
         action();
       } catch (error) {
@@ -115,26 +116,26 @@ export class LifecycleRun {
       elections: this.#electionCount,
       operations: this.#outcomeCounts,
       enabled: enabledFaults(settings),
-      faults,
+      faults: faultCounter,
       violation: this.#failure,
     };
   }
 
   /** Runs the rounds, and bootstraps a new cluster whenever faults have left the last one beyond repair. */
-  async #runClusters(members: number, rounds: number): Promise<void> {
+  async #runRoundsAcrossClusters(members: number, rounds: number): Promise<void> {
     this.#roundsLeft = rounds;
     while (this.#roundsLeft > 0 && this.#failure === null) {
-      const site = new Site(this.#environment, members);
-      for (const machine of [...site.machines, site.spareMachine]) machine.checksDurability = true;
+      const site = new ClusterSite(this.#environment, members);
+      for (const machine of [...site.machines, site.spareMachine]) machine.isDurabilityCheckEnabled = true;
       await this.#runRounds(site).catch(this.#environment.fail);
       site.close();
-      this.#round = null;
+      this.#currentRound = null;
     }
   }
 
-  async #runRounds(site: Site): Promise<void> {
-    const { random, settings, faults, record, fail } = this.#environment;
-    record({ subject: PHASE_EVENT_SUBJECT, what: "an operator creates a cluster" });
+  async #runRounds(site: ClusterSite): Promise<void> {
+    const { random, settings, faultCounter, recordTraceEvent, fail } = this.#environment;
+    recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "an operator creates a cluster" });
     const backupFaults = BACKUP_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     if (backupFaults.length > 0) {
       await new BackupRounds(site, this.#outcomeCounts).run(backupFaults, this.#roundsLeft);
@@ -142,7 +143,7 @@ export class LifecycleRun {
       return;
     }
     if (STANDBY_FAULTS.some((kind) => settings.lifecycle?.includes(kind))) {
-      await new StandbyRounds(site, this.#outcomeCounts).run(this.#roundsLeft);
+      await new StandbyFaultRounds(site, this.#outcomeCounts).run(this.#roundsLeft);
       this.#roundsLeft = 0;
       return;
     }
@@ -166,28 +167,28 @@ export class LifecycleRun {
     await site.sleep(2000);
     while (this.#roundsLeft > 0) {
       this.#roundsLeft -= 1;
-      record({ subject: PHASE_EVENT_SUBJECT, what: "disks fail, and the operator makes mistakes" });
+      recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "disks fail, and the operator makes mistakes" });
       if (happens("forcedBesideLeader", 0.15)) await forceClusterDespiteLeader(site);
       if (happens("majorityUnmounted", 0.15)) await startWithoutVolumes(site);
       if (happens("forcedCluster", 0.1))
-        await forceCluster(site, (survivor) => clients.verifyAllWrites(survivor));
+        await runForceNewClusterScenario(site, (survivor) => clients.verifyAllWrites(survivor));
       if (happens("repeatedRestore", 0.1)) await restoreSiteFromBackup(site);
       if (happens("rolledBackMajority", 0.2)) await rollBackMajority(site, clients);
       if (happens("fileCopies", 0.3)) await restoreFileCopies(site, clients);
       if (happens("mixedDamage", 0.2)) await injectMixedDamage(site, clients);
       const isHealthy = await this.#runRound(site, clients);
-      faults.count(isHealthy ? "recovered" : "beyondRepair");
+      faultCounter.increment(isHealthy ? "recovered" : "beyondRepair");
       if (!isHealthy) return;
     }
   }
 
   /** Runs a few single-fault rounds and one round of mixed faults. Resolves to whether the cluster has recovered. */
-  async #runRound(site: Site, clients: Clients): Promise<boolean> {
+  async #runRound(site: ClusterSite, clients: Clients): Promise<boolean> {
     for (let left = site.machines.length > 1 ? SINGLE_FAULT_ROUND_COUNT : 0; left > 0; left--) {
-      this.#round = new FaultRound(site, clients);
-      if (!(await this.#round.runSingleFault())) return false;
+      this.#currentRound = new FaultRound(site, clients);
+      if (!(await this.#currentRound.runSingleFault())) return false;
     }
-    this.#round = new FaultRound(site, clients);
-    return this.#round.run();
+    this.#currentRound = new FaultRound(site, clients);
+    return this.#currentRound.run();
   }
 }

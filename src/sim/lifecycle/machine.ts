@@ -5,7 +5,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import type { ServerOptions, MemberOptions } from "../../server/options.ts";
-import type { AutoJoin } from "../../server/lifecycle/model/platform.ts";
+import type { AutoJoinSettings } from "../../server/lifecycle/model/platform.ts";
 import type { ServingMember } from "../../server/server.ts";
 import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "../settings.ts";
 import { dnsNameOf } from "../world/rpc/address-plan.ts";
@@ -14,7 +14,7 @@ import { withPortReopenCheck } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { WriteLedger } from "./ledger.ts";
 import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
-import { PORT, simulatedOptions } from "../world/rpc/system.ts";
+import { PEER_PORT, simulatedOptions } from "../world/rpc/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
 import type { MemberCreationMethod, Intent } from "../../server/lifecycle/model/intent.ts";
 
@@ -28,7 +28,7 @@ export interface MachineFlags {
   /** The addresses in --initial-cluster. */
   initialCluster: readonly string[];
   /** --initial-cluster-state, or --rejoin. */
-  state: "new" | "existing" | "rejoin";
+  initialClusterState: "new" | "existing" | "rejoin";
   autoRejoin: boolean;
   forceNewCluster: boolean;
   /** The value of --secret. With a secret, AuthEnable does not need every voter to be running. */
@@ -36,7 +36,7 @@ export interface MachineFlags {
   /** The value of --restore: the path of a backup. */
   restore?: string;
   /** Returns the --auto-join settings for a newly started process, given that process's clock. */
-  autoJoin?: (clock: SimProcess) => AutoJoin;
+  autoJoin?: (clock: SimProcess) => AutoJoinSettings;
 }
 
 interface MemberProcess {
@@ -50,7 +50,12 @@ export class SimMachine {
   readonly host: string;
   readonly address: string;
   readonly drive: Drive;
-  flags: MachineFlags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
+  flags: MachineFlags = {
+    initialCluster: [],
+    initialClusterState: "new",
+    autoRejoin: false,
+    forceNewCluster: false,
+  };
   /** The message of the last error with which a process exited. */
   lastExitError = "";
   /** The error messages of the starts that failed because of corrupt files. */
@@ -62,7 +67,7 @@ export class SimMachine {
    * Whether to check that each start recovers the durable term, vote and entries. Faults must then damage files through
    * `WriteLedger`, so that the check knows of the damage.
    */
-  checksDurability = false;
+  isDurabilityCheckEnabled = false;
   /** Overrides for the server's simulated dependencies, such as its wall clock or engine factory. */
   systemOverrides: Partial<ServerOptions["system"]> = {};
   /** If set, the member uses this configuration instead of one derived from the simulation's settings. */
@@ -80,7 +85,7 @@ export class SimMachine {
     const { settings } = network.environment;
     this.#urlHost =
       enabledNetworkFaults(settings).length > 0 || isResizingRun(settings) ? dnsNameOf(host) : host;
-    this.address = `${this.#urlHost}:${PORT}`;
+    this.address = `${this.#urlHost}:${PEER_PORT}`;
     this.drive = new Drive(network.environment, ledger);
     // Give each machine its own boot ids, so that a volume moved to another machine sees a new boot.
     this.drive.disk.bootCount = crc32(host);
@@ -168,9 +173,9 @@ export class SimMachine {
     } else if (error !== null) fail(error);
     this.#process = null;
     if (this.#restartsOnExit) this.onExit();
-    if (member.server !== null && this.checksDurability) this.#checkSyncedEndFile();
+    if (member.server !== null && this.isDurabilityCheckEnabled) this.#checkSyncedEndFile();
     member.clock.kill();
-    this.drive.disk.killAll();
+    this.drive.disk.killAllProcesses();
     this.#network.onProcessEnded(member.clock);
     member.exited.resolve();
     timeline.schedule(
@@ -185,22 +190,22 @@ export class SimMachine {
   #checkSyncedEndFile(): void {
     const { volume, disk } = this.drive;
     volume.expectedDurableState
-      .checkSyncedEnd(this.host, disk.durableCopy().mount(), DATA_DIRECTORY)
+      .checkSyncedEndFile(this.host, disk.copyDurableState().mount(), DATA_DIRECTORY)
       .catch(this.#network.environment.fail);
   }
 
   #buildMemberOptions({ clock, stopController }: MemberProcess): MemberOptions {
     const { host, flags, drive } = this;
-    const urls = new PeerUrls([], false, false, [{ host: this.#urlHost, port: PORT, isTls: false }]);
+    const urls = new PeerUrls([], false, false, [{ host: this.#urlHost, port: PEER_PORT, isTls: false }]);
     const storage = {
-      fileSystem: () => drive.createFileSystem(host, clock),
+      createFileSystem: () => drive.createFileSystem(host, clock),
       freeBytes: () => drive.disk.freeBytes,
     };
     const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls, this.onLog);
     const system = { ...simulated.system, ...this.systemOverrides };
     const createEngine: typeof system.createEngine = (parts) => {
-      if (this.checksDurability)
-        drive.volume.expectedDurableState.checkStart(host, parts.recovered, parts.storage);
+      if (this.isDurabilityCheckEnabled)
+        drive.volume.expectedDurableState.checkRecoveryAndTrackWrites(host, parts.recovered, parts.storage);
       const { windowBytes } = this.#network.environment.settings;
       return system.createEngine({ ...parts, raftOptions: { ...parts.raftOptions, windowBytes } });
     };
@@ -209,41 +214,41 @@ export class SimMachine {
       system: { ...system, createEngine, newGrpcServer: withPortReopenCheck(host, system.newGrpcServer) },
       config: this.config ?? configFromSettings(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
-      contacts: flags.initialCluster.filter((address) => address !== this.address),
-      description: { name: host, clientUrls: [`http://${this.address}`] },
+      contactAddresses: flags.initialCluster.filter((address) => address !== this.address),
+      publishedAttributes: { name: host, clientUrls: [`http://${this.address}`] },
       intent: startupIntentFromFlags(flags, this.address, clock),
       secretPath: flags.secret ?? null,
-      asksForRestore: Boolean(flags.restore),
+      hasRestoreFlag: Boolean(flags.restore),
       hasEtcdFlags: true,
-      trustsClients: true,
+      allowsAnonymousAdmin: true,
       stopsWhenRemoved: true,
       stop: stopController.signal,
     };
   }
 
   #trace(what: string): void {
-    this.#network.environment.record({ subject: this.host, what });
+    this.#network.environment.recordTraceEvent({ subject: this.host, what });
   }
 }
 
 /** Translates flags as cli/commands/serve/etcd.ts does. */
 function startupIntentFromFlags(flags: MachineFlags, address: string, clock: SimProcess): Intent {
-  const origin = { token: null, backupPath: flags.restore ?? null, bump: 0 };
+  const origin = { token: null, backupPath: flags.restore ?? null, revisionBump: 0 };
   if (flags.autoJoin !== undefined) return { kind: "automatic", ...flags.autoJoin(clock), origin };
   const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
   const id = Math.max(0, flags.initialCluster.indexOf(address));
-  const creations: Readonly<Record<MachineFlags["state"], MemberCreationMethod>> = {
-    new: { kind: "bootstrap", id, members, origin, matchingFlagsText: "flags" },
+  const creations: Readonly<Record<MachineFlags["initialClusterState"], MemberCreationMethod>> = {
+    new: { kind: "bootstrap", id, members, origin, flagsThatMustMatch: "flags" },
     existing: { kind: "added" },
     rejoin: { kind: "lost" },
   };
   return {
     kind: "manual",
     id: null,
-    addresses: [address],
-    creation: creations[flags.state],
+    ownAddresses: [address],
+    creationMethod: creations[flags.initialClusterState],
     rejoinsIfListed: flags.autoRejoin,
-    force: flags.forceNewCluster ? { bump: 0 } : null,
+    forceNewCluster: flags.forceNewCluster ? { revisionBump: 0 } : null,
   };
 }
 
@@ -254,10 +259,10 @@ function configFromSettings({ snapshot, history }: SimulationSettings): Config {
     ...config,
     // Halve the default heartbeat rate, because heartbeats account for most of a simulation's events.
     raft: { tickMs: 100, heartbeatMs: 200, electionTimeoutMinMs: 400, electionTimeoutMaxMs: 700 },
-    hasAccounting: false,
+    tracksUsageStatistics: false,
     // Disable the warnings about slow operations. They depend on real time and are written to the simulated disk, so
     // runs would not be deterministic.
-    slow: { callMs: Infinity, applyMs: Infinity },
+    slowLogThresholds: { callMs: Infinity, applyMs: Infinity },
     history: { ...config.history, revisions: Math.max(30, history.revisions) },
     snapshot: { ...config.snapshot, entries, keepEntries: snapshot.keepEntries },
   };

@@ -5,7 +5,7 @@ import type { SimMachine } from "./machine.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 import { incidentWarnings } from "../../health/incidents.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 
 /**
  * A member on a full disk must be able to start if it can release a reserve file larger than this. This size far
@@ -13,14 +13,14 @@ import type { Site } from "./site.ts";
  */
 const SUFFICIENT_DISK_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTUP_WAIT_MS = 1000;
-const DETECTION_TIMEOUT_MS = 20_000;
+const SECOND_CLUSTER_TIMEOUT_MS = 20_000;
 
 /** Checks that undisturbed members accept writes, and that no second cluster goes unnoticed. Rejects with Violation. */
 export async function checkDuringFaults(context: FaultContext): Promise<void> {
   const { site, faultImpact, clients } = context;
   if (faultImpact.isMajorityDisturbed) return;
   for (const machine of site.machines) {
-    if (!faultImpact.has(machine, "disturbed")) {
+    if (!faultImpact.hasEffect(machine, "disturbed")) {
       await site.requireEventually(`${machine.host} accepts a write during the faults`, () =>
         clients.put(machine),
       );
@@ -40,7 +40,8 @@ export async function checkStableLeader(
 ): Promise<void> {
   const at = before.findIndex((status) => status?.role === "leader");
   const leader = site.machines[at];
-  if (leader === undefined || faultImpact.isMajorityDisturbed || faultImpact.has(leader, "disturbed")) return;
+  if (leader === undefined || faultImpact.isMajorityDisturbed || faultImpact.hasEffect(leader, "disturbed"))
+    return;
   const status = await site.statusOf(leader);
   check(
     "Stable leader",
@@ -61,20 +62,20 @@ async function checkNoSecondCluster(
   await site.sleep(STARTUP_WAIT_MS);
   if (!machine.flags.autoRejoin) return checkSecondClusterReported(site, machine);
   const hasNoOther = async (): Promise<boolean> =>
-    ["", site.clusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
-  check("One cluster", await site.pollUntil(hasNoOther, DETECTION_TIMEOUT_MS), () => {
+    ["", site.expectedClusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
+  check("One cluster", await site.pollUntil(hasNoOther, SECOND_CLUSTER_TIMEOUT_MS), () => {
     return `${machine.host} serves a second cluster beside the running one`;
   });
 }
 
 /** Checks that `raftkv check` would warn about this member if the member serves a second cluster. */
-async function checkSecondClusterReported(site: Site, machine: SimMachine): Promise<void> {
+async function checkSecondClusterReported(site: ClusterSite, machine: SimMachine): Promise<void> {
   const isTruthful = async (): Promise<boolean> => {
     const status = await site.statusOf(machine);
-    if (status === null || ["", site.clusterId].includes(status.clusterId)) return true;
+    if (status === null || ["", site.expectedClusterId].includes(status.clusterId)) return true;
     return incidentWarnings(status, NO_CONNECTION_FLAGS).some(([kind]) => kind === "otherCluster");
   };
-  check("Green means proven", await site.pollUntil(isTruthful, DETECTION_TIMEOUT_MS), () => {
+  check("Green means proven", await site.pollUntil(isTruthful, SECOND_CLUSTER_TIMEOUT_MS), () => {
     return `check passes at ${machine.host}, which serves a second cluster`;
   });
 }

@@ -9,10 +9,10 @@ import { Volume } from "./volume.ts";
  * How long a member is down while its volume is replaced by an older copy. The other members elect a leader and
  * replicate meanwhile.
  */
-const COPY_DOWNTIME_MS = 2000;
+const VOLUME_ROLLBACK_DOWNTIME_MS = 2000;
 const STARTUP_WAIT_MS = 1000;
 /** Roughly the most file operations matching `INTERRUPTIBLE_OPERATION` in one rebuild or rejoin. */
-const MAX_FILE_OPERATIONS = 20;
+const MAX_FILE_OPS_BEFORE_INTERRUPT = 20;
 const INTERRUPTIBLE_OPERATION = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
 
 export const OUTAGE_ACTIONS: Readonly<Record<Outage, FaultInjector>> = {
@@ -21,7 +21,7 @@ export const OUTAGE_ACTIONS: Readonly<Record<Outage, FaultInjector>> = {
     return () => machine.start();
   },
   async powerCut({ faultImpact }, machine) {
-    faultImpact.add(machine, "markBehind");
+    faultImpact.addEffects(machine, "markBehind");
     machine.losePower();
     return () => machine.start();
   },
@@ -36,42 +36,43 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * Starts the member with its volume unmounted. The undo mounts the volume, either while the member runs or before its
    * next start.
    */
-  missingVolume: exclusiveVolumeFault(async (context, machine) => {
+  missingVolume: unlessVolumeHasFault(async (context, machine) => {
     const { site, random, faultImpact } = context;
     const [own, mountPoint] = [machine.drive.volume, new Volume()];
     await restartWithVolume(context, machine, mountPoint);
     return async () => {
       if (random.chance(0.5)) await stopOrKill(context, machine);
-      const mayRejoin = machine.flags.autoRejoin || machine.flags.state === "rejoin";
-      if (mayRejoin && site.machines.length > 1) faultImpact.add(machine, "impaired", "formerIncarnation");
+      const mayRejoin = machine.flags.autoRejoin || machine.flags.initialClusterState === "rejoin";
+      if (mayRejoin && site.machines.length > 1)
+        faultImpact.addEffects(machine, "impaired", "formerIncarnation");
       machine.drive.mount(own);
-      site.ledger.discardVolume(mountPoint);
+      site.writeLedger.discardVolume(mountPoint);
       machine.start();
     };
   }),
 
   /** Replaces the volume by an empty one. The undo restarts the member with --rejoin, which stays set. */
-  emptiedVolume: exclusiveVolumeFault(async (context, machine) => {
+  emptiedVolume: unlessVolumeHasFault(async (context, machine) => {
     const { site, faultImpact } = context;
     if (site.machines.length === 1) return null;
-    faultImpact.add(machine, "impaired");
-    site.ledger.discardVolume(await restartWithVolume(context, machine, new Volume()));
+    faultImpact.addEffects(machine, "impaired");
+    site.writeLedger.discardVolume(await restartWithVolume(context, machine, new Volume()));
     return async () => {
       if (await site.isVoting(machine)) return;
-      machine.flags.state = "rejoin";
+      machine.flags.initialClusterState = "rejoin";
       machine.flags.initialCluster = site.machines.map(({ address }) => address);
-      site.ledger.discardVolume(await restartWithVolume(context, machine, new Volume()));
+      site.writeLedger.discardVolume(await restartWithVolume(context, machine, new Volume()));
     };
   }),
 
-  olderCopy: exclusiveVolumeFault(async (context, machine) => {
-    const { site, faultImpact, volumeCopies } = context;
-    const backup = volumeCopies.get(machine);
+  olderCopy: unlessVolumeHasFault(async (context, machine) => {
+    const { site, faultImpact, volumeCopiesBeforeRound } = context;
+    const backup = volumeCopiesBeforeRound.get(machine);
     if (backup === undefined || faultImpact.isMajorityDisturbed) return null;
     await stopOrKill(context, machine);
-    await site.sleep(COPY_DOWNTIME_MS);
-    faultImpact.add(machine, "impaired", "rolledBack");
-    site.ledger.discardVolume(await restartWithVolume(context, machine, backup.copy()));
+    await site.sleep(VOLUME_ROLLBACK_DOWNTIME_MS);
+    faultImpact.addEffects(machine, "impaired", "rolledBack");
+    site.writeLedger.discardVolume(await restartWithVolume(context, machine, backup.copy()));
     return () => {};
   }),
 
@@ -79,7 +80,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * Starts a clone of the member at another address, while the original is running or stopped. `FaultRound` kills the clone
    * after the cluster has recovered.
    */
-  clonedVolume: exclusiveVolumeFault(async (context, machine) => {
+  clonedVolume: unlessVolumeHasFault(async (context, machine) => {
     const { site, random, faultImpact, machinesWithVolumeFault } = context;
     const { spareMachine } = site;
     if (
@@ -92,9 +93,9 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
     if (random.chance(0.5)) await stopOrKill(context, machine);
     // Treat the clone like a rollback. While the original is unreachable, peers accept the clone as the same member at
     // a new address, so each of the two misses the writes that the other acknowledged.
-    faultImpact.add(machine, "impaired", "rolledBack");
+    faultImpact.addEffects(machine, "impaired", "rolledBack");
     spareMachine.drive.mount(machine.drive.volume.copy());
-    site.ledger.volumes.delete(spareMachine.drive.volume);
+    site.writeLedger.volumes.delete(spareMachine.drive.volume);
     spareMachine.flags = { ...machine.flags };
     spareMachine.start();
     return () => machine.start();
@@ -104,13 +105,13 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * Swaps the volumes of two members. With etcd's flags a member's identity comes from its files, so the two in effect
    * swap addresses.
    */
-  swappedVolumes: exclusiveVolumeFault(async (context, machine) => {
+  swappedVolumes: unlessVolumeHasFault(async (context, machine) => {
     const { site, random, faultImpact, machinesWithVolumeFault } = context;
     const other = random.pick(site.machines);
     if (machinesWithVolumeFault.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster)
       return null;
     machinesWithVolumeFault.add(other);
-    faultImpact.add(other);
+    faultImpact.addEffects(other);
     const swap = async (): Promise<void> => {
       await stopOrKill(context, other);
       const volume = await restartWithVolume(context, machine, other.drive.volume);
@@ -132,9 +133,9 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
  * then restarts at once.
  */
 export function interruptStart({ site, random }: FaultContext, machine: SimMachine): UndoFault {
-  const { timeline, faults } = site.environment;
+  const { timeline, faultCounter } = site.environment;
   const interrupt = (): void => {
-    faults.count("startInterrupted");
+    faultCounter.increment("startInterrupted");
     if (random.chance(0.5)) machine.kill();
     else {
       // First sync the file that records the last synced entry. If it were outdated, the checks would have to tolerate
@@ -144,7 +145,7 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
     }
     machine.start();
   };
-  let stepsLeft = random.skewed(1, MAX_FILE_OPERATIONS);
+  let stepsLeft = random.intSkewedToMin(1, MAX_FILE_OPS_BEFORE_INTERRUPT);
   machine.drive.onOperation = (name) => {
     if (machine.isServing || !machine.hasStartedWithFiles || !INTERRUPTIBLE_OPERATION.test(name)) return;
     stepsLeft -= 1;
@@ -153,7 +154,7 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
   return () => void (machine.drive.onOperation = () => {});
 }
 
-function exclusiveVolumeFault(fault: FaultInjector): FaultInjector {
+function unlessVolumeHasFault(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
     const { machinesWithVolumeFault } = context;
     if (machinesWithVolumeFault.has(machine)) return null;

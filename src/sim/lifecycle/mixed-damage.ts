@@ -7,15 +7,15 @@ import { stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import type { Clients } from "./clients.ts";
 import { requireAllWritesServed } from "./file-copies.ts";
 import type { SimMachine } from "./machine.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import { RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 
-const SETTLE_TIME_MS = 1000;
+const WRITE_SETTLE_TIME_MS = 1000;
 
 /** Resolves when the cluster is healthy again. Rejects with Violation. */
-export async function injectMixedDamage(site: Site, clients: Clients): Promise<void> {
+export async function injectMixedDamage(site: ClusterSite, clients: Clients): Promise<void> {
   const { machines } = site;
-  const { random, faults } = site.environment;
+  const { random, faultCounter } = site.environment;
   if (machines.length < 3) return;
   await requireAllWritesServed(site, clients);
   const complete = random.pick(machines);
@@ -25,9 +25,9 @@ export async function injectMixedDamage(site: Site, clients: Clients): Promise<v
   for (let left = random.int(2, 8); left > 0; left--)
     await site.requireEventually(`${complete.host} accepts a write`, () => clients.put(complete));
   clients.areWriting = false;
-  await site.sleep(SETTLE_TIME_MS);
+  await site.sleep(WRITE_SETTLE_TIME_MS);
   for (const machine of machines) machine.kill();
-  faults.count("mixedDamage");
+  faultCounter.increment("mixedDamage");
   destroyStateFile(site, complete);
   for (const machine of damaged) truncateLastLogFile(site, machine);
   for (const machine of [...damaged, ...behind]) if (random.chance(0.5)) destroyStateFile(site, machine);
@@ -36,24 +36,24 @@ export async function injectMixedDamage(site: Site, clients: Clients): Promise<v
     await site.sleep(random.pick([0, 3000]));
   }
   await requireAllWritesServed(site, clients);
-  site.ledger.markRepaired();
+  site.writeLedger.markAllVolumesRepaired();
   clients.areWriting = true;
 }
 
-export function destroyStateFile(site: Site, { host, drive: { volume } }: SimMachine): void {
-  site.record(`the disk of ${host} zeroes its state file`);
+export function destroyStateFile(site: ClusterSite, { host, drive: { volume } }: SimMachine): void {
+  site.traceOperatorAction(`the disk of ${host} zeroes its state file`);
   for (const { path, file } of volume.files())
     if (/^server_\d+\.json$/.test(path)) file.overwrite(0, new Uint8Array(file.size));
   volume.sync();
 }
 
-export function truncateLastLogFile(site: Site, { host, drive: { volume } }: SimMachine): void {
+export function truncateLastLogFile(site: ClusterSite, { host, drive: { volume } }: SimMachine): void {
   const found = volume.logFiles().at(-1);
   if (found === undefined) return;
   const bytes = stripLogPadding(found.file.read());
   // Cut at a record boundary, because `WriteLedger` would count the value in a partial record as an intact copy.
   const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(RECORD_TERMINATOR) + 1;
-  site.record(`the disk of ${host} cuts off ${found.path} at ${size}`);
-  site.ledger.damageFile(volume, found, () => found.file.truncate(size));
+  site.traceOperatorAction(`the disk of ${host} cuts off ${found.path} at ${size}`);
+  site.writeLedger.damageFile(volume, found, () => found.file.truncate(size));
   volume.sync();
 }

@@ -9,15 +9,15 @@
  * A copy of a volume must hold what the original held when it was copied. A member that has rejoined need not recover
  * anything, but must abstain until it has caught up.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { LogWrite, PendingDiskWrites } from "../../engine/raft/batch.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
 import { termsOf } from "../../engine/raft/persistent-state.ts";
-import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { readSyncedEnd } from "../../engine/storage/recovery/log-recovery.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { serverPaths } from "../../engine/storage/server-files.ts";
 import type { RecoveredStorage, Storage } from "../../engine/storage/storage.ts";
 import { check } from "../checks/violation.ts";
 
@@ -25,13 +25,13 @@ export class ExpectedDurableState {
   /** Whether a fault has damaged the log since the cluster last recovered. */
   isLogDamaged = false;
   /** Whether a fault has damaged the `synced-end` file, which records the last synced entry, since the cluster last recovered. */
-  isSyncedEndDamaged = false;
+  isSyncedEndFileDamaged = false;
   /** Whether the power was cut since the last start. The `synced-end` file may then miss the latest synced entries. */
   hasLostPower = false;
   #identity: ServerIdentity | null = null;
   #hardState: HardState = INITIAL_HARD_STATE;
   /** The positions that the member must recover: the snapshot's last entry, and each durable entry after it. */
-  #durablePositions: readonly SnapshotPosition[] = [];
+  #durablePositions: readonly LogPosition[] = [];
 
   copy(): ExpectedDurableState {
     const copy: ExpectedDurableState = Object.assign(new ExpectedDurableState(), this);
@@ -47,7 +47,7 @@ export class ExpectedDurableState {
   }
 
   /** Checks the state that a starting member has recovered, and tracks what the member persists from now on. Throws Violation. */
-  checkStart(host: string, recovered: RecoveredStorage, storage: Storage): void {
+  checkRecoveryAndTrackWrites(host: string, recovered: RecoveredStorage, storage: Storage): void {
     const { identity, hardState, log } = recovered;
     const { incarnation = 0 } = identity;
     const end = lastLogPosition(recovered);
@@ -63,7 +63,7 @@ export class ExpectedDurableState {
       (this.#identity.incarnation ?? 0) === incarnation
     ) {
       this.#checkHardState(host, recovered);
-      if (!this.isLogDamaged || !this.isSyncedEndDamaged) this.#checkLog(host, recovered);
+      if (!this.isLogDamaged || !this.isSyncedEndFileDamaged) this.#checkLog(host, recovered);
     }
     this.hasLostPower = false;
     this.#identity = identity;
@@ -76,12 +76,12 @@ export class ExpectedDurableState {
   }
 
   /** Checks that a `synced-end` file which claims to be exact covers the last durable entry. Rejects with Violation. */
-  async checkSyncedEnd(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
+  async checkSyncedEndFile(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
     const [identity, end] = [this.#identity, this.#durablePositions.at(-1)];
-    if (identity === null || end === undefined || this.isSyncedEndDamaged) return;
-    const { directory } = serverFiles(stateDirectory, identity.serverId);
-    const mark = await readSyncedEnd(fs, directory, { identity }).catch(nullIfExpected);
-    if (mark?.isExact !== true) return;
+    if (identity === null || end === undefined || this.isSyncedEndFileDamaged) return;
+    const { directory } = serverPaths(stateDirectory, identity.serverId);
+    const mark = await readSyncedEnd(fs, directory, { identity }).catch(nullIfRaftKvError);
+    if (mark?.coversAllAcks !== true) return;
     check("Nothing is forgotten", !isLessUpToDate(mark, end), () => {
       return `${host} takes ${describePosition(mark)} for the exact end of its log, but has acknowledged ${describePosition(end)}`;
     });
@@ -129,7 +129,7 @@ export class ExpectedDurableState {
   }
 }
 
-function logAfterWrite(log: readonly SnapshotPosition[], write: LogWrite): readonly SnapshotPosition[] {
+function logAfterWrite(log: readonly LogPosition[], write: LogWrite): readonly LogPosition[] {
   switch (write.kind) {
     case "append":
       return [...log, ...write.entries];
@@ -143,15 +143,15 @@ function logAfterWrite(log: readonly SnapshotPosition[], write: LogWrite): reado
 }
 
 /** Returns whether the hard state keeps the member from voting for any candidate that may lack `entry`. */
-function abstainsUntilEntry({ abstainsUntil, hasLostEnd }: HardState, entry: SnapshotPosition): boolean {
+function abstainsUntilEntry({ abstainsUntil, hasLostEnd }: HardState, entry: LogPosition): boolean {
   if (abstainsUntil === null) return false;
   return hasLostEnd === true ? !isLessUpToDate(abstainsUntil, entry) : abstainsUntil.index >= entry.index;
 }
 
-function lastLogPosition({ log }: RecoveredStorage): SnapshotPosition {
+function lastLogPosition({ log }: RecoveredStorage): LogPosition {
   return log.entries.at(-1) ?? log.base;
 }
 
-function describePosition({ index, term }: SnapshotPosition): string {
+function describePosition({ index, term }: LogPosition): string {
   return `entry ${index} of term ${term}`;
 }

@@ -9,7 +9,7 @@ import type { Clients } from "./clients.ts";
 import { abandonCluster, mountEmptyVolume } from "./disasters.ts";
 import { writesStoredOn } from "./ledger.ts";
 import type { SimMachine } from "./machine.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import type { Volume } from "./volume.ts";
 
 /** The time within which a member records on disk that a write is committed. */
@@ -21,28 +21,28 @@ const ELECTION_WAIT_MS = 2000;
  * members and the other members have been started. Rejects with Violation.
  */
 export async function rollBackMajority(
-  site: Site,
+  site: ClusterSite,
   clients: Clients,
   whileForked?: () => Promise<unknown>,
 ): Promise<void> {
-  const { machines, ledger, environment } = site;
+  const { machines, writeLedger, environment } = site;
   const { random } = environment;
   // Skip clusters with --force-new-cluster still set: the flag would apply to the emptied volume of a rejoining member.
   if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
-  const kept = [...ledger.acknowledgedWrites];
+  const kept = [...writeLedger.acknowledgedWrites];
   const copies = await copyVolumes(site, rolledBack);
   await addRandomTermsAndWrites(site, clients, machines);
-  site.record(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
-  environment.faults.count("rolledBackMajority");
-  const lost = ledger.acknowledgedWrites.slice(kept.length);
+  site.traceOperatorAction(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
+  environment.faultCounter.increment("rolledBackMajority");
+  const lost = writeLedger.acknowledgedWrites.slice(kept.length);
   await abandonCluster(site, kept);
   const evidence = new Map(
     witnesses.map((machine) => [machine, writesStoredOn(machine.drive.volume).intersection(new Set(lost))]),
   );
   for (const [machine, copy] of copies) {
-    ledger.volumes.delete(machine.drive.volume);
+    writeLedger.volumes.delete(machine.drive.volume);
     machine.drive.mount(copy);
     machine.start();
   }
@@ -69,7 +69,7 @@ export async function rollBackMajority(
       () => `${machine.host} has dropped lost writes`,
     );
     mountEmptyVolume(site, machine);
-    machine.flags.state = "rejoin";
+    machine.flags.initialClusterState = "rejoin";
     machine.flags.initialCluster = machines.map(({ address }) => address);
     machine.start();
     await site.requireEventually(`${machine.host} votes`, () => site.isVoting(machine));
@@ -83,7 +83,7 @@ export async function rollBackMajority(
  * will do. The logs before and after that rollback then hold different entries at the same index and term.
  */
 export async function copyVolumes(
-  site: Site,
+  site: ClusterSite,
   machines: readonly SimMachine[],
 ): Promise<ReadonlyMap<SimMachine, Volume>> {
   const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
@@ -96,7 +96,10 @@ export async function copyVolumes(
 }
 
 /** Restarts all members with these volumes, and resolves when they serve. */
-export async function restoreVolumes(site: Site, copies: ReadonlyMap<SimMachine, Volume>): Promise<void> {
+export async function restoreVolumes(
+  site: ClusterSite,
+  copies: ReadonlyMap<SimMachine, Volume>,
+): Promise<void> {
   for (const machine of site.machines) machine.kill();
   await site.sleep(1000);
   for (const [machine, copy] of copies) {
@@ -111,7 +114,7 @@ export async function restoreVolumes(site: Site, copies: ReadonlyMap<SimMachine,
  * may be longer or have the higher term.
  */
 async function addRandomTermsAndWrites(
-  site: Site,
+  site: ClusterSite,
   clients: Clients,
   machines: readonly SimMachine[],
 ): Promise<void> {
@@ -130,7 +133,7 @@ async function addRandomTermsAndWrites(
  * Starts only `mixed`, a bare majority in which some members were rolled back and some were not. Checks that they elect
  * no leader.
  */
-async function checkNoElection(site: Site, mixed: readonly SimMachine[]): Promise<void> {
+async function checkNoElection(site: ClusterSite, mixed: readonly SimMachine[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   for (const machine of mixed) machine.start();
   const hasLeader = async (): Promise<boolean> => {
@@ -145,7 +148,7 @@ async function checkNoElection(site: Site, mixed: readonly SimMachine[]): Promis
 }
 
 async function requireDivergenceReported(
-  site: Site,
+  site: ClusterSite,
   machines: readonly SimMachine[],
   count: number,
 ): Promise<void> {
@@ -155,7 +158,7 @@ async function requireDivergenceReported(
   }
 }
 
-async function areStateHashesEqual(site: Site): Promise<boolean> {
+async function areStateHashesEqual(site: ClusterSite): Promise<boolean> {
   const members = await Promise.all(
     site.machines.map(async (machine, id) => ({
       id,

@@ -7,7 +7,7 @@ import { FaultImpact } from "./exposure.ts";
 import { stopOrKill, type FaultContext, type UndoFault } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import { interruptStart, OPERATOR_MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
-import type { Site } from "./site.ts";
+import type { ClusterSite } from "./site.ts";
 import { checkDuringFaults, checkDiskReserveReleased, checkStableLeader } from "./minority-checks.ts";
 
 const FAULT_INJECTORS = { ...DISK_FAULT_ACTIONS, ...OPERATOR_MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
@@ -38,18 +38,18 @@ const PAUSE_CHOICES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long to wait for recovery after faults so severe that the cluster need not recover. */
 const OPTIONAL_RECOVERY_TIMEOUT_MS = 10_000;
 /** The delay between stopping or starting two members: enough for an election and a few calls. */
-const STAGGER_DELAY_MS = 2000;
+const DELAY_BETWEEN_MEMBERS_MS = 2000;
 
 export class FaultRound {
   readonly faultImpact: FaultImpact;
-  readonly #site: Site;
+  readonly #site: ClusterSite;
   readonly #clients: Clients;
   readonly #context: FaultContext;
   /** The machine that gets most faults. The first machine is preferred, because its flags may differ from the others'. */
   readonly #victim: SimMachine;
   readonly #undoActions: UndoFault[] = [];
 
-  constructor(site: Site, clients: Clients) {
+  constructor(site: ClusterSite, clients: Clients) {
     this.faultImpact = new FaultImpact(site.machines.length);
     this.#site = site;
     this.#clients = clients;
@@ -59,7 +59,9 @@ export class FaultRound {
       clients,
       random: site.environment.random,
       faultImpact: this.faultImpact,
-      volumeCopies: new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()])),
+      volumeCopiesBeforeRound: new Map(
+        site.machines.map((machine) => [machine, machine.drive.volume.copy()]),
+      ),
       machinesWithVolumeFault: new Set(),
     };
   }
@@ -79,7 +81,7 @@ export class FaultRound {
     await checkDuringFaults(this.#context);
     // Seldom restart all members after a volume was rolled back. That combination may legitimately lose writes, which
     // disables most checks.
-    if (random.chance(this.faultImpact.has(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
+    if (random.chance(this.faultImpact.hasEffect(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopOneByOne();
       for (let left = random.int(0, 3); left > 0; left--) await this.#injectRandomFault();
       while (this.#undoActions.length > 0 && random.chance(0.85)) await this.#undoRandomFault();
@@ -120,16 +122,16 @@ export class FaultRound {
 
   async #inject(kind: keyof typeof FAULT_INJECTORS, machine: SimMachine): Promise<void> {
     const site = this.#site;
-    site.record(`${kind} at ${machine.host}`);
-    this.faultImpact.add(machine);
+    site.traceOperatorAction(`${kind} at ${machine.host}`);
+    this.faultImpact.addEffects(machine);
     const undo = await FAULT_INJECTORS[kind](this.#context, machine);
     if (undo === null) return;
     const { random, settings } = site.environment;
     if (settings.lifecycle?.includes("startInterrupted") && random.chance(0.3))
       this.#undoActions.push(interruptStart(this.#context, machine));
-    site.environment.faults.count(kind);
+    site.environment.faultCounter.increment(kind);
     this.#undoActions.push(() => {
-      site.record(`ends ${kind} at ${machine.host}`);
+      site.traceOperatorAction(`ends ${kind} at ${machine.host}`);
       return undo();
     });
   }
@@ -145,11 +147,11 @@ export class FaultRound {
     const order = others.toSpliced(others.length >> 1, 0, this.#victim);
     this.#clients.areWriting = true;
     for (const [at, machine] of order.entries()) {
-      this.faultImpact.add(machine);
+      this.faultImpact.addEffects(machine);
       machine.isStartBlocked = true;
       await stopOrKill(this.#context, machine);
       if (2 * (at + 1) < this.#site.machines.length)
-        await this.#site.sleep(this.#context.random.pick([300, STAGGER_DELAY_MS]));
+        await this.#site.sleep(this.#context.random.pick([300, DELAY_BETWEEN_MEMBERS_MS]));
     }
     this.#clients.areWriting = false;
     return order;
@@ -160,7 +162,7 @@ export class FaultRound {
     for (const machine of order) {
       machine.isStartBlocked = false;
       machine.start();
-      await this.#site.sleep(STAGGER_DELAY_MS);
+      await this.#site.sleep(DELAY_BETWEEN_MEMBERS_MS);
     }
   }
 
@@ -181,7 +183,7 @@ export class FaultRound {
     const [site, { faultImpact }] = [this.#site, this];
     this.#clients.areWriting = false;
     for (const machine of site.machines) machine.start();
-    if (!this.#mayStayDown) await checkDiskReserveReleased(this.#context);
+    if (!this.#clusterMayStayDown) await checkDiskReserveReleased(this.#context);
     for (const { drive } of site.machines) drive.disk.capacityBytes = Infinity;
     if (!(await this.#awaitAllServing())) return false;
     if (!faultImpact.mayLoseWrites)
@@ -190,23 +192,23 @@ export class FaultRound {
     // Restart the damaged members, because a start finds damage that a running member has not noticed yet.
     const damaged = site.machines.filter(
       (each) =>
-        faultImpact.has(each, "impaired") ||
-        faultImpact.has(each, "stateLost") ||
-        faultImpact.has(each, "values"),
+        faultImpact.hasEffect(each, "impaired") ||
+        faultImpact.hasEffect(each, "stateLost") ||
+        faultImpact.hasEffect(each, "values"),
     );
     for (const machine of damaged) {
       await stopOrKill(this.#context, machine);
       machine.start();
     }
     if (!(await this.#awaitAllServing())) return false;
-    const hasAllValues = site.ledger.lostWrites().size === 0;
-    site.ledger.markRepaired();
+    const hasAllValues = site.writeLedger.unreadableWrites().size === 0;
+    site.writeLedger.markAllVolumesRepaired();
     this.#clients.areWriting = true;
     return !faultImpact.mayLoseWrites && hasAllValues;
   }
 
-  get #mayStayDown(): boolean {
-    return this.faultImpact.mayStayDown || this.faultImpact.mayLoseWrites;
+  get #clusterMayStayDown(): boolean {
+    return this.faultImpact.clusterMayStayDown || this.faultImpact.mayLoseWrites;
   }
 
   /**
@@ -215,11 +217,11 @@ export class FaultRound {
    */
   async #awaitAllServing(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];
-    if (site.ledger.destroyedWrites.size > 0) await recreateLostValueFiles(site);
+    if (site.writeLedger.destroyedWrites.size > 0) await recreateLostValueFiles(site);
     for (const machine of site.machines) {
       const serves = async (): Promise<boolean> =>
         (await site.isVoting(machine)) && (await clients.verifyAllWrites(machine)) && clients.put(machine);
-      if (!this.#mayStayDown)
+      if (!this.#clusterMayStayDown)
         await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
       else if (!(await site.pollUntil(serves, OPTIONAL_RECOVERY_TIMEOUT_MS))) return false;
     }

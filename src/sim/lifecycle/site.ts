@@ -13,7 +13,12 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { ProtoFields, nestedField, request, type SimEtcdRequest } from "../world/clients/etcd-messages.ts";
+import {
+  ProtoFields,
+  nestedField,
+  etcdRequest,
+  type SimEtcdRequest,
+} from "../world/clients/etcd-messages.ts";
 import { range } from "../world/cluster.ts";
 import { SimProcess } from "../world/process.ts";
 import { WriteLedger } from "./ledger.ts";
@@ -29,10 +34,10 @@ const POLL_INTERVAL_MS = 250;
 /** The default timeout for recovery: enough for each member to rebuild or rejoin in turn, and for a scrub pass. */
 const RECOVERY_TIMEOUT_MS = 90_000;
 
-export class Site {
+export class ClusterSite {
   readonly environment: SimEnvironment;
   readonly network: RpcNetwork;
-  readonly ledger: WriteLedger;
+  readonly writeLedger: WriteLedger;
   readonly machines: readonly [SimMachine, ...SimMachine[]];
   /** A machine outside the cluster, for example to start a clone of a member. */
   readonly spareMachine: SimMachine;
@@ -41,20 +46,20 @@ export class Site {
   readonly authenticator: Authenticator;
   /** Hosts whose packets are dropped. */
   readonly isolatedHosts: Set<string>;
-  clusterId = "";
+  expectedClusterId = "";
   isAuthEnabled = false;
-  #etcdClusterId = 0n;
+  #expectedEtcdClusterId = 0n;
 
   /** If `neighbour` is given, the new cluster shares that cluster's network. */
-  constructor(environment: SimEnvironment, members: number, neighbour: Site | null = null) {
+  constructor(environment: SimEnvironment, members: number, neighbour: ClusterSite | null = null) {
     this.environment = environment;
     this.isolatedHosts = neighbour?.isolatedHosts ?? new Set();
     this.network =
       neighbour?.network ??
       new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.isolatedHosts.has(host)));
-    this.ledger = new WriteLedger(environment);
+    this.writeLedger = new WriteLedger(environment);
     const machine = (host: string): SimMachine =>
-      new SimMachine(neighbour === null ? host : `far-${host}`, this.network, this.ledger);
+      new SimMachine(neighbour === null ? host : `far-${host}`, this.network, this.writeLedger);
     this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
     this.spareMachine = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});
@@ -71,7 +76,7 @@ export class Site {
     const [first] = this.machines;
     const initialMembers = random.chance(0.5) ? [first] : this.machines;
     const autoRejoin = random.chance(0.8);
-    this.record(
+    this.traceOperatorAction(
       `bootstraps ${initialMembers.length} of the members${autoRejoin ? ", with --auto-rejoin" : ""}`,
     );
     for (const machine of this.machines) machine.flags.autoRejoin = autoRejoin;
@@ -87,17 +92,17 @@ export class Site {
   /** Waits until the machine serves, and from then on trusts only responses with its cluster id. */
   async learnClusterIdFrom(machine: SimMachine): Promise<void> {
     await this.requireEventually(`${machine.host} serves`, async () => {
-      const answer = await this.call(machine, request("KV/Range", [1, "any"]));
+      const answer = await this.callEtcdApi(machine, etcdRequest("KV/Range", [1, "any"]));
       const status = await this.statusOf(machine);
       if (typeof answer === "string" || status === null) return false;
-      [this.clusterId, this.#etcdClusterId] = [status.clusterId, responseClusterId(answer)];
+      [this.expectedClusterId, this.#expectedEtcdClusterId] = [status.clusterId, responseClusterId(answer)];
       return true;
     });
   }
 
   /** Forgets the expected cluster id, so that responses of the current cluster no longer count as successes. */
   forgetClusterId(): void {
-    this.#etcdClusterId = 0n;
+    this.#expectedEtcdClusterId = 0n;
   }
 
   /** Adds all other machines to the cluster of `initialMembers`, one at a time. */
@@ -105,11 +110,11 @@ export class Site {
     const members = [...initialMembers];
     const [first = this.machines[0]] = initialMembers;
     for (const machine of this.machines.filter((each) => !initialMembers.includes(each))) {
-      this.record(`adds ${machine.host}`);
-      await this.#callUntilApplied(first, request("Cluster/MemberAdd", [1, `http://${machine.address}`]));
+      this.traceOperatorAction(`adds ${machine.host}`);
+      await this.#callUntilApplied(first, etcdRequest("Cluster/MemberAdd", [1, `http://${machine.address}`]));
       members.push(machine);
       machine.flags.initialCluster = members.map(({ address }) => address);
-      machine.flags.state = "existing";
+      machine.flags.initialClusterState = "existing";
       machine.start();
       await this.requireEventually(`${machine.host} votes`, () => this.isVoting(machine));
     }
@@ -117,23 +122,23 @@ export class Site {
 
   async enableAuthentication(): Promise<void> {
     const [first] = this.machines;
-    this.record("enables authentication");
-    await this.#callUntilApplied(first, request("Auth/UserAdd", [1, "root"], nestedField(3, [1, 1])));
-    await this.#callUntilApplied(first, request("Auth/UserGrantRole", [1, "root"], [2, "root"]));
-    await this.#callUntilApplied(first, request("Auth/AuthEnable"));
+    this.traceOperatorAction("enables authentication");
+    await this.#callUntilApplied(first, etcdRequest("Auth/UserAdd", [1, "root"], nestedField(3, [1, 1])));
+    await this.#callUntilApplied(first, etcdRequest("Auth/UserGrantRole", [1, "root"], [2, "root"]));
+    await this.#callUntilApplied(first, etcdRequest("Auth/AuthEnable"));
     await this.sleep(1000);
     this.isAuthEnabled = true;
   }
 
   #callUntilApplied(machine: SimMachine, change: SimEtcdRequest): Promise<void> {
     return this.requireEventually(`${change.method} succeeds`, async () => {
-      const answer = await this.call(machine, change);
+      const answer = await this.callEtcdApi(machine, change);
       return typeof answer !== "string" || answer.includes("already exist");
     });
   }
 
   /** Resolves to the response of etcd's API, or to the text of the error. */
-  call(
+  callEtcdApi(
     { address }: SimMachine,
     { method, body }: SimEtcdRequest,
     dialer: Dialer = this.authenticator.privilegedDialer,
@@ -158,7 +163,7 @@ export class Site {
    * bootstrapped another cluster.
    */
   isFromExpectedCluster(answer: ProtoFields | string): answer is ProtoFields {
-    return typeof answer !== "string" && responseClusterId(answer) === this.#etcdClusterId;
+    return typeof answer !== "string" && responseClusterId(answer) === this.#expectedEtcdClusterId;
   }
 
   async statusOf({ address }: SimMachine): Promise<ServerStatus | null> {
@@ -168,7 +173,7 @@ export class Site {
 
   async isVoting(machine: SimMachine): Promise<boolean> {
     const status = await this.statusOf(machine);
-    if (status === null || status.clusterId !== this.clusterId || status.abstains) return false;
+    if (status === null || status.clusterId !== this.expectedClusterId || status.abstains) return false;
     return status.members.some(({ id, voter }) => id === status.id && voter);
   }
 
@@ -199,8 +204,8 @@ export class Site {
     return pause(this.clock, ms);
   }
 
-  record(what: string): void {
-    this.environment.record({ subject: "operator", what });
+  traceOperatorAction(what: string): void {
+    this.environment.recordTraceEvent({ subject: "operator", what });
   }
 
   close(): void {

@@ -3,9 +3,9 @@ import { firstRecordOf } from "../../engine/storage/text-record.ts";
 import { MemoryDirectory, MemoryFile } from "../world/memory-disk.ts";
 import { ExpectedDurableState } from "./obligations.ts";
 
-const LOG_PATH = /^server_\d+\/log-/;
+const LOG_PATH_PATTERN = /^server_\d+\/log-/;
 /** Matches the member's current `synced-end` file, but not one in a set-aside directory. */
-const SYNCED_END_PATH = /^server_\d+\/synced-end$/;
+const SYNCED_END_PATH_PATTERN = /^server_\d+\/synced-end$/;
 
 export interface VolumeFile {
   /** The path relative to the volume's root. */
@@ -43,7 +43,7 @@ export class Volume {
 
   /** Returns the member's current log files, in order. */
   logFiles(): readonly VolumeFile[] {
-    return this.dataFiles().filter(({ path }) => LOG_PATH.test(path));
+    return this.dataFiles().filter(({ path }) => LOG_PATH_PATTERN.test(path));
   }
 
   notePowerCut(): void {
@@ -53,15 +53,15 @@ export class Volume {
 
   /** Records that a fault has damaged a file. Call it after the file has been changed. */
   noteDamage({ path }: VolumeFile): void {
-    this.expectedDurableState.isLogDamaged ||= LOG_PATH.test(path);
-    this.expectedDurableState.isSyncedEndDamaged ||= SYNCED_END_PATH.test(path);
+    this.expectedDurableState.isLogDamaged ||= LOG_PATH_PATTERN.test(path);
+    this.expectedDurableState.isSyncedEndFileDamaged ||= SYNCED_END_PATH_PATTERN.test(path);
     this.#tolerateUndetectableLoss();
   }
 
   /** Clears the damage flags, once the member has restarted and repaired its files. */
   noteRepair(): void {
     this.expectedDurableState.isLogDamaged = false;
-    this.expectedDurableState.isSyncedEndDamaged = false;
+    this.expectedDurableState.isSyncedEndFileDamaged = false;
   }
 
   /**
@@ -70,7 +70,7 @@ export class Volume {
    */
   #tolerateUndetectableLoss(): void {
     if (!this.expectedDurableState.isLogDamaged || !this.expectedDurableState.hasLostPower) return;
-    const mark = this.files().find(({ path }) => SYNCED_END_PATH.test(path));
+    const mark = this.files().find(({ path }) => SYNCED_END_PATH_PATTERN.test(path));
     const { index = 0 }: { index?: number } = JSON.parse(firstRecordOf(mark?.file.read() ?? null) ?? "{}");
     const fragments = this.logFiles().map(({ name, file }) => readFragment(name, Buffer.from(file.read())));
     if (fragments.some(({ lastIndex }) => lastIndex >= index)) this.expectedDurableState.tolerateLogLoss();
@@ -83,7 +83,7 @@ export class Volume {
 
   copy(): Volume {
     this.sync();
-    const copy = new Volume(this.root.durableCopy(), this.expectedDurableState.copy());
+    const copy = new Volume(this.root.copyDurableState(), this.expectedDurableState.copy());
     copy.sync();
     return copy;
   }

@@ -50,7 +50,7 @@ export interface Get extends Invocation {
 /** Sets the key to `value` if it has the value `expected`. */
 export interface CompareAndSwap extends Invocation {
   readonly kind: "compareAndSwap";
-  readonly expected: Value;
+  readonly expectedValue: Value;
   readonly value: string;
   readonly outcome: ObservedCasOutcome;
 }
@@ -67,25 +67,31 @@ export class OperationHistory {
   }
 
   /** Records the invocation of a put. Returns a function to call once with its outcome. */
-  put(invocation: Invocation, value: Value): (outcome: ObservedPutOutcome) => void {
+  beginPut(invocation: Invocation, value: Value): (outcome: ObservedPutOutcome) => void {
     const put: Put = { ...invocation, kind: "put", value, outcome: { kind: "unknown" } };
     return this.#recordInvocation(put, (outcome) => ({ ...put, outcome }));
   }
 
   /** Records the invocation of a get. Returns a function to call once with its outcome. */
-  get(invocation: Invocation): (outcome: ObservedGetOutcome) => void {
+  beginGet(invocation: Invocation): (outcome: ObservedGetOutcome) => void {
     const get: Get = { ...invocation, kind: "get", outcome: { kind: "unanswered" } };
     return this.#recordInvocation(get, (outcome) => ({ ...get, outcome }));
   }
 
   /** Records the invocation of a compare-and-swap. Returns a function to call once with its outcome. */
-  compareAndSwap(
+  beginCompareAndSwap(
     invocation: Invocation,
     expected: Value,
     value: string,
   ): (outcome: ObservedCasOutcome) => void {
     const outcome: ObservedCasOutcome = { kind: "unknown" };
-    const swap: CompareAndSwap = { ...invocation, kind: "compareAndSwap", expected, value, outcome };
+    const swap: CompareAndSwap = {
+      ...invocation,
+      kind: "compareAndSwap",
+      expectedValue: expected,
+      value,
+      outcome,
+    };
     return this.#recordInvocation(swap, (outcome) => ({ ...swap, outcome }));
   }
 
@@ -113,12 +119,13 @@ export function describeOperation(operation: HistoryOperation): string {
   return `${operation.client}: ${describeCall(operation)}${describeOutcome(operation)} ${times}`;
 }
 
-const MAX_VALUE_CHARACTERS = 40;
+const MAX_SHOWN_VALUE_CHARACTERS = 40;
 
 /** Returns the value in quotes. Long values are cut. */
 export function describeValue(value: Value): string {
   if (value === null) return "missing";
-  const cut = value.length > MAX_VALUE_CHARACTERS ? `${value.slice(0, MAX_VALUE_CHARACTERS)}…` : value;
+  const cut =
+    value.length > MAX_SHOWN_VALUE_CHARACTERS ? `${value.slice(0, MAX_SHOWN_VALUE_CHARACTERS)}…` : value;
   return JSON.stringify(cut);
 }
 
@@ -129,7 +136,7 @@ function describeCall(operation: HistoryOperation): string {
     case "get":
       return "get";
     case "compareAndSwap":
-      return `swap ${describeValue(operation.expected)} for ${describeValue(operation.value)}`;
+      return `swap ${describeValue(operation.expectedValue)} for ${describeValue(operation.value)}`;
   }
 }
 

@@ -77,7 +77,9 @@ function explainViolation(
   const beginning = shortestViolation(operations, deadEnd, maxSteps);
   const { linearized, currentValue, remainingAccesses } = beginning.deadEnd;
   const last = beginning.operations.filter((operation) => completedAt(operation) === beginning.endTime);
-  const blocked = remainingAccesses.filter(({ required }) => required).toSorted((a, b) => a.end - b.end);
+  const blocked = remainingAccesses
+    .filter(({ mustLinearize }) => mustLinearize)
+    .toSorted((a, b) => a.latestEffectTime - b.latestEffectTime);
   const holds = currentValue === null ? "one that no operation needs" : describeValue(currentValue.value);
   return [
     `key ${JSON.stringify(key)} is linearizable until ${last.length === 1 ? "this completes" : "these complete"}:`,
@@ -138,9 +140,9 @@ function explainWhyBlocked(
   [first]: readonly RegisterAccess[],
   { currentValue, remainingAccesses }: DeadEnd,
 ): string {
-  const { operation, start, valueRead } = access;
+  const { operation, earliestEffectTime, valueRead } = access;
   const what = describeOperation(operation);
-  if (first !== undefined && first.end < start) {
+  if (first !== undefined && first.latestEffectTime < earliestEffectTime) {
     return `${what}: comes after ${describeOperation(first.operation)}`;
   }
   if (valueRead !== null && valueRead !== currentValue) {

@@ -48,7 +48,7 @@ interface BacktrackPoint {
 }
 
 /** The longest partial linearization so far, kept to explain a violation. */
-interface BestPartialOrder {
+interface PartialLinearization {
   readonly linearized: readonly RegisterAccess[];
   readonly currentValue: RegisterValue | null;
   /** The number of completed operations that this partial linearization lacks. */
@@ -71,23 +71,24 @@ export function searchLinearization(register: Register, budget: StepBudget): Sea
 /** Returns the reads that completed before any write of their value was invoked. No linearization can contain them. */
 function findUnsatisfiableReads({ accesses, initialValue }: Register): readonly RegisterAccess[] {
   const firstSetAt = new Map<RegisterValue, number>([[initialValue, -Infinity]]);
-  for (const { valueWritten, start } of accesses) {
-    if (valueWritten !== null && !firstSetAt.has(valueWritten)) firstSetAt.set(valueWritten, start);
+  for (const { valueWritten, earliestEffectTime } of accesses) {
+    if (valueWritten !== null && !firstSetAt.has(valueWritten))
+      firstSetAt.set(valueWritten, earliestEffectTime);
   }
-  return accesses.filter(({ valueRead, end, required }) => {
-    return required && valueRead !== null && end < (firstSetAt.get(valueRead) ?? Infinity);
+  return accesses.filter(({ valueRead, latestEffectTime, mustLinearize }) => {
+    return mustLinearize && valueRead !== null && latestEffectTime < (firstSetAt.get(valueRead) ?? Infinity);
   });
 }
 
 class LinearizationSearch {
-  readonly #pending: PendingAccesses;
+  readonly #pendingAccesses: PendingAccesses;
   readonly #budget: StepBudget;
-  readonly #visited: VisitedStates;
+  readonly #visitedStates: VisitedStates;
   readonly #backtrackPoints: BacktrackPoint[] = [];
   /** The register's current value; null if no remaining access needs it, so that a write comes next. */
   #currentValue: RegisterValue | null = null;
   readonly #accesses: readonly RegisterAccess[];
-  #bestPartialOrder: BestPartialOrder = {
+  #bestPartialLinearization: PartialLinearization = {
     linearized: [],
     currentValue: null,
     remainingRequiredCount: Infinity,
@@ -95,22 +96,22 @@ class LinearizationSearch {
 
   constructor({ accesses, initialValue }: Register, budget: StepBudget) {
     this.#accesses = accesses;
-    this.#pending = new PendingAccesses(accesses, budget);
+    this.#pendingAccesses = new PendingAccesses(accesses, budget);
     this.#budget = budget;
-    this.#visited = new VisitedStates(budget);
-    this.#setValue(initialValue);
+    this.#visitedStates = new VisitedStates(budget);
+    this.#setValueAndLinearizeReads(initialValue);
   }
 
   run(): SearchResult {
-    while (this.#pending.remainingRequiredCount > 0) {
+    while (this.#pendingAccesses.remainingRequiredCount > 0) {
       if (this.#budget.isExhausted) return { kind: "outOfBudget" };
-      if (!this.#advance() && !this.#backtrack()) return this.#failureResult();
+      if (!this.#tryNextMove() && !this.#backtrack()) return this.#failureResult();
     }
     return { kind: "ordered" };
   }
 
   /** Makes the next move. Returns false if there is none, or if this state was visited before. */
-  #advance(): boolean {
+  #tryNextMove(): boolean {
     const currentValue = this.#currentValue;
     if (currentValue !== null) return this.#tryFirstMove(this.#movesFrom(currentValue));
     const writes = this.#candidateWrites();
@@ -124,9 +125,9 @@ class LinearizationSearch {
       return false;
     }
     if (moves.length > 1) {
-      if (!this.#visited.add(this.#pending, this.#currentValue)) return false;
+      if (!this.#visitedStates.addIfUnexplored(this.#pendingAccesses, this.#currentValue)) return false;
       this.#backtrackPoints.push({
-        linearizedCount: this.#pending.linearizedCount,
+        linearizedCount: this.#pendingAccesses.linearizedCount,
         currentValue: this.#currentValue,
         moves,
         triedMoveCount: 1,
@@ -159,15 +160,15 @@ class LinearizationSearch {
     if (move === "leave") {
       this.#allowOverwrite();
     } else {
-      this.#pending.linearize(move);
-      this.#setValue(move.valueWritten);
+      this.#pendingAccesses.linearize(move);
+      this.#setValueAndLinearizeReads(move.valueWritten);
     }
   }
 
   /** Sets the register's value, and linearizes every read of that value that real-time order allows next. */
-  #setValue(value: RegisterValue | null): void {
+  #setValueAndLinearizeReads(value: RegisterValue | null): void {
     this.#currentValue = value;
-    this.#pending.linearizeWhere(
+    this.#pendingAccesses.linearizeWhere(
       ({ valueRead, valueWritten }) => valueWritten === null && valueRead === value,
     );
   }
@@ -178,14 +179,14 @@ class LinearizationSearch {
    */
   #allowOverwrite(): void {
     this.#currentValue = null;
-    this.#pending.linearizeWhere(
-      ({ valueRead, valueWritten, required }) =>
-        required && valueRead === null && valueWritten?.readerCount === 0,
+    this.#pendingAccesses.linearizeWhere(
+      ({ valueRead, valueWritten, mustLinearize }) =>
+        mustLinearize && valueRead === null && valueWritten?.pendingReadCount === 0,
     );
   }
 
   #rewindTo(placedCount: number, currentValue: RegisterValue | null): void {
-    this.#pending.rewindTo(placedCount);
+    this.#pendingAccesses.rewindTo(placedCount);
     this.#currentValue = currentValue;
   }
 
@@ -196,17 +197,17 @@ class LinearizationSearch {
    * later write can restore the value in time.
    */
   #movesFrom(currentValue: RegisterValue): readonly SearchMove[] {
-    const swaps = this.#candidateSwaps(currentValue);
-    if (!this.#pending.canBeWrittenBeforeRead(currentValue)) return swaps;
-    const optional = swaps.filter(({ required }) => !required);
-    return [...swaps.filter(({ required }) => required), "leave", ...optional];
+    const swaps = this.#candidateCasAccesses(currentValue);
+    if (!this.#pendingAccesses.canBeWrittenBeforeRead(currentValue)) return swaps;
+    const optional = swaps.filter(({ mustLinearize }) => !mustLinearize);
+    return [...swaps.filter(({ mustLinearize }) => mustLinearize), "leave", ...optional];
   }
 
   /** Returns the compare-and-swaps that expect `currentValue` and can be linearized next, one for each new value. */
-  #candidateSwaps(currentValue: RegisterValue): readonly RegisterAccess[] {
-    if (currentValue.readerCount === 0) return [];
+  #candidateCasAccesses(currentValue: RegisterValue): readonly RegisterAccess[] {
+    if (currentValue.pendingReadCount === 0) return [];
     const swaps = new Map<RegisterValue, RegisterAccess>();
-    this.#pending.linearizeWhere((access) => {
+    this.#pendingAccesses.linearizeWhere((access) => {
       if (access.valueRead === currentValue) keepEarliestCompleted(swaps, access);
       return false;
     });
@@ -220,11 +221,11 @@ class LinearizationSearch {
   #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
     const urgency = new Map<RegisterValue, number>();
-    this.#pending.linearizeWhere((access) => {
-      const { valueRead, valueWritten, end } = access;
+    this.#pendingAccesses.linearizeWhere((access) => {
+      const { valueRead, valueWritten, latestEffectTime } = access;
       const value = valueRead ?? valueWritten;
-      if (value !== null) urgency.set(value, Math.min(end, urgency.get(value) ?? Infinity));
-      if (valueRead === null && valueWritten !== null && valueWritten.readerCount > 0)
+      if (value !== null) urgency.set(value, Math.min(latestEffectTime, urgency.get(value) ?? Infinity));
+      if (valueRead === null && valueWritten !== null && valueWritten.pendingReadCount > 0)
         keepEarliestCompleted(writes, access);
       return false;
     });
@@ -239,11 +240,12 @@ class LinearizationSearch {
    * changes nothing, if that is not possible yet.
    */
   #linearizeWithDependents(write: RegisterAccess): boolean {
-    const start = this.#pending.linearizedCount;
+    const start = this.#pendingAccesses.linearizedCount;
     this.#applyMove(write);
-    while (this.#currentValue !== null && this.#currentValue.readerCount > 0) {
-      const [swap] = this.#currentValue.readerCount === 1 ? this.#candidateSwaps(this.#currentValue) : [];
-      if (swap === undefined || !swap.required) {
+    while (this.#currentValue !== null && this.#currentValue.pendingReadCount > 0) {
+      const [swap] =
+        this.#currentValue.pendingReadCount === 1 ? this.#candidateCasAccesses(this.#currentValue) : [];
+      if (swap === undefined || !swap.mustLinearize) {
         this.#rewindTo(start, null);
         return false;
       }
@@ -254,14 +256,18 @@ class LinearizationSearch {
   }
 
   #noteDeadEnd(): void {
-    const { remainingRequiredCount, linearized } = this.#pending;
-    if (remainingRequiredCount < this.#bestPartialOrder.remainingRequiredCount) {
-      this.#bestPartialOrder = { linearized, currentValue: this.#currentValue, remainingRequiredCount };
+    const { remainingRequiredCount, linearized } = this.#pendingAccesses;
+    if (remainingRequiredCount < this.#bestPartialLinearization.remainingRequiredCount) {
+      this.#bestPartialLinearization = {
+        linearized,
+        currentValue: this.#currentValue,
+        remainingRequiredCount,
+      };
     }
   }
 
   #failureResult(): SearchResult {
-    const { linearized, currentValue } = this.#bestPartialOrder;
+    const { linearized, currentValue } = this.#bestPartialLinearization;
     const isPlaced = new Set(linearized);
     const unplaced = this.#accesses.filter((access) => !isPlaced.has(access));
     return { kind: "impossible", deadEnd: { linearized, currentValue, remainingAccesses: unplaced } };
@@ -272,7 +278,8 @@ class LinearizationSearch {
 function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
   if (access.valueWritten === null) return;
   const first = kept.get(access.valueWritten);
-  if (first === undefined || access.end < first.end) kept.set(access.valueWritten, access);
+  if (first === undefined || access.latestEffectTime < first.latestEffectTime)
+    kept.set(access.valueWritten, access);
 }
 
 /**
@@ -285,7 +292,7 @@ export class VisitedStates {
    * The visited states. A key encodes the register's value and which completed operations are linearized. Its list has
    * one bit set per visit, which shows the linearized operations that have an unknown outcome.
    */
-  readonly #visited = new Map<string, Uint32Array[]>();
+  readonly #optionalBitSetsByState = new Map<string, Uint32Array[]>();
   readonly #budget: StepBudget;
 
   constructor(budget: StepBudget) {
@@ -293,22 +300,22 @@ export class VisitedStates {
   }
 
   /** Adds a state. Returns false if it need not be searched. */
-  add(
+  addIfUnexplored(
     { linearizedRequiredBits, linearizedOptionalBits }: PendingAccesses,
     value: RegisterValue | null,
   ): boolean {
     const name = `${value?.id ?? 0}/${encodeBitSet(linearizedRequiredBits)}`;
-    const visited = this.#visited.get(name) ?? [];
-    this.#budget.spend(STEP_COST_PER_STATE + (visited.length + 1) * linearizedOptionalBits.length);
+    const visited = this.#optionalBitSetsByState.get(name) ?? [];
+    this.#budget.spend(STEPS_PER_VISITED_STATE + (visited.length + 1) * linearizedOptionalBits.length);
     if (visited.some((known) => isSubset(known, linearizedOptionalBits))) return false;
-    if (visited.length === 0) this.#visited.set(name, visited);
+    if (visited.length === 0) this.#optionalBitSetsByState.set(name, visited);
     visited.push(linearizedOptionalBits.slice());
     return true;
   }
 }
 
 /** Each memoised state is charged this many steps, so that the search's step limit also bounds its memory. */
-const STEP_COST_PER_STATE = 50;
+const STEPS_PER_VISITED_STATE = 50;
 
 /**
  * Encodes a bit set as a short string. Omits leading all-one words and trailing zero words, which are common because

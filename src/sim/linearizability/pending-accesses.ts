@@ -94,8 +94,11 @@ export class PendingAccesses {
     this.#budget = budget;
     let optionalCount = 0;
     const pending = accesses.map((access) => {
-      adjustValueCounts(access, 1);
-      return new PendingAccess(access, access.required ? this.#remainingRequiredCount++ : optionalCount++);
+      adjustPendingCounts(access, 1);
+      return new PendingAccess(
+        access,
+        access.mustLinearize ? this.#remainingRequiredCount++ : optionalCount++,
+      );
     });
     for (const link of eventsInTimeOrder(pending)) link.insertBefore(this.#sentinel);
     this.linearizedRequiredBits = new Uint32Array(Math.ceil(this.#remainingRequiredCount / 32));
@@ -131,8 +134,8 @@ export class PendingAccesses {
 
   /** Returns whether a remaining write of `value` is invoked before the first remaining read of it completes. */
   canBeWrittenBeforeRead(value: RegisterValue): boolean {
-    if (value.requiredReaderCount === 0) return true;
-    if (value.writerCount === 0) return false;
+    if (value.pendingRequiredReadCount === 0) return true;
+    if (value.pendingWriteCount === 0) return false;
     let steps = 1;
     let link = this.#sentinel.next;
     while (
@@ -166,7 +169,7 @@ export class PendingAccesses {
    * from that node.
    */
   #linearize(pending: PendingAccess): void {
-    if (pending.access.required) pending.completionNode.remove();
+    if (pending.access.mustLinearize) pending.completionNode.remove();
     pending.invocationNode.remove();
     this.#linearized.push(pending);
     this.#updateCounts(pending, -1);
@@ -174,34 +177,37 @@ export class PendingAccesses {
 
   #reinsert(pending: PendingAccess): void {
     pending.invocationNode.reinsert();
-    if (pending.access.required) pending.completionNode.reinsert();
+    if (pending.access.mustLinearize) pending.completionNode.reinsert();
     this.#updateCounts(pending, 1);
   }
 
   #updateCounts({ access, bitIndex }: PendingAccess, change: 1 | -1): void {
-    adjustValueCounts(access, change);
-    if (access.required) this.#remainingRequiredCount += change;
-    const bits = access.required ? this.linearizedRequiredBits : this.linearizedOptionalBits;
+    adjustPendingCounts(access, change);
+    if (access.mustLinearize) this.#remainingRequiredCount += change;
+    const bits = access.mustLinearize ? this.linearizedRequiredBits : this.linearizedOptionalBits;
     bits[bitIndex >>> 5] = (bits[bitIndex >>> 5] ?? 0) ^ (1 << (bitIndex & 31));
   }
 }
 
-function adjustValueCounts({ valueRead, valueWritten, required }: RegisterAccess, change: 1 | -1): void {
+function adjustPendingCounts(
+  { valueRead, valueWritten, mustLinearize }: RegisterAccess,
+  change: 1 | -1,
+): void {
   if (valueRead !== null) {
-    valueRead.readerCount += change;
-    if (required) valueRead.requiredReaderCount += change;
+    valueRead.pendingReadCount += change;
+    if (mustLinearize) valueRead.pendingRequiredReadCount += change;
   }
-  if (valueWritten !== null) valueWritten.writerCount += change;
+  if (valueWritten !== null) valueWritten.pendingWriteCount += change;
 }
 
 function eventsInTimeOrder(pending: readonly PendingAccess[]): readonly EventNode[] {
   const links = pending.map(({ access, invocationNode }) => ({
-    at: access.start,
+    at: access.earliestEffectTime,
     order: 0,
     link: invocationNode,
   }));
   for (const { access, completionNode } of pending) {
-    if (access.required) links.push({ at: access.end, order: 1, link: completionNode });
+    if (access.mustLinearize) links.push({ at: access.latestEffectTime, order: 1, link: completionNode });
   }
   return links.toSorted((a, b) => a.at - b.at || a.order - b.order).map(({ link }) => link);
 }

@@ -19,11 +19,11 @@ export interface RegisterValue {
   readonly id: number;
   readonly value: Value;
   /** The number of accesses that read this value and are not linearized yet. */
-  readerCount: number;
+  pendingReadCount: number;
   /** The number of accesses that read this value, certainly took effect, and are not linearized yet. */
-  requiredReaderCount: number;
+  pendingRequiredReadCount: number;
   /** The number of accesses that write this value and are not linearized yet. */
-  writerCount: number;
+  pendingWriteCount: number;
 }
 
 export interface RegisterAccess {
@@ -33,11 +33,11 @@ export interface RegisterAccess {
   /** The value that the access writes; null if it only reads. Every access reads, writes, or does both. */
   readonly valueWritten: RegisterValue | null;
   /** Whether the access certainly took effect. */
-  readonly required: boolean;
+  readonly mustLinearize: boolean;
   /** The access took effect at this time or later. */
-  readonly start: number;
+  readonly earliestEffectTime: number;
   /** The latest time at which the access can have taken effect; Infinity if its outcome is unknown. */
-  readonly end: number;
+  readonly latestEffectTime: number;
 }
 
 export interface Register {
@@ -49,16 +49,16 @@ export interface Register {
 
 /** Converts the operations on one key to the reads and writes of a register, which the linearizability search takes as input. */
 export function buildRegister(operations: readonly HistoryOperation[]): Register {
-  const values = new ValueTable();
+  const values = new RegisterValueInterner();
   const initial = values.intern(null);
   const accesses = operations
     .map((operation) => toRegisterAccess(operation, values))
     .filter((access) => access !== null)
-    .toSorted((a, b) => a.start - b.start);
+    .toSorted((a, b) => a.earliestEffectTime - b.earliestEffectTime);
   return { accesses: dropUnreadUnknownWrites(accesses), initialValue: initial };
 }
 
-class ValueTable {
+class RegisterValueInterner {
   readonly #values = new Map<Value, RegisterValue>();
   #lastValueId = 0;
 
@@ -71,23 +71,34 @@ class ValueTable {
   /** Creates a register value that equals no other, even one with the same content. */
   createDistinct(value: Value): RegisterValue {
     this.#lastValueId += 1;
-    return { id: this.#lastValueId, value, readerCount: 0, requiredReaderCount: 0, writerCount: 0 };
+    return {
+      id: this.#lastValueId,
+      value,
+      pendingReadCount: 0,
+      pendingRequiredReadCount: 0,
+      pendingWriteCount: 0,
+    };
   }
 }
 
 /** Converts an operation to a register access. Returns null for a failed write or an unanswered read, which constrain nothing. */
-function toRegisterAccess(operation: HistoryOperation, values: ValueTable): RegisterAccess | null {
+function toRegisterAccess(operation: HistoryOperation, values: RegisterValueInterner): RegisterAccess | null {
   const { invokedAt: start, outcome } = operation;
   const end = completedAt(operation) ?? Infinity;
   assert(Number.isFinite(start) && end >= start, `impossible times: ${describeOperation(operation)}`);
-  const access = { operation, start, end, required: end !== Infinity };
+  const access = {
+    operation,
+    earliestEffectTime: start,
+    latestEffectTime: end,
+    mustLinearize: end !== Infinity,
+  };
   if (outcome.kind === "failed" || outcome.kind === "unanswered") return null;
   if (operation.kind === "put")
     return { ...access, valueRead: null, valueWritten: values.intern(operation.value) };
   if ("value" in outcome) {
     // A compare-and-swap must not fail while reporting the expected value. Model such an answer as a read of a value
     // that is never written, so that the check fails.
-    const isContradiction = operation.kind === "compareAndSwap" && outcome.value === operation.expected;
+    const isContradiction = operation.kind === "compareAndSwap" && outcome.value === operation.expectedValue;
     return {
       ...access,
       valueRead: isContradiction ? values.createDistinct(outcome.value) : values.intern(outcome.value),
@@ -95,11 +106,11 @@ function toRegisterAccess(operation: HistoryOperation, values: ValueTable): Regi
     };
   }
   if (operation.kind === "get") return null;
-  const { expected, value } = operation;
+  const { expectedValue, value } = operation;
   return {
     ...access,
-    valueRead: values.intern(expected),
-    valueWritten: value === expected ? null : values.intern(value),
+    valueRead: values.intern(expectedValue),
+    valueWritten: value === expectedValue ? null : values.intern(value),
   };
 }
 
@@ -107,7 +118,7 @@ function toRegisterAccess(operation: HistoryOperation, values: ValueTable): Regi
 function dropUnreadUnknownWrites(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
   const needed = new Set(accesses.map(({ valueRead }) => valueRead));
   const left = accesses.filter(
-    ({ required, valueWritten }) => required || (valueWritten !== null && needed.has(valueWritten)),
+    ({ mustLinearize, valueWritten }) => mustLinearize || (valueWritten !== null && needed.has(valueWritten)),
   );
   return left.length === accesses.length ? left : dropUnreadUnknownWrites(left);
 }

@@ -13,7 +13,13 @@ import type {
   PutOperation,
   RangeOperation,
 } from "../../engine/kv/txn/transaction.ts";
-import { byKey, contains, describeKeyValue, type KeyHistory, type KeyValue } from "./key-history.ts";
+import {
+  compareByKey,
+  rangeContains,
+  describeKeyValue,
+  type KeyHistory,
+  type KeyValue,
+} from "./key-history.ts";
 
 export const COMPACTED_MESSAGE = "mvcc: required revision has been compacted";
 export const FUTURE_REVISION_MESSAGE = "mvcc: required revision is a future revision";
@@ -53,9 +59,9 @@ export interface ModelState {
 
 export function evaluate(state: ModelState, operation: KvOperation): ModelOutcome {
   const evaluation = new OperationEvaluator(state);
-  const response = evaluation.run(operation);
-  const { errorMessage, changes, revision } = evaluation;
-  return errorMessage ?? { response: { ...response, revision }, changes };
+  const response = evaluation.evaluate(operation);
+  const { errorMessage, changes, revisionAfterChanges } = evaluation;
+  return errorMessage ?? { response: { ...response, revision: revisionAfterChanges }, changes };
 }
 
 /**
@@ -90,7 +96,7 @@ function writesConflict(a: KvOperation, b: KvOperation): boolean {
 
 function mayChangeKey(operation: KvOperation, key: string): boolean {
   if (operation.kind === "put") return operation.key === key;
-  return operation.kind === "delete" && contains(operation.range, key);
+  return operation.kind === "delete" && rangeContains(operation.range, key);
 }
 
 /** Formats a response with all of its fields, so that responses can be compared as text. */
@@ -114,27 +120,29 @@ class OperationEvaluator {
   readonly changes: KeyValue[] = [];
   /** The first error that the operation has met, if any. */
   errorMessage: string | null = null;
-  readonly #state: ModelState;
+  readonly #stateBefore: ModelState;
 
   constructor(state: ModelState) {
-    this.#state = state;
+    this.#stateBefore = state;
   }
 
-  get revision(): Revision {
-    return this.#state.revision + Math.min(1, this.changes.length);
+  get revisionAfterChanges(): Revision {
+    return this.#stateBefore.revision + Math.min(1, this.changes.length);
   }
 
-  run(operation: KvOperation): ModelResponse {
+  evaluate(operation: KvOperation): ModelResponse {
     switch (operation.kind) {
       case "put":
-        return this.#put(operation);
+        return this.#evaluatePut(operation);
       case "delete":
-        return this.#delete(operation);
+        return this.#evaluateDelete(operation);
       case "range":
-        return this.#range(operation);
+        return this.#evaluateRange(operation);
       case "transaction": {
         const succeeded = operation.compare.every((comparison) => this.#evaluateComparison(comparison));
-        const responses = (succeeded ? operation.success : operation.failure).map((each) => this.run(each));
+        const responses = (succeeded ? operation.success : operation.failure).map((each) =>
+          this.evaluate(each),
+        );
         return { ...EMPTY_RESPONSE, succeeded, responses };
       }
       default:
@@ -145,7 +153,7 @@ class OperationEvaluator {
   /** Evaluates a comparison against the state before the transaction, even if it belongs to a nested transaction. */
   #evaluateComparison({ range, field, relation, operand: given }: TxnComparison): boolean {
     const operand = typeof given === "object" ? byteStringOf(given) : given;
-    const pairs = this.#state.history.rangeAt(range, this.#state.revision);
+    const pairs = this.#stateBefore.history.rangeAt(range, this.#stateBefore.revision);
     if (pairs.length === 0 && field === "value") return false;
     return (pairs.length === 0 ? [ABSENT_KEY_VALUE] : pairs).every(({ [field]: found }) => {
       const actual = found < operand ? "less" : found > operand ? "greater" : "equal";
@@ -153,8 +161,8 @@ class OperationEvaluator {
     });
   }
 
-  #put({ key, value, lease, wantsFormer }: PutOperation): ModelResponse {
-    const { history, revision, leases } = this.#state;
+  #evaluatePut({ key, value, lease, wantsFormer }: PutOperation): ModelResponse {
+    const { history, revision, leases } = this.#stateBefore;
     const former = history.versionAt(key, revision);
     if (lease !== null && lease !== 0n && !leases.has(lease)) this.errorMessage ??= LEASE_NOT_FOUND;
     if (former === null && (value === null || lease === null)) this.errorMessage ??= "key not found";
@@ -168,28 +176,29 @@ class OperationEvaluator {
     });
     return {
       ...EMPTY_RESPONSE,
-      revision: this.revision,
+      revision: this.revisionAfterChanges,
       pairs: wantsFormer && former !== null ? [former] : [],
     };
   }
 
-  #delete({ range, wantsFormer }: DeleteOperation): ModelResponse {
+  #evaluateDelete({ range, wantsFormer }: DeleteOperation): ModelResponse {
     const pairs = this.#currentPairs(range);
     for (const { key } of pairs)
-      this.changes.push({ ...ABSENT_KEY_VALUE, key, modRevision: this.#state.revision + 1 });
+      this.changes.push({ ...ABSENT_KEY_VALUE, key, modRevision: this.#stateBefore.revision + 1 });
     return {
       ...EMPTY_RESPONSE,
-      revision: this.revision,
+      revision: this.revisionAfterChanges,
       count: pairs.length,
       pairs: wantsFormer ? pairs : [],
     };
   }
 
-  #range(operation: RangeOperation): ModelResponse {
+  #evaluateRange(operation: RangeOperation): ModelResponse {
     const { range, revision, limit, countOnly, keysOnly, sortBy } = operation;
-    if (revision > this.#state.revision) this.errorMessage ??= FUTURE_REVISION_MESSAGE;
-    if (revision > 0 && revision < this.#state.compactedRevision) this.errorMessage ??= COMPACTED_MESSAGE;
-    const all = revision > 0 ? this.#state.history.rangeAt(range, revision) : this.#currentPairs(range);
+    if (revision > this.#stateBefore.revision) this.errorMessage ??= FUTURE_REVISION_MESSAGE;
+    if (revision > 0 && revision < this.#stateBefore.compactedRevision)
+      this.errorMessage ??= COMPACTED_MESSAGE;
+    const all = revision > 0 ? this.#stateBefore.history.rangeAt(range, revision) : this.#currentPairs(range);
     const chosen = countOnly ? [] : filteredAndSorted(all, operation);
     const page = chosen.slice(0, limit > 0 ? limit : Infinity);
     // With keys_only, etcd answers from its index, which stores no lease ids. Sorting by value forces etcd to read the
@@ -199,15 +208,15 @@ class OperationEvaluator {
     };
     const pairs = keysOnly ? page.map(withoutValue) : page;
     const more = page.length < chosen.length;
-    return { ...EMPTY_RESPONSE, revision: this.revision, pairs, count: all.length, more };
+    return { ...EMPTY_RESPONSE, revision: this.revisionAfterChanges, pairs, count: all.length, more };
   }
 
   /** Returns the key-value pairs in a range, including this transaction's changes so far. */
   #currentPairs(range: KeyRange): readonly KeyValue[] {
-    const before = this.#state.history.rangeAt(range, this.#state.revision);
-    const changed = this.changes.filter(({ key }) => contains(range, key));
+    const before = this.#stateBefore.history.rangeAt(range, this.#stateBefore.revision);
+    const changed = this.changes.filter(({ key }) => rangeContains(range, key));
     const latest = new Map([...before, ...changed].map((pair) => [pair.key, pair]));
-    return [...latest.values()].filter(({ version }) => version > 0).toSorted(byKey);
+    return [...latest.values()].filter(({ version }) => version > 0).toSorted(compareByKey);
   }
 }
 

@@ -17,18 +17,18 @@ export interface KeyValue {
 export interface ModelChange extends KeyValue {
   readonly valueChecksum: number;
   /** The key's previous version, or null if the key did not exist. */
-  readonly former: KeyValue | null;
+  readonly previousVersion: KeyValue | null;
 }
 
-export function contains({ start, end }: KeyRange, key: ByteString): boolean {
+export function rangeContains({ start, end }: KeyRange, key: ByteString): boolean {
   return key >= start && (end === null || key < end);
 }
 
-export function overlap(a: KeyRange, b: KeyRange): boolean {
-  return [a.start, b.start].some((key) => contains(a, key) && contains(b, key));
+export function rangesOverlap(a: KeyRange, b: KeyRange): boolean {
+  return [a.start, b.start].some((key) => rangeContains(a, key) && rangeContains(b, key));
 }
 
-export function byKey(a: KeyValue, b: KeyValue): number {
+export function compareByKey(a: KeyValue, b: KeyValue): number {
   return a.key < b.key ? -1 : 1;
 }
 
@@ -54,12 +54,16 @@ export class KeyHistory {
   }
 
   /** Appends the changes of the next revision. An empty list creates no revision. */
-  add(changes: readonly KeyValue[]): void {
+  appendRevision(changes: readonly KeyValue[]): void {
     for (const pair of changes) {
       const versions = this.#changesByKey.get(pair.key) ?? [];
       const last = versions.at(-1);
       const former = last === undefined || last.version === 0 ? null : last;
-      const change = { ...pair, former, valueChecksum: crc32(Buffer.from(pair.value, "latin1")) };
+      const change = {
+        ...pair,
+        previousVersion: former,
+        valueChecksum: crc32(Buffer.from(pair.value, "latin1")),
+      };
       versions.push(change);
       this.#changesByKey.set(pair.key, versions);
       this.#changes.push(change);
@@ -77,10 +81,10 @@ export class KeyHistory {
   rangeAt(range: KeyRange, revision: Revision): readonly ModelChange[] {
     const found: ModelChange[] = [];
     for (const key of this.#changesByKey.keys()) {
-      const pair = contains(range, key) ? this.versionAt(key, revision) : null;
+      const pair = rangeContains(range, key) ? this.versionAt(key, revision) : null;
       if (pair !== null) found.push(pair);
     }
-    return found.toSorted(byKey);
+    return found.toSorted(compareByKey);
   }
 
   /** Returns the sorted keys that were attached to `lease` at a revision. */

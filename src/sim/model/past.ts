@@ -6,8 +6,8 @@ import type {
   Stamp,
 } from "../../engine/kv/history/history-types.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import type { PrefixChild, Size, SizesQuery } from "../../engine/kv/sizes/size-types.ts";
-import { contains, type KeyHistory, type KeyValue } from "./key-history.ts";
+import type { PrefixChild, KeyspaceSize, SizesQuery } from "../../engine/kv/sizes/size-types.ts";
+import { rangeContains, type KeyHistory, type KeyValue } from "./key-history.ts";
 import type { ModelSnapshot, StoreModel } from "./store-model.ts";
 
 type ReadableRevisions = Pick<ModelSnapshot, "revision" | "compactedRevision">;
@@ -34,23 +34,23 @@ export function expectedHistoryChanges(
     };
   };
   const changes = history.changes
-    .filter(({ key, modRevision }) => contains(range, key) && modRevision <= (lastRevision || revision))
+    .filter(({ key, modRevision }) => rangeContains(range, key) && modRevision <= (lastRevision || revision))
     .filter((change) => change === base || change.modRevision >= Math.max(firstRevision, compactedRevision))
     .map((change) => {
-      const { key, version, former, modRevision } = change;
+      const { key, version, previousVersion, modRevision } = change;
       const isKept = modRevision > compactedRevision;
       return Object.assign(versionOf(change), {
         key,
         isDeletion: version === 0,
-        previous: withPrevious && isKept && former !== null ? versionOf(former) : null,
-        isPreviousCompacted: withPrevious && !isKept && former !== null,
+        previous: withPrevious && isKept && previousVersion !== null ? versionOf(previousVersion) : null,
+        isPreviousCompacted: withPrevious && !isKept && previousVersion !== null,
       });
     });
   return query.newestFirst ? changes.toReversed() : changes;
 }
 
-export function authorOfRevision({ entries }: StoreModel, revision: Revision): Omit<Stamp, "timeMs"> {
-  const command = entries.find((entry) => entry.revision === revision)?.command;
+export function authorOfRevision({ appliedEntries }: StoreModel, revision: Revision): Omit<Stamp, "timeMs"> {
+  const command = appliedEntries.find((entry) => entry.revision === revision)?.command;
   const [address = "", user = ""] = command?.author?.split(" ") ?? [];
   const lease = command?.kind === "revokeLease" ? command.lease : 0n;
   return { address, user, lease, isExpiry: lease !== 0n && command?.routed === null };
@@ -70,7 +70,7 @@ export function expectedPrefixChildren(
   const kept = history.changes
     .filter(
       ({ key }) =>
-        key.startsWith(prefix) && key.includes(containing) && contains(range, key) && isVisible(key),
+        key.startsWith(prefix) && key.includes(containing) && rangeContains(range, key) && isVisible(key),
     )
     .filter((change) =>
       change.modRevision > compactedRevision
@@ -81,19 +81,19 @@ export function expectedPrefixChildren(
     const at = key.indexOf(separator, prefix.length + 1);
     return at < 0 ? key : key.slice(0, at + separator.length);
   });
-  const sizeOf = (change: KeyValue): Size => {
+  const sizeOf = (change: KeyValue): KeyspaceSize => {
     const bytes = change.key.length + change.value.length;
     return change === history.versionAt(change.key, revision)
       ? { keys: 1, bytes, historyBytes: 0 }
       : { keys: 0, bytes: 0, historyBytes: bytes };
   };
-  const score = ({ bytes, historyBytes }: Size): number => (query.byName ? 0 : bytes + historyBytes);
+  const score = ({ bytes, historyBytes }: KeyspaceSize): number => (query.byName ? 0 : bytes + historyBytes);
   return Array.from(groups, ([name, changes]) => ({ name, size: sumSizes(changes.map(sizeOf)) })).toSorted(
     (a, b) => score(b.size) - score(a.size) || (a.name < b.name ? -1 : 1),
   );
 }
 
-export function sumSizes(sizes: readonly Size[]): Size {
-  const sum = (field: keyof Size): number => sizes.reduce((total, size) => total + size[field], 0);
+export function sumSizes(sizes: readonly KeyspaceSize[]): KeyspaceSize {
+  const sum = (field: keyof KeyspaceSize): number => sizes.reduce((total, size) => total + size[field], 0);
   return { keys: sum("keys"), bytes: sum("bytes"), historyBytes: sum("historyBytes") };
 }

@@ -2,7 +2,7 @@
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
-import { contains, overlap, type KeyHistory } from "./key-history.ts";
+import { rangeContains, rangesOverlap, type KeyHistory } from "./key-history.ts";
 import type { ModelSnapshot } from "./store-model.ts";
 import type { ModelAuthState } from "./users.ts";
 
@@ -15,7 +15,7 @@ export type AuthVerdict = "allowed" | "user name is empty" | "invalid auth token
 export interface ModelLogin {
   readonly user: string;
   readonly password: string;
-  readonly epoch: number;
+  readonly tokenEpoch: number;
 }
 
 type Access = "read" | "write";
@@ -28,46 +28,47 @@ export type ModelPermission =
   | { readonly kind: "user" | "role"; readonly name: string };
 
 export function expectedAuthVerdict(
-  { users, revision }: ModelSnapshot,
+  { authState, revision }: ModelSnapshot,
   history: KeyHistory,
   login: ModelLogin | null,
   rights: readonly ModelPermission[],
 ): AuthVerdict {
-  if (!users.isEnabled) return "allowed";
+  if (!authState.isEnabled) return "allowed";
   if (login === null) return "user name is empty";
-  const { user, password, epoch } = login;
-  if (epoch !== users.epoch || password !== users.passwords.get(user)) return "invalid auth token";
+  const { user, password, tokenEpoch } = login;
+  if (tokenEpoch !== authState.tokenEpoch || password !== authState.passwords.get(user))
+    return "invalid auth token";
   const has = (right: ModelPermission): boolean => {
     switch (right.kind) {
       case "user":
         return right.name === user;
       case "role":
-        return users.users.get(user)?.has(right.name) === true;
+        return authState.rolesByUser.get(user)?.has(right.name) === true;
       case "readPart":
-        return permittedRanges(users, user, "read").some((range) => overlap(range, right.range));
+        return permittedRanges(authState, user, "read").some((range) => rangesOverlap(range, right.range));
       case "lease":
         return history
           .rangeAt({ start: "", end: null }, revision)
           .filter(({ lease }) => lease !== 0n && lease === (right.lease ?? lease))
           .every(({ key }) => has(permissionForKey(right.access, key)));
       default:
-        return rangesCover(permittedRanges(users, user, right.kind), right.range);
+        return rangesCover(permittedRanges(authState, user, right.kind), right.range);
     }
   };
-  return isRoot(users, user) || rights.every(has) ? "allowed" : "permission denied";
+  return isRoot(authState, user) || rights.every(has) ? "allowed" : "permission denied";
 }
 
-export function isRoot({ users }: ModelAuthState, user: string): boolean {
-  return users.get(user)?.has("root") === true;
+export function isRoot({ rolesByUser }: ModelAuthState, user: string): boolean {
+  return rolesByUser.get(user)?.has("root") === true;
 }
 
 export function permittedRanges(
-  { users, roles }: ModelAuthState,
+  { rolesByUser, permissionsByRole }: ModelAuthState,
   user: string,
   wanted: Access,
 ): readonly KeyRange[] {
-  return [...(users.get(user) ?? [])]
-    .flatMap((role) => Array.from(roles.get(role)?.values() ?? []))
+  return [...(rolesByUser.get(user) ?? [])]
+    .flatMap((role) => Array.from(permissionsByRole.get(role)?.values() ?? []))
     .filter(({ access }) => access === wanted || access === "readWrite")
     .map(({ range }) => range);
 }
@@ -77,8 +78,8 @@ export function permittedRanges(
  * range, because a gap can begin nowhere else.
  */
 export function rangesCover(ranges: readonly KeyRange[], wanted: KeyRange): boolean {
-  const ends = ranges.flatMap(({ end }) => (end !== null && contains(wanted, end) ? [end] : []));
-  return [wanted.start, ...ends].every((key) => ranges.some((range) => contains(range, key)));
+  const ends = ranges.flatMap(({ end }) => (end !== null && rangeContains(wanted, end) ? [end] : []));
+  return [wanted.start, ...ends].every((key) => ranges.some((range) => rangeContains(range, key)));
 }
 
 export function permissionForKey(kind: Access, key: string): ModelPermission {

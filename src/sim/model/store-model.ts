@@ -23,7 +23,7 @@ import { applyModelAuthChange, type ModelAuthState } from "./users.ts";
 import type { Limit, LimitSubject } from "../../engine/kv/limits.ts";
 
 /** The value of etcd's AlarmType. */
-export const NOSPACE = 1;
+export const NOSPACE_ALARM = 1;
 
 export interface ModelLease {
   readonly ttlSeconds: number;
@@ -37,7 +37,7 @@ export interface ModelSnapshot {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly compactedRevision: Revision;
-  readonly users: ModelAuthState;
+  readonly authState: ModelAuthState;
   readonly limits: readonly Limit[];
 }
 
@@ -45,7 +45,13 @@ const INITIAL_STATE: ModelSnapshot = {
   index: 0,
   revision: 1,
   compactedRevision: 0,
-  users: { isEnabled: false, epoch: 0, users: new Map(), passwords: new Map(), roles: new Map() },
+  authState: {
+    isEnabled: false,
+    tokenEpoch: 0,
+    rolesByUser: new Map(),
+    passwords: new Map(),
+    permissionsByRole: new Map(),
+  },
   limits: [],
 };
 
@@ -60,9 +66,9 @@ export class StoreModel implements ModelState {
   /** The members that have the alarm NOSPACE. */
   readonly noSpaceAlarmMembers = new Set<string>();
   /** Every state that the users and roles have had, oldest first. */
-  readonly authStateHistory: ModelAuthState[] = [INITIAL_STATE.users];
+  readonly authStateHistory: ModelAuthState[] = [INITIAL_STATE.authState];
   /** The commands applied so far, without deduplicated retries. */
-  readonly entries: ModelEntry[] = [];
+  readonly appliedEntries: ModelEntry[] = [];
   readonly #putCountByValue = new Map<ByteString, number>();
   #compactedRevision: Revision = 0;
   #clusterVersion: number;
@@ -85,13 +91,13 @@ export class StoreModel implements ModelState {
   }
 
   get currentState(): ModelSnapshot {
-    return this.entries.at(-1) ?? INITIAL_STATE;
+    return this.appliedEntries.at(-1) ?? INITIAL_STATE;
   }
 
   /** Returns the model's state after the entry `index`, and after each later entry. */
   statesFrom(index: LogIndex): readonly [ModelSnapshot, ...ModelEntry[]] {
-    const at = this.entries.findLastIndex((entry) => entry.index <= index);
-    return [this.entries[at] ?? INITIAL_STATE, ...this.entries.slice(at + 1)];
+    const at = this.appliedEntries.findLastIndex((entry) => entry.index <= index);
+    return [this.appliedEntries[at] ?? INITIAL_STATE, ...this.appliedEntries.slice(at + 1)];
   }
 
   /** Returns how many puts have written this value. */
@@ -105,10 +111,18 @@ export class StoreModel implements ModelState {
       this.noSpaceAlarmMembers.size > 0 && addsData(command)
         ? "mvcc: database space exceeded"
         : this.#executeCommand(index, command);
-    if (typeof outcome !== "string") this.history.add(outcome.changes);
+    if (typeof outcome !== "string") this.history.appendRevision(outcome.changes);
     const { revision, compactedRevision } = this;
     const users = this.authStateHistory.at(-1) as ModelAuthState;
-    this.entries.push({ command, outcome, index, revision, compactedRevision, users, limits: this.#limits });
+    this.appliedEntries.push({
+      command,
+      outcome,
+      index,
+      revision,
+      compactedRevision,
+      authState: users,
+      limits: this.#limits,
+    });
     if (typeof outcome === "string") return outcome;
     const operation = command.kind === "operation" ? command.operation : null;
     const keepsValue = operation?.kind === "put" && operation.value === null;
@@ -158,7 +172,7 @@ export class StoreModel implements ModelState {
       case "clusterInfo": {
         const { change } = command;
         if (change.kind === "version") this.#clusterVersion = Math.max(this.#clusterVersion, change.version);
-        if (change.kind === "alarm" && change.alarm.type === NOSPACE)
+        if (change.kind === "alarm" && change.alarm.type === NOSPACE_ALARM)
           this.noSpaceAlarmMembers[change.isActive ? "add" : "delete"](change.alarm.member);
         if (change.kind === "limit")
           this.#limits = [...withoutLimit(this.#limits, change.limit), change.limit];

@@ -6,13 +6,13 @@ import type { Permission } from "../../engine/kv/auth/permission.ts";
 export interface ModelAuthState {
   isEnabled: boolean;
   /** The number of times that authentication has been enabled. Enabling it invalidates all earlier tokens. */
-  epoch: number;
+  tokenEpoch: number;
   /** The roles of each user. */
-  readonly users: Map<string, Set<string>>;
+  readonly rolesByUser: Map<string, Set<string>>;
   /** Each user's password. Clients never set the same password twice. */
   readonly passwords: Map<string, string | null>;
   /** Maps each role to its permissions, which are indexed by key range. */
-  readonly roles: Map<string, Map<string, Permission>>;
+  readonly permissionsByRole: Map<string, Map<string, Permission>>;
 }
 
 export const USER_NOT_FOUND = "user name not found";
@@ -21,16 +21,16 @@ const ROOT_REQUIRED_MESSAGE = "invalid auth management";
 
 /** Applies a change of users or roles to `state`. Returns etcd's error message, or null on success. */
 export function applyModelAuthChange(state: ModelAuthState, change: AuthChange): string | null {
-  const { isEnabled, users, passwords, roles } = state;
-  const held = "user" in change ? users.get(change.user) : users.get("root");
-  const permissions = "role" in change ? roles.get(change.role) : undefined;
+  const { isEnabled, rolesByUser, passwords, permissionsByRole } = state;
+  const held = "user" in change ? rolesByUser.get(change.user) : rolesByUser.get("root");
+  const permissions = "role" in change ? permissionsByRole.get(change.role) : undefined;
   const concernsRoot =
     (!("user" in change) || change.user === "root") && (!("role" in change) || change.role === "root");
   switch (change.kind) {
     case "enable":
       if (held === undefined) return "root user does not exist";
       if (!held.has("root")) return "root user does not have root role";
-      if (!isEnabled) state.epoch += 1;
+      if (!isEnabled) state.tokenEpoch += 1;
       state.isEnabled = true;
       return null;
     case "disable":
@@ -38,7 +38,7 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
       return null;
     case "addUser":
       if (held !== undefined) return "user name already exists";
-      users.set(change.user, new Set());
+      rolesByUser.set(change.user, new Set());
       passwords.set(change.user, change.passwordHash);
       return null;
     case "setPassword":
@@ -47,7 +47,7 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
     case "deleteUser":
       if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
       passwords.delete(change.user);
-      return users.delete(change.user) ? null : USER_NOT_FOUND;
+      return rolesByUser.delete(change.user) ? null : USER_NOT_FOUND;
     case "grantRole":
       if (held === undefined) return USER_NOT_FOUND;
       if (permissions === undefined && change.role !== "root") return ROLE_NOT_FOUND;
@@ -59,12 +59,12 @@ export function applyModelAuthChange(state: ModelAuthState, change: AuthChange):
       return held.delete(change.role) ? null : "role is not granted to the user";
     case "addRole":
       if (permissions !== undefined) return "role name already exists";
-      roles.set(change.role, new Map());
+      permissionsByRole.set(change.role, new Map());
       return null;
     case "deleteRole":
       if (isEnabled && concernsRoot) return ROOT_REQUIRED_MESSAGE;
-      if (!roles.delete(change.role)) return ROLE_NOT_FOUND;
-      for (const ofUser of users.values()) ofUser.delete(change.role);
+      if (!permissionsByRole.delete(change.role)) return ROLE_NOT_FOUND;
+      for (const ofUser of rolesByUser.values()) ofUser.delete(change.role);
       return null;
     case "grantPermission":
       permissions?.set(`${change.range.start} ${change.range.end}`, change);

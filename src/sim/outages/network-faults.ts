@@ -1,13 +1,13 @@
 /** Faults of DNS, IP addresses and connections. A majority of the members must resume serving even while these faults persist. */
 import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import type { DnsFault } from "../world/rpc/address-plan.ts";
 
 const STALE_DNS_DURATION_MS = 5000;
 
 export interface NetworkFaultContext {
-  readonly site: Site;
+  readonly site: ClusterSite;
   /** The members that stay intact, and can reach each other. */
   readonly majority: readonly [SimMachine, ...SimMachine[]];
   /** Whether a machine has changed its address in this round. */
@@ -23,7 +23,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
 
   deadAddressBeside(context) {
     const { simDns } = context.site.network;
-    for (const { host } of pickMembers(context))
+    for (const { host } of pickFromMajority(context))
       simDns.dnsOverrides.set(host, [
         unusedIp(context),
         ...(simDns.dnsOverrides.get(host) ?? [simDns.ipOf(host)]),
@@ -66,25 +66,29 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
     ]);
     await changeAddresses(context, moves);
     network.simDns.dnsOverrides.delete(spareMachine.host);
-    spareMachine.flags = { ...machine.flags, state: "new", initialCluster: [spareMachine.address] };
+    spareMachine.flags = {
+      ...machine.flags,
+      initialClusterState: "new",
+      initialCluster: [spareMachine.address],
+    };
     spareMachine.start();
   },
 
   connectionsForgotten(context) {
-    for (const { host } of pickMembers(context)) context.site.network.blackholeConnections(host);
+    for (const { host } of pickFromMajority(context)) context.site.network.blackholeConnections(host);
   },
 
   connectionsReset(context) {
-    const hosts = new Set(pickMembers(context).map(({ host }) => host));
+    const hosts = new Set(pickFromMajority(context).map(({ host }) => host));
     for (const port of context.site.network.ports.values())
-      if (hosts.has(port.host)) for (const reset of port.onClose) reset();
+      if (hosts.has(port.host)) for (const reset of port.closeListeners) reset();
   },
 
-  rebooted: (context) => reboot(context, pickMembers(context)),
+  rebooted: (context) => reboot(context, pickFromMajority(context)),
 };
 
 /** Returns one member of the majority, several, or all. */
-function pickMembers({ site, majority }: NetworkFaultContext): readonly SimMachine[] {
+function pickFromMajority({ site, majority }: NetworkFaultContext): readonly SimMachine[] {
   const { random } = site.environment;
   return random.shuffle(majority).slice(0, random.pick([1, 2, majority.length]));
 }
@@ -96,7 +100,8 @@ function unusedIp({ site }: NetworkFaultContext): string {
 /** Breaks DNS for some members. After an address change DNS is only slowed, because members may need it to find each other. */
 function breakDns(context: NetworkFaultContext, fault: DnsFault): void {
   if (context.hasAddressChanged && fault !== "slow") return;
-  for (const { host } of pickMembers(context)) context.site.network.simDns.dnsFaultByHost.set(host, fault);
+  for (const { host } of pickFromMajority(context))
+    context.site.network.simDns.dnsFaultByHost.set(host, fault);
 }
 
 /** Gives machines new IP addresses, with or without a reboot. DNS keeps returning their old addresses. */
@@ -125,7 +130,7 @@ async function restoreDns({ site }: NetworkFaultContext): Promise<void> {
 }
 
 /** Cuts a machine's power without closing its connections, so peers get no reset. */
-export function cutPowerSilently(site: Site, machine: SimMachine): void {
+export function cutPowerSilently(site: ClusterSite, machine: SimMachine): void {
   site.network.blackholeConnections(machine.host);
   machine.losePower();
 }

@@ -7,23 +7,27 @@ import { check } from "../checks/violation.ts";
 import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { Clients } from "../lifecycle/clients.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
 import { NETWORK_FAULT_ACTIONS, cutPowerSilently, type NetworkFaultContext } from "./network-faults.ts";
 
 /** The deadline for serving again: enough for a connect timeout, a slow DNS lookup, and a few elections. */
 const AVAILABILITY_TIMEOUT_MS = 10_000;
 /** The time that members get before a round to connect to each other and save their peers' addresses. */
-const SETTLE_TIME_MS = 5000;
+const PEER_CONNECT_WAIT_MS = 5000;
 
-type Faults = readonly [NetworkFault, ...NetworkFault[]];
+type NetworkFaultList = readonly [NetworkFault, ...NetworkFault[]];
 
 /** Injects network faults, checks that the majority serves, and heals. Rejects with Violation. */
-export async function runOutageRound(site: Site, clients: Clients, kinds: Faults): Promise<void> {
-  const { random, faults, record } = site.environment;
+export async function runOutageRound(
+  site: ClusterSite,
+  clients: Clients,
+  kinds: NetworkFaultList,
+): Promise<void> {
+  const { random, faultCounter, recordTraceEvent } = site.environment;
   clients.areWriting = false;
-  await site.sleep(SETTLE_TIME_MS);
-  record({ subject: PHASE_EVENT_SUBJECT, what: "names, addresses and connections fail" });
+  await site.sleep(PEER_CONNECT_WAIT_MS);
+  recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "names, addresses and connections fail" });
   const order = await machinesWithLeaderFirst(site);
   if (kinds.includes("connectionsForgotten") && random.chance(0.3))
     await checkBlackholedConnections(site, clients, order.at(-1) ?? site.machines[0]);
@@ -33,8 +37,8 @@ export async function runOutageRound(site: Site, clients: Clients, kinds: Faults
   const context: NetworkFaultContext = { site, majority: [first, ...others], hasAddressChanged: false };
   const events = Array.from({ length: random.int(1, 3) }, () => async (): Promise<void> => {
     const kind = random.pick(kinds);
-    site.record(kind);
-    faults.count(kind);
+    site.traceOperatorAction(kind);
+    faultCounter.increment(kind);
     await NETWORK_FAULT_ACTIONS[kind](context);
   });
   const losses = minority.map((machine) => async (): Promise<void> => takeMemberDown(site, machine));
@@ -46,30 +50,34 @@ export async function runOutageRound(site: Site, clients: Clients, kinds: Faults
   }
   await checkMajorityServes(context, clients);
   await heal(site, clients);
-  faults.count("recovered");
+  faultCounter.increment("recovered");
 }
 
-async function machinesWithLeaderFirst(site: Site): Promise<readonly SimMachine[]> {
+async function machinesWithLeaderFirst(site: ClusterSite): Promise<readonly SimMachine[]> {
   const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
   const leaders = site.machines.filter((_, at) => statuses[at]?.role === "leader");
   return [...new Set([...leaders, ...site.machines])];
 }
 
 /** Silently drops a follower's connections. Its very next put must succeed, sooner than a peer message would time out. */
-async function checkBlackholedConnections(site: Site, clients: Clients, follower: SimMachine): Promise<void> {
-  site.record(`a firewall forgets the connections of ${follower.host}`);
+async function checkBlackholedConnections(
+  site: ClusterSite,
+  clients: Clients,
+  follower: SimMachine,
+): Promise<void> {
+  site.traceOperatorAction(`a firewall forgets the connections of ${follower.host}`);
   site.network.blackholeConnections(follower.host);
   check("A majority serves", await clients.put(follower), () => {
     return `a put at ${follower.host} fails after a firewall has forgotten its connections`;
   });
 }
 
-function takeMemberDown(site: Site, machine: SimMachine): void {
-  const { random, faults } = site.environment;
+function takeMemberDown(site: ClusterSite, machine: SimMachine): void {
+  const { random, faultCounter } = site.environment;
   const kind = random.pick(["memberDown", "powerCut", "memberCutOff", "memberPaused"] as const);
-  site.record(`${kind} at ${machine.host}`);
+  site.traceOperatorAction(`${kind} at ${machine.host}`);
   if (kind === "memberPaused") return machine.pause();
-  faults.count(kind);
+  faultCounter.increment(kind);
   if (kind === "memberDown") return machine.kill();
   site.isolatedHosts.add(machine.host);
   if (kind === "powerCut") cutPowerSilently(site, machine);
@@ -90,8 +98,8 @@ async function checkMajorityServes({ site, majority }: NetworkFaultContext, clie
   });
 }
 
-async function heal(site: Site, clients: Clients): Promise<void> {
-  site.record("ends all faults");
+async function heal(site: ClusterSite, clients: Clients): Promise<void> {
+  site.traceOperatorAction("ends all faults");
   site.network.simDns.dnsOverrides.clear();
   site.network.simDns.dnsFaultByHost.clear();
   site.isolatedHosts.clear();

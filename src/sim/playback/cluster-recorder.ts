@@ -7,10 +7,10 @@ import { DOWN_STATE, messageKindOf, PlaybackRecorder, toRecordedState, messageCa
 import type { RecordedMessage } from "./recording.ts";
 
 /** How long a message travels, unless a scenario holds it back. */
-export const LATENCY_MS = 20;
+export const MESSAGE_LATENCY_MS = 20;
 
 /** Virtual milliseconds per second of playback, chosen so that a message takes half a second on screen. */
-const VIRTUAL_MS_PER_SECOND = 2 * LATENCY_MS;
+const VIRTUAL_MS_PER_REAL_SECOND = 2 * MESSAGE_LATENCY_MS;
 
 /**
  * Records a cluster's states and messages for playback. Scripted scenarios and the playground's interactive cluster
@@ -21,7 +21,7 @@ export class ClusterRecorder extends PlaybackRecorder {
   readonly #recordedMessages = new WeakMap<Message, RecordedMessage>();
 
   constructor(cluster: ScenarioCluster) {
-    super(VIRTUAL_MS_PER_SECOND, (payload) => commandText(payload) ?? "");
+    super(VIRTUAL_MS_PER_REAL_SECOND, (payload) => commandText(payload) ?? "");
     this.cluster = cluster;
     this.recordStateChanges();
   }
@@ -36,15 +36,15 @@ export class ClusterRecorder extends PlaybackRecorder {
       this.addServerState({ ...state, timer }, (index) => server.entryAt(index));
     }
     for (const { status, disk } of cluster.crashedServers) {
-      const { hardState, base, lastIndex } = disk;
+      const { hardState, logBase, lastIndex } = disk;
       const { currentTerm: term, votedFor } = hardState;
-      const saved = { term, votedFor, baseIndex: base.index, lastIndex, durableIndex: lastIndex };
+      const saved = { term, votedFor, baseIndex: logBase.index, lastIndex, durableIndex: lastIndex };
       this.addServerState({ ...toRecordedState(status), ...saved, ...DOWN_STATE }, (index) =>
         defined(disk.entryAt(index), "a saved entry"),
       );
     }
     this.addCutLinks((from, to) => cluster.isLinkUp(from, to));
-    for (const message of cluster.messages) this.ensureRecorded(message);
+    for (const message of cluster.inFlightMessages) this.ensureRecorded(message);
   }
 
   /** Returns the record of a message. A new message is recorded as sent now, to arrive after the usual latency. */
@@ -60,7 +60,7 @@ export class ClusterRecorder extends PlaybackRecorder {
       kind: messageKindOf(reply ?? call.request),
       text: messageText(message),
       sentAt: end,
-      endsAt: end + LATENCY_MS,
+      endsAt: end + MESSAGE_LATENCY_MS,
       isLost: false,
     };
     this.#recordedMessages.set(message, recorded);

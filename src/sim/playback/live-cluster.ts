@@ -6,7 +6,7 @@ import {
   ScenarioCluster,
 } from "../scenario/scenario-cluster.ts";
 import { commandText } from "../scenario/text-command.ts";
-import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
+import { ClusterRecorder, MESSAGE_LATENCY_MS } from "./cluster-recorder.ts";
 import type { Recording, RecordedServerState } from "./recording.ts";
 
 const SERVER_COUNT = 5;
@@ -25,9 +25,14 @@ export class LiveCluster {
 
   constructor(seed: number) {
     this.#random = new Random(seed);
-    const timeouts = Array.from({ length: SERVER_COUNT }, () => this.#randomTimeout());
+    const timeouts = Array.from({ length: SERVER_COUNT }, () => this.#randomElectionTicks());
     const options = { heartbeatTicks: HEARTBEAT_TICKS };
-    this.#cluster = new ScenarioCluster({ size: SERVER_COUNT, timeouts, options, servers: [] });
+    this.#cluster = new ScenarioCluster({
+      serverCount: SERVER_COUNT,
+      electionTimeoutTicks: timeouts,
+      options,
+      initialServerStates: [],
+    });
     this.#recorder = new ClusterRecorder(this.#cluster);
     this.recording = this.#recorder.recording;
     this.#recorder.addEvent("Five servers start as followers, each with a random election timeout.");
@@ -41,7 +46,7 @@ export class LiveCluster {
    * Runs until a message arrives or an event happens. Gives up after an election timeout, because nothing happens if
    * all servers are down.
    */
-  runStep(): void {
+  runToNextPausePoint(): void {
     const { recording } = this;
     const latest = recording.end + ELECTION_TIMEOUT_MAX_TICKS * TICK_MS;
     do this.#runMillisecond();
@@ -68,20 +73,20 @@ export class LiveCluster {
   setRunning(id: MemberId, isRunning: boolean): void {
     if (this.#cluster.isUp(id) === isRunning) return;
     if (isRunning) this.#cluster.restart(id);
-    else this.#cluster.crashKeepingWrites(id, 0);
+    else this.#cluster.crashAfterPartialFlush(id, 0);
     this.#recordChanges(
       isRunning ? `S${id} restarts with the term, vote and log on its disk.` : `S${id} stops.`,
     );
   }
 
   /** Cuts or restores a link in both directions. */
-  setLink(a: MemberId, b: MemberId, works: boolean): void {
+  setLinkUp(a: MemberId, b: MemberId, works: boolean): void {
     for (const [from, to] of [
       [a, b],
       [b, a],
     ] as const) {
       if (works) this.#cluster.healLink(from, to);
-      else this.#cluster.cut(from, to);
+      else this.#cluster.cutLink(from, to);
     }
     this.#recordChanges(`The link between S${a} and S${b} ${works ? "works again" : "is cut"}.`);
   }
@@ -116,12 +121,12 @@ export class LiveCluster {
 
   /** Returns the data of a server that has applied the log up to `index`, as "key=value". */
   keyValuesAt(index: LogIndex): readonly string[] {
-    const applied = this.#cluster.checker.committed.slice(0, index);
+    const applied = this.#cluster.safetyChecker.committedEntries.slice(0, index);
     const writes = applied.flatMap(({ entry }) => commandText(entry.payload) ?? []);
     return [...new Map(writes.map((write) => [write.split("=", 1)[0], write])).values()];
   }
 
-  #randomTimeout(): number {
+  #randomElectionTicks(): number {
     return this.#random.int(ELECTION_TIMEOUT_MIN_TICKS, ELECTION_TIMEOUT_MAX_TICKS);
   }
 
@@ -133,7 +138,7 @@ export class LiveCluster {
     }
     if (now % TICK_MS !== 0) return;
     for (const { id } of this.#cluster.runningServers) {
-      this.#cluster.setElectionTimeout(id, this.#randomTimeout());
+      this.#cluster.setElectionTimeout(id, this.#randomElectionTicks());
       this.#cluster.tick(id);
     }
     this.#recordChanges();
@@ -144,9 +149,12 @@ export class LiveCluster {
   /** Delivers the messages that are due, and drops those on a cut link. Returns whether there were any. */
   #deliverDueMessages(now: number): boolean {
     let hasEnded = false;
-    for (const message of this.#cluster.messages.slice()) {
+    for (const message of this.#cluster.inFlightMessages.slice()) {
       const isLost = !this.#cluster.isLinkUp(message.from, message.to);
-      if (now < this.#recorder.ensureRecorded(message).sentAt + (isLost ? LATENCY_MS / 2 : LATENCY_MS))
+      if (
+        now <
+        this.#recorder.ensureRecorded(message).sentAt + (isLost ? MESSAGE_LATENCY_MS / 2 : MESSAGE_LATENCY_MS)
+      )
         continue;
       this.#recorder.recordArrivalOrLoss(message, isLost);
       this.#cluster.deliver(message);

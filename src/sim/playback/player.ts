@@ -2,7 +2,7 @@ import type { LiveCluster } from "./live-cluster.ts";
 import type { Recording } from "./recording.ts";
 
 /** The longest real time that animating a single step may take. Longer steps are sped up. */
-const MAX_STEP_SECONDS = 3;
+const MAX_STEP_ANIMATION_SECONDS = 3;
 
 /** Plays, pauses and seeks in a recording. With a live cluster, playing past the end runs the cluster to extend the recording. */
 export class Player {
@@ -11,7 +11,7 @@ export class Player {
   #playheadMs = 0;
   /** The recording time at which playback stops, and its speed in virtual milliseconds per second; null while paused. */
   #activePlayback: { readonly until: number; readonly pace: number } | null = null;
-  speed = 1;
+  speedMultiplier = 1;
 
   constructor(recording: Recording, live: LiveCluster | null = null) {
     this.recording = recording;
@@ -56,11 +56,11 @@ export class Player {
   step(): void {
     this.finishStep();
     const { recording } = this;
-    if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#liveCluster?.runStep();
+    if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#liveCluster?.runToNextPausePoint();
     const until = recording.stops.find((at) => at > this.#playheadMs) ?? recording.end;
     this.#activePlayback = {
       until,
-      pace: Math.max(recording.pace, (until - this.#playheadMs) / MAX_STEP_SECONDS),
+      pace: Math.max(recording.pace, (until - this.#playheadMs) / MAX_STEP_ANIMATION_SECONDS),
     };
   }
 
@@ -76,7 +76,7 @@ export class Player {
   advance(seconds: number): void {
     if (this.#activePlayback === null) return;
     const { until, pace } = this.#activePlayback;
-    const at = Math.min(until, this.#playheadMs + seconds * pace * this.speed);
+    const at = Math.min(until, this.#playheadMs + seconds * pace * this.speedMultiplier);
     this.#liveCluster?.runUntil(at);
     this.#playheadMs = Math.min(at, this.recording.end);
     if (at === until || this.hasEnded) this.#activePlayback = null;

@@ -3,13 +3,13 @@ import { defined } from "../../base/assert.ts";
 import type { Message } from "../scenario/cluster.ts";
 import type { ScenarioCluster, ScenarioObserver } from "../scenario/scenario-cluster.ts";
 import { runScenarioLines, type Scenario } from "../scenario/scenario.ts";
-import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
+import { ClusterRecorder, MESSAGE_LATENCY_MS } from "./cluster-recorder.ts";
 import type { Recording } from "./recording.ts";
 
 const COMMAND_DISPLAY_MS = 16;
 const TICK_MS = 1;
 /** The virtual time added after each script line, so that newly sent messages are visibly in flight when playback pauses. */
-const DELAY_AFTER_LINE_MS = 8;
+const DELAY_AFTER_SCRIPT_LINE_MS = 8;
 /** The number of comment lines to skip at the top of a scenario: its title, and the rules that it covers. */
 const HEADER_LINE_COUNT = 2;
 
@@ -45,7 +45,7 @@ export function recordScenario(scenario: Scenario): ScenarioRecording {
       .slice(script.length === 0 ? HEADER_LINE_COUNT : 0)
       .join(" ")
       .trim();
-    script.push({ comment, commands: line, output, endsAt: recorder?.endLine() ?? 0 });
+    script.push({ comment, commands: line, output, endsAt: recorder?.finishScriptLine() ?? 0 });
   }
   return { recording: defined(recorder, "a scenario has commands").recording, script };
 }
@@ -60,17 +60,19 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
   }
 
   beforeDeliveryOrLoss(message: Message, isLost: boolean): void {
-    this.#advanceTime(Math.max(0, this.ensureRecorded(message).sentAt + LATENCY_MS - this.recording.end));
+    this.#advanceTime(
+      Math.max(0, this.ensureRecorded(message).sentAt + MESSAGE_LATENCY_MS - this.recording.end),
+    );
     this.recordArrivalOrLoss(message, isLost);
   }
 
   /** Marks the end of a script line as a point where single-stepping pauses, and returns its time. */
-  endLine(): number {
-    this.#advanceTime(DELAY_AFTER_LINE_MS);
+  finishScriptLine(): number {
+    this.#advanceTime(DELAY_AFTER_SCRIPT_LINE_MS);
     this.addPausePoint();
     // Keep undelivered messages in flight on screen, because the scenario may never deliver them.
-    for (const message of this.cluster.messages)
-      this.ensureRecorded(message).endsAt = this.recording.end + LATENCY_MS;
+    for (const message of this.cluster.inFlightMessages)
+      this.ensureRecorded(message).endsAt = this.recording.end + MESSAGE_LATENCY_MS;
     return this.recording.end;
   }
 

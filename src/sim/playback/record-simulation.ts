@@ -9,7 +9,7 @@ import type { SimCluster } from "../world/cluster.ts";
 import { messageKindOf, PlaybackRecorder, toRecordedState, messageCategory } from "./recorder.ts";
 import type { SimulationRecording } from "./recording.ts";
 
-const VIRTUAL_MS_PER_SECOND = 20;
+const VIRTUAL_MS_PER_REAL_SECOND = 20;
 /** The flight time to display for a message without a known latency, because it was dropped at once or delayed by a partition. */
 const FALLBACK_LATENCY_US = 2000;
 const MAX_ENTRY_CHARACTERS = 40;
@@ -19,7 +19,7 @@ const ROUTINE_EVENTS: ReadonlySet<string> = new Set(["snapshotTaken", "compacted
 
 /** Runs a seed and records it. */
 export function recordSimulation(seed: number, settings: SimulationSettings): SimulationRecording {
-  const recorder = new PlaybackRecorder(VIRTUAL_MS_PER_SECOND, ({ command }) =>
+  const recorder = new PlaybackRecorder(VIRTUAL_MS_PER_REAL_SECOND, ({ command }) =>
     describeCommand(decodeCommand(command)).slice(0, MAX_ENTRY_CHARACTERS),
   );
   const { violation } = simulate({

@@ -2,7 +2,7 @@ import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, Payload, MemberId } from "../../engine/raft/entry.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
-import type { RaftStatus } from "../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../engine/raft/status.ts";
 import { configurationText } from "../scenario/scenario-text.ts";
 import {
   countAtOrBefore,
@@ -40,7 +40,7 @@ export class PlaybackRecorder {
   }
 
   addServerState(state: StateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
-    this.#addState({ ...state, lastEntry: this.#addLog(state, entryAt) });
+    this.#addState({ ...state, lastEntry: this.#recordNewLogEntries(state, entryAt) });
   }
 
   /** Records that a server is down. The playback keeps showing the server's last recorded log. */
@@ -98,7 +98,10 @@ export class PlaybackRecorder {
    * Records the log entries that are new since the server's last recorded state. Returns the position of its last entry
    * in `recording.entries`.
    */
-  #addLog({ id, baseIndex, lastIndex }: StateWithoutLog, entryAt: (index: LogIndex) => Entry): number | null {
+  #recordNewLogEntries(
+    { id, baseIndex, lastIndex }: StateWithoutLog,
+    entryAt: (index: LogIndex) => Entry,
+  ): number | null {
     const { entries } = this.recording;
     const before = this.lastState(id);
     // Reuse the recorded entries, unless the log now begins at an earlier index, as it can after a restart.

@@ -92,17 +92,17 @@ export const RECORDING_URL_PATH = "/simulation.json";
 
 /** The cluster at one time. */
 export interface PlaybackFrame {
-  readonly at: number;
+  readonly atMs: number;
   readonly servers: readonly RecordedServerState[];
-  readonly cuts: readonly RecordedLink[];
+  readonly cutLinks: readonly RecordedLink[];
   readonly messages: readonly RecordedMessage[];
 }
 
 export function frameAt({ servers, cuts, messages }: Recording, at: number): PlaybackFrame {
   return {
-    at,
+    atMs: at,
     servers: servers.flatMap((states) => states[countAtOrBefore(states, at) - 1]?.value ?? []),
-    cuts: cuts[countAtOrBefore(cuts, at) - 1]?.value ?? [],
+    cutLinks: cuts[countAtOrBefore(cuts, at) - 1]?.value ?? [],
     messages: messages.filter(({ sentAt, endsAt }) => sentAt <= at && at < endsAt),
   };
 }
@@ -112,8 +112,8 @@ export function countAtOrBefore(list: readonly Timed<unknown>[], at: number): nu
   return binarySearchFirst(0, list.length, (i) => (list[i]?.at ?? Infinity) > at);
 }
 
-export function isLinkCut({ cuts }: PlaybackFrame, from: MemberId, to: MemberId): boolean {
-  return cuts.some((link) => link[0] === from && link[1] === to);
+export function isLinkCut({ cutLinks }: PlaybackFrame, from: MemberId, to: MemberId): boolean {
+  return cutLinks.some((link) => link[0] === from && link[1] === to);
 }
 
 /** Returns the leader with the highest term, or null. */

@@ -4,7 +4,7 @@ import { check } from "../checks/violation.ts";
 import type { ResizingFault } from "../faults/fault-kinds.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import type { Volume } from "../lifecycle/volume.ts";
 import { ServiceClients } from "./service-clients.ts";
 import { StatefulSet } from "./stateful-set.ts";
@@ -14,8 +14,8 @@ const RESIZE_TIMEOUT_MS = 60_000;
 /** Roughly the number of file operations in a bootstrap or a forced recovery. */
 const MAX_FILE_OPS_BEFORE_CRASH = 90;
 
-export class Installation {
-  readonly site: Site;
+export class StatefulSetInstallation {
+  readonly site: ClusterSite;
   readonly statefulSet: StatefulSet;
   readonly clients: ServiceClients;
   /** The volume that a fault most recently took from each pod. A later fault may mount it again. */
@@ -23,7 +23,7 @@ export class Installation {
   /** The leader's status when the cluster last reached its desired size. */
   #lastStableLeaderStatus: ServerStatus | null = null;
 
-  constructor(site: Site, outcomes: OutcomeCounts, hasPlatform: boolean = true) {
+  constructor(site: ClusterSite, outcomes: OutcomeCounts, hasPlatform: boolean = true) {
     this.site = site;
     this.statefulSet = new StatefulSet(site, hasPlatform);
     this.clients = new ServiceClients(site, outcomes);
@@ -35,10 +35,10 @@ export class Installation {
    * also traced and counted.
    */
   shouldInjectFault(kind: ResizingFault, probability: number): boolean {
-    const { settings, random, faults } = this.site.environment;
+    const { settings, random, faultCounter } = this.site.environment;
     if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
-    this.site.record(kind);
-    faults.count(kind);
+    this.site.traceOperatorAction(kind);
+    faultCounter.increment(kind);
     return true;
   }
 
@@ -51,7 +51,7 @@ export class Installation {
       platform.onCompareAndSwap = () => {};
       timeline.schedule(0, () => this.statefulSet.crash(pod));
     };
-    let left = random.skewed(1, MAX_FILE_OPS_BEFORE_CRASH);
+    let left = random.intSkewedToMin(1, MAX_FILE_OPS_BEFORE_CRASH);
     platform.onCompareAndSwap = crash;
     pod.drive.onOperation = (name) => {
       if (/write|rename|remove|sync|make/.test(name) && --left === 0) crash();
@@ -65,11 +65,11 @@ export class Installation {
     const { simDns } = site.network;
     if (random.chance(0.3)) return;
     const pod = statefulSet.randomPod();
-    await site.sleep(random.skewed(0, 3000));
+    await site.sleep(random.intSkewedToMin(0, 3000));
     statefulSet.platform.isDown = this.shouldInjectFault("platformDown", 0.3);
     if (this.shouldInjectFault("podCrashed", 0.3)) this.crashSoon(pod);
     if (this.shouldInjectFault("lookupsFail", 0.3))
-      for (const { host } of random.some(site.machines, 0.7))
+      for (const { host } of random.subset(site.machines, 0.7))
         simDns.dnsFaultByHost.set(host, random.pick(["silent", "slow", "unknown"]));
     if (this.shouldInjectFault("nameMisleads", 0.3))
       simDns.dnsOverrides.set(pod.host, [random.pick(site.machines).host]);
@@ -101,7 +101,7 @@ export class Installation {
       await site.requireEventually(`${pod.host} serves all writes`, serves);
     }
     if (before !== null && before.clusterId === this.#lastStableLeaderStatus?.clusterId)
-      this.#checkMembersKept(before, this.#lastStableLeaderStatus);
+      this.#checkNoNeedlessRemoval(before, this.#lastStableLeaderStatus);
     statefulSet.resetObservations();
   }
 
@@ -122,7 +122,7 @@ export class Installation {
   }
 
   /** Checks that no voter was removed needlessly. Compares ids, because a member that is removed and rejoins gets a new one. */
-  #checkMembersKept(before: ServerStatus, after: ServerStatus): void {
+  #checkNoNeedlessRemoval(before: ServerStatus, after: ServerStatus): void {
     for (const { host, address } of this.site.machines.slice(
       0,
       Math.max(3, this.statefulSet.minReplicasSeen),

@@ -3,13 +3,13 @@
  * log, and never removes it.
  */
 import { defined } from "../../base/assert.ts";
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { sendBackupWhenRequested } from "../../server/lifecycle/steps/restore-transfer.ts";
 import { check } from "../checks/violation.ts";
 import { FSYNC_WAIT_MS, takeBackup } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
-import type { Installation } from "./installation.ts";
+import type { StatefulSetInstallation } from "./installation.ts";
 
 const RECOVER_SETTING_PATTERN = /recover=([^\s"']+)/;
 const REPLICAS_PATTERN = /--replicas=(\d+)/;
@@ -19,14 +19,17 @@ const RECOVERY_WAIT_MS = 20_000;
 const SILENT_LOG = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
 
 /** Waits for a pod to log a line that matches `pattern`, and resolves to the first capture group of the latest match. */
-export async function awaitLogMatch({ site, statefulSet }: Installation, pattern: RegExp): Promise<string> {
+export async function awaitLogMatch(
+  { site, statefulSet }: StatefulSetInstallation,
+  pattern: RegExp,
+): Promise<string> {
   const find = (): string | undefined =>
     statefulSet.logLines.flatMap((line) => pattern.exec(line)?.[1] ?? []).at(-1);
   await site.requireEventually(`a pod logs ${pattern.source}`, () => find() !== undefined);
   return defined(find(), "it was logged");
 }
 
-export async function scaleBelowQuorum(installation: Installation): Promise<void> {
+export async function scaleBelowQuorum(installation: StatefulSetInstallation): Promise<void> {
   const { statefulSet } = installation;
   await statefulSet.scale(1);
   const size = Number(await awaitLogMatch(installation, REPLICAS_PATTERN));
@@ -42,7 +45,7 @@ export async function scaleBelowQuorum(installation: Installation): Promise<void
  * Grows a cluster from one member to three. Then isolates the two new members, and rolls pod 0 back to the files that
  * it had as the only member. The cluster must recover without an operator.
  */
-export async function restoreSingleMemberCopy(installation: Installation): Promise<void> {
+export async function restoreSingleMemberCopy(installation: StatefulSetInstallation): Promise<void> {
   const { site, statefulSet } = installation;
   const [first] = site.machines;
   await statefulSet.delete(first);
@@ -56,13 +59,13 @@ export async function restoreSingleMemberCopy(installation: Installation): Promi
   for (const { host } of others) site.isolatedHosts.delete(host);
 }
 
-export async function loseMajority(installation: Installation): Promise<void> {
+export async function loseMajority(installation: StatefulSetInstallation): Promise<void> {
   const { site, statefulSet, clients } = installation;
   const { random } = site.environment;
   const pods = random.shuffle(statefulSet.pods);
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
-  const kept = [...site.ledger.acknowledgedWrites];
+  const kept = [...site.writeLedger.acknowledgedWrites];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.verifyAllWrites(pod));
   await site.sleep(FSYNC_WAIT_MS);
@@ -80,17 +83,17 @@ export async function loseMajority(installation: Installation): Promise<void> {
   }
 }
 
-export async function loseAllVolumes(installation: Installation): Promise<void> {
+export async function loseAllVolumes(installation: StatefulSetInstallation): Promise<void> {
   const { site, statefulSet } = installation;
   const { random, fail } = site.environment;
   const [first] = site.machines;
-  const kept = [...site.ledger.acknowledgedWrites];
-  const backup = random.chance(0.7) ? await takeBackup(site, first).catch(nullIfExpected) : null;
+  const kept = [...site.writeLedger.acknowledgedWrites];
+  const backup = random.chance(0.7) ? await takeBackup(site, first).catch(nullIfRaftKvError) : null;
   if (installation.shouldInjectFault("orderOutdated", 0.3))
     await requestStaleRecovery(installation, statefulSet.pods);
   await loseVolumes(installation, statefulSet.pods, backup === null ? [] : kept);
   await applySuggestedRecovery(installation, [first], (order) => {
-    if (backup === null) return toEmptyClusterRecovery(order);
+    if (backup === null) return toEmptyClusterOrder(order);
     const sender = {
       order,
       address: first.address,
@@ -106,7 +109,7 @@ export async function loseAllVolumes(installation: Installation): Promise<void> 
   });
 }
 
-function toEmptyClusterRecovery(order: string): string {
+function toEmptyClusterOrder(order: string): string {
   return order.replace(":restore", ":empty");
 }
 
@@ -114,26 +117,29 @@ function toEmptyClusterRecovery(order: string): string {
  * Applies a suggested `recover=…` setting only after the missing volumes have returned. That stale setting must not
  * trigger a recovery at the next loss.
  */
-async function requestStaleRecovery(installation: Installation, pods: readonly SimMachine[]): Promise<void> {
+async function requestStaleRecovery(
+  installation: StatefulSetInstallation,
+  pods: readonly SimMachine[],
+): Promise<void> {
   const { site, statefulSet } = installation;
   const volumes = new Map(pods.map((pod) => [pod, statefulSet.replaceVolume(pod, new Volume())]));
-  const order = toEmptyClusterRecovery(await awaitLogMatch(installation, RECOVER_SETTING_PATTERN));
+  const order = toEmptyClusterOrder(await awaitLogMatch(installation, RECOVER_SETTING_PATTERN));
   for (const [pod, volume] of volumes) statefulSet.replaceVolume(pod, volume);
   await installation.awaitDesiredSize();
-  site.record(`orders ${order}, too late`);
+  site.traceOperatorAction(`orders ${order}, too late`);
   statefulSet.platform.recoveryOrder = order;
   await awaitLogMatch(installation, /(is void)/);
 }
 
 async function loseVolumes(
-  installation: Installation,
+  installation: StatefulSetInstallation,
   pods: readonly SimMachine[],
   kept: number[],
 ): Promise<void> {
   const { site, statefulSet, lostVolumes } = installation;
   for (const pod of pods) lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.ledger.acknowledgedWrites = kept;
+  site.writeLedger.acknowledgedWrites = kept;
   statefulSet.logLines = [];
 }
 
@@ -142,7 +148,7 @@ async function loseVolumes(
  * edit the setting first.
  */
 async function applySuggestedRecovery(
-  installation: Installation,
+  installation: StatefulSetInstallation,
   bootstrapPods: readonly SimMachine[],
   prepare: (order: string) => string,
 ): Promise<void> {
@@ -151,7 +157,7 @@ async function applySuggestedRecovery(
   const former = platform.clusterRecord?.clusterId;
   await site.requireEventually("an order has replaced the cluster", async () => {
     platform.recoveryOrder = prepare(await awaitLogMatch(installation, RECOVER_SETTING_PATTERN));
-    site.record(`orders ${platform.recoveryOrder}`);
+    site.traceOperatorAction(`orders ${platform.recoveryOrder}`);
     clients.expectsNewCluster = true;
     if (installation.shouldInjectFault("founderCrashed", 0.4))
       for (const pod of bootstrapPods) installation.crashSoon(pod);

@@ -7,10 +7,10 @@
  */
 import { RESIZING_EVENTS } from "../faults/fault-kinds.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
-import { Installation } from "./installation.ts";
+import { StatefulSetInstallation } from "./installation.ts";
 import { loseAllVolumes, loseMajority, restoreSingleMemberCopy, scaleBelowQuorum } from "./losses.ts";
 import { check } from "../checks/violation.ts";
 import { loseMajorityWithoutPlatform } from "./without-platform.ts";
@@ -20,7 +20,9 @@ type ResizingEvent = (typeof RESIZING_EVENTS)[number];
 const PARTITION_DURATION_MS = 12_000;
 const FORCED_RECOVERY_HINT_PATTERN = /(?:recover=|--replace-cluster )\S+:force:/;
 
-const RESIZING_ACTIONS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
+const RESIZING_ACTIONS: Readonly<
+  Record<ResizingEvent, (installation: StatefulSetInstallation) => Promise<void>>
+> = {
   /** Changes the replica count one to three times, without waiting for the previous resize to finish. */
   async resized({ site, statefulSet }) {
     const { random } = site.environment;
@@ -30,7 +32,7 @@ const RESIZING_ACTIONS: Readonly<Record<ResizingEvent, (installation: Installati
         sizes.filter((each) => each !== statefulSet.pods.length),
       );
       void statefulSet.scale(size);
-      await site.sleep(random.skewed(10, 5000));
+      await site.sleep(random.intSkewedToMin(10, 5000));
     }
   },
 
@@ -100,7 +102,7 @@ const EVENTS_NEEDING_THREE_PODS: ReadonlySet<ResizingEvent> = new Set([
   "majorityLost",
 ]);
 
-const EVENTS_WITHOUT_KUBERNETES: readonly ResizingEvent[] = [
+const EVENTS_NOT_NEEDING_PLATFORM: readonly ResizingEvent[] = [
   "rolledOut",
   "podSilent",
   "volumeDeleted",
@@ -109,13 +111,17 @@ const EVENTS_WITHOUT_KUBERNETES: readonly ResizingEvent[] = [
 ];
 
 /** Creates a cluster with --auto-join and runs the rounds. Rejects with Violation if a check fails. */
-export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rounds: number): Promise<void> {
-  const { random, settings, faults, record } = site.environment;
+export async function runResizingRounds(
+  site: ClusterSite,
+  outcomes: OutcomeCounts,
+  rounds: number,
+): Promise<void> {
+  const { random, settings, faultCounter, recordTraceEvent } = site.environment;
   const hasPlatform = settings.lifecycle?.includes("withoutPlatform") !== true || random.chance(0.6);
-  if (!hasPlatform) faults.count("withoutPlatform");
-  const installation = new Installation(site, outcomes, hasPlatform);
+  if (!hasPlatform) faultCounter.increment("withoutPlatform");
+  const installation = new StatefulSetInstallation(site, outcomes, hasPlatform);
   const { statefulSet } = installation;
-  const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_WITHOUT_KUBERNETES).filter((kind) =>
+  const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_NOT_NEEDING_PLATFORM).filter((kind) =>
     settings.lifecycle?.includes(kind),
   );
   if (installation.shouldInjectFault("answersLost", 0.5)) statefulSet.platform.responseLossChance = 0.2;
@@ -132,8 +138,8 @@ export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rou
       await (kind === "volumeReturned" ? restoreSingleMemberCopy(installation) : statefulSet.scale(3));
       await installation.awaitDesiredSize();
     }
-    record({ subject: PHASE_EVENT_SUBJECT, what: kind });
-    faults.count(kind);
+    recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: kind });
+    faultCounter.increment(kind);
     // Without Kubernetes, do not combine the loss of a majority with another fault. That fault could hide the survivors
     // from the members with wiped volumes, which would then bootstrap an empty cluster.
     const isUndisturbed = !hasPlatform && kind === "majorityLost";
@@ -142,6 +148,6 @@ export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rou
       RESIZING_ACTIONS[kind](installation),
     ]);
     await installation.awaitDesiredSize();
-    faults.count("recovered");
+    faultCounter.increment("recovered");
   }
 }

@@ -3,10 +3,10 @@ import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { valueOfWrite } from "../lifecycle/ledger.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import { responseClusterId, type Site } from "../lifecycle/site.ts";
-import { parseKeyValueFields, request } from "../world/clients/etcd-messages.ts";
+import { responseClusterId, type ClusterSite } from "../lifecycle/site.ts";
+import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages.ts";
 
-const MAX_PAUSE_MS = 800;
+const MAX_THINK_TIME_MS = 800;
 
 export class ServiceClients {
   /**
@@ -14,22 +14,22 @@ export class ServiceClients {
    * once after an operator requests a recovery.
    */
   expectsNewCluster = true;
-  readonly #site: Site;
-  readonly #outcomes: OutcomeCounts;
+  readonly #site: ClusterSite;
+  readonly #outcomeCounts: OutcomeCounts;
   /** The ids of the clusters that have acknowledged a write, the current one last. */
   readonly #seenClusterIds: bigint[] = [];
   #writeCount = 0;
 
-  constructor(site: Site, outcomes: OutcomeCounts) {
+  constructor(site: ClusterSite, outcomes: OutcomeCounts) {
     this.#site = site;
-    this.#outcomes = outcomes;
+    this.#outcomeCounts = outcomes;
   }
 
   /** Writes to random pods until the simulation ends. */
   async run(): Promise<never> {
     const { random, fail } = this.#site.environment;
     for (;;) {
-      await this.#site.sleep(random.int(5, MAX_PAUSE_MS));
+      await this.#site.sleep(random.int(5, MAX_THINK_TIME_MS));
       const pod = random.shuffle(this.#site.machines).find(({ isServing }) => isServing);
       if (pod !== undefined) this.put(pod).catch(fail);
     }
@@ -38,9 +38,9 @@ export class ServiceClients {
   /** Puts a new key, and resolves to whether the put was acknowledged. */
   async put(pod: SimMachine): Promise<boolean> {
     const write = (this.#writeCount += 1);
-    const put = request("KV/Put", [1, `key${write}`], [2, valueOfWrite(write)]);
-    const answer = await this.#site.call(pod, put, this.#site.authenticator.dialer);
-    this.#outcomes[typeof answer === "string" ? "unknown" : "done"] += 1;
+    const put = etcdRequest("KV/Put", [1, `key${write}`], [2, valueOfWrite(write)]);
+    const answer = await this.#site.callEtcdApi(pod, put, this.#site.authenticator.dialer);
+    this.#outcomeCounts[typeof answer === "string" ? "unknown" : "done"] += 1;
     if (typeof answer === "string") return false;
     const cluster = responseClusterId(answer);
     if (this.expectsNewCluster && !this.#seenClusterIds.includes(cluster)) {
@@ -51,15 +51,15 @@ export class ServiceClients {
       const which = this.#seenClusterIds.includes(cluster) ? "was replaced" : "nobody has ordered";
       return `${pod.host} acknowledges a write in a cluster that ${which}`;
     });
-    this.#site.ledger.acknowledgedWrites.push(write);
+    this.#site.writeLedger.acknowledgedWrites.push(write);
     return true;
   }
 
   /** Reads all keys from the pod, and checks that no acknowledged write is missing. Resolves to false if the read fails. */
   async verifyAllWrites(pod: SimMachine): Promise<boolean> {
-    const expected = [...this.#site.ledger.acknowledgedWrites];
-    const answer = await this.#site.call(pod, request("KV/Range", [1, "key"], [2, "kez"]));
-    this.#outcomes[typeof answer === "string" ? "failed" : "done"] += 1;
+    const expected = [...this.#site.writeLedger.acknowledgedWrites];
+    const answer = await this.#site.callEtcdApi(pod, etcdRequest("KV/Range", [1, "key"], [2, "kez"]));
+    this.#outcomeCounts[typeof answer === "string" ? "failed" : "done"] += 1;
     if (typeof answer === "string") return false;
     const found = new Set(answer.messages(2).map((pair) => parseKeyValueFields(pair).value));
     const missing = expected.filter((write) => !found.has(valueOfWrite(write)));

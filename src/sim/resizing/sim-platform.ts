@@ -28,7 +28,7 @@ export class SimPlatform {
       read: () =>
         this.#call(clock, () => {
           const { wantedSize, clusterRecord, recoveryOrder } = this;
-          return { wantedSize, record: clusterRecord, order: recoveryOrder };
+          return { wantedSize, record: clusterRecord, recoveryOrderText: recoveryOrder };
         }),
       compareAndSwapRecord: (former, next) => this.#call(clock, () => this.#compareAndSwap(former, next)),
     };
@@ -42,7 +42,10 @@ export class SimPlatform {
     if (former?.version !== this.clusterRecord?.version) return false;
     this.#lastRecordVersion += 1;
     this.clusterRecord = { ...next, version: String(this.#lastRecordVersion) };
-    this.#environment.record({ subject: "platform", what: `records ${JSON.stringify(this.clusterRecord)}` });
+    this.#environment.recordTraceEvent({
+      subject: "platform",
+      what: `records ${JSON.stringify(this.clusterRecord)}`,
+    });
     return true;
   }
 
@@ -50,9 +53,9 @@ export class SimPlatform {
     const { random, timeline } = this.#environment;
     const isAnswered = !this.isDown && !random.chance(this.responseLossChance);
     const handled = Promise.withResolvers<T>();
-    const delayMs = isAnswered ? random.skewed(1, 100) : random.int(1, 3 * CALL_TIMEOUT_MS);
+    const delayMs = isAnswered ? random.intSkewedToMin(1, 100) : random.int(1, 3 * CALL_TIMEOUT_MS);
     if (!this.isDown) timeline.schedule(1000 * delayMs, () => handled.resolve(handle()));
-    await pause(clock, isAnswered ? delayMs + random.skewed(1, 100) : CALL_TIMEOUT_MS);
+    await pause(clock, isAnswered ? delayMs + random.intSkewedToMin(1, 100) : CALL_TIMEOUT_MS);
     if (!isAnswered) throw new RaftKvError("unavailable", "the platform does not answer");
     return handled.promise;
   }

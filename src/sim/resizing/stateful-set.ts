@@ -1,12 +1,12 @@
 /** Runs simulated machines as the pods of a StatefulSet. As in Kubernetes, volumes survive a scale-down. */
 import { defined } from "../../base/assert.ts";
-import type { PeerList, PeerName } from "../../server/lifecycle/model/platform.ts";
+import type { PeerList, NamedPeer } from "../../server/lifecycle/model/platform.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import type { Volume } from "../lifecycle/volume.ts";
 import { dnsNameOf } from "../world/rpc/address-plan.ts";
-import { PORT } from "../world/rpc/system.ts";
+import { PEER_PORT } from "../world/rpc/system.ts";
 import { SimPlatform } from "./sim-platform.ts";
 
 const TERMINATION_GRACE_MS = 30_000;
@@ -26,8 +26,8 @@ const PEERS: PeerList = {
   },
 };
 
-function peerAt(ordinal: number): PeerName {
-  const address = `${dnsNameOf(`m${ordinal}`)}:${PORT}`;
+function peerAt(ordinal: number): NamedPeer {
+  const address = `${dnsNameOf(`m${ordinal}`)}:${PEER_PORT}`;
   return { name: `m${ordinal}`, address, url: `http://${address}` };
 }
 
@@ -40,12 +40,12 @@ export class StatefulSet {
   logLines: string[] = [];
   /** The smallest nonzero replica count since `resetObservations`. */
   minReplicasSeen = Infinity;
-  readonly #site: Site;
+  readonly #site: ClusterSite;
   readonly #terminatingPods = new Set<SimMachine>();
   readonly #exitCountByPod = new Map<SimMachine, number>();
 
   /** If `hasPlatform` is false, the pods act as Docker Compose services, and get recovery orders through a flag. */
-  constructor(site: Site, hasPlatform: boolean = true) {
+  constructor(site: ClusterSite, hasPlatform: boolean = true) {
     this.#site = site;
     this.hasPlatform = hasPlatform;
     this.platform = new SimPlatform(site.environment);
@@ -55,7 +55,9 @@ export class StatefulSet {
         self: peerAt(ordinal),
         peers: PEERS,
         platform: hasPlatform ? this.platform.createClient(clock) : null,
-        order: hasPlatform ? "" : (this.replaceClusterFlags.get(pod) ?? this.platform.recoveryOrder),
+        recoveryOrderText: hasPlatform
+          ? ""
+          : (this.replaceClusterFlags.get(pod) ?? this.platform.recoveryOrder),
       });
       pod.onLog = (line) => this.logLines.push(line);
       pod.onExit = () => this.#countExit(pod);
@@ -72,7 +74,7 @@ export class StatefulSet {
 
   /** Sets the replica count. Resolves when any surplus pods have exited. */
   async scale(size: number): Promise<void> {
-    this.#site.record(`scales to ${size}`);
+    this.#site.traceOperatorAction(`scales to ${size}`);
     const unwanted = this.pods.slice(size);
     this.platform.wantedSize = size;
     if (size > 0) this.minReplicasSeen = Math.min(this.minReplicasSeen, size);
@@ -97,9 +99,11 @@ export class StatefulSet {
   /** Starts the pod with another volume, and returns its former one. */
   replaceVolume(pod: SimMachine, volume: Volume): Volume {
     const former = pod.drive.volume;
-    this.#site.record(`gives ${pod.host} ${volume.hasMemberFiles ? "an old" : "an empty"} volume`);
+    this.#site.traceOperatorAction(
+      `gives ${pod.host} ${volume.hasMemberFiles ? "an old" : "an empty"} volume`,
+    );
     pod.kill();
-    this.#site.ledger.volumes.delete(former);
+    this.#site.writeLedger.volumes.delete(former);
     pod.drive.mount(volume);
     this.#startSoon(pod);
     return former;
@@ -112,7 +116,7 @@ export class StatefulSet {
   }
 
   #startSoon(pod: SimMachine): void {
-    this.#site.clock.setTimer(this.#site.environment.random.skewed(10, 2000), () => {
+    this.#site.clock.setTimer(this.#site.environment.random.intSkewedToMin(10, 2000), () => {
       if (this.pods.includes(pod) && !this.#terminatingPods.has(pod)) pod.start();
     });
   }

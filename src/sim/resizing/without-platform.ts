@@ -5,7 +5,7 @@
 import { FSYNC_WAIT_MS } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
-import type { Installation } from "./installation.ts";
+import type { StatefulSetInstallation } from "./installation.ts";
 import { CALL_DRAIN_WAIT_MS, awaitLogMatch } from "./losses.ts";
 
 const REPLACE_FLAG_PATTERN = /--replace-cluster ([^\s"'\\]+)/;
@@ -16,15 +16,15 @@ const PARTITION_DURATION_MS = 12_000;
  * Wipes or stops a majority of the members, and forms a new cluster from the survivors. Then cuts off the survivors,
  * and restarts the stopped members with --replace-cluster.
  */
-export async function loseMajorityWithoutPlatform(installation: Installation): Promise<void> {
+export async function loseMajorityWithoutPlatform(installation: StatefulSetInstallation): Promise<void> {
   const { site, statefulSet, clients } = installation;
   const { random } = site.environment;
   // Half of the time, lose the pods with the lowest ordinals, because those are the pods that can bootstrap a cluster.
   const pods = random.chance(0.5) ? statefulSet.pods.toReversed() : random.shuffle(statefulSet.pods);
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
-  const down = random.some(lost, random.pick([0, 0.5, 1]));
-  const kept = [...site.ledger.acknowledgedWrites];
+  const down = random.subset(lost, random.pick([0, 0.5, 1]));
+  const kept = [...site.writeLedger.acknowledgedWrites];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.verifyAllWrites(pod));
   await site.sleep(FSYNC_WAIT_MS);
@@ -34,9 +34,9 @@ export async function loseMajorityWithoutPlatform(installation: Installation): P
     else installation.lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   }
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.ledger.acknowledgedWrites = kept;
+  site.writeLedger.acknowledgedWrites = kept;
   statefulSet.logLines = [];
-  const order = await restartWithLoggedFlag(installation, survivors);
+  const order = await restartWithReplaceClusterFlag(installation, survivors);
   for (const { host } of down.length > 0 ? survivors : []) site.isolatedHosts.add(host);
   for (const pod of down) {
     statefulSet.replaceClusterFlags.set(pod, order);
@@ -51,15 +51,15 @@ export async function loseMajorityWithoutPlatform(installation: Installation): P
  * Restarts members with the --replace-cluster value that their logs suggest. Some get the flag late or never. Resolves
  * to that value once a write succeeds.
  */
-async function restartWithLoggedFlag(
-  installation: Installation,
+async function restartWithReplaceClusterFlag(
+  installation: StatefulSetInstallation,
   survivors: readonly SimMachine[],
 ): Promise<string> {
   const { site, statefulSet, clients } = installation;
   const { random } = site.environment;
   let order = "";
   const give = async (pods: readonly SimMachine[]): Promise<void> => {
-    site.record(`gives the order ${order} to ${pods.map(({ host }) => host).join(", ")}`);
+    site.traceOperatorAction(`gives the order ${order} to ${pods.map(({ host }) => host).join(", ")}`);
     for (const pod of pods) statefulSet.replaceClusterFlags.set(pod, order);
     await Promise.all(pods.map((pod) => statefulSet.delete(pod)));
   };
@@ -69,7 +69,7 @@ async function restartWithLoggedFlag(
   await site.requireEventually("an order has replaced the cluster", async () => {
     order = await awaitLogMatch(installation, REPLACE_FLAG_PATTERN);
     if (installation.shouldInjectFault("orderForSome", 0.5)) {
-      await give(random.some(statefulSet.pods, 0.5));
+      await give(random.subset(statefulSet.pods, 0.5));
       if (await site.pollUntil(serves, random.int(0, RECOVERY_WAIT_MS))) return true;
     }
     await give(statefulSet.pods);

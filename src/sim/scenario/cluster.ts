@@ -16,7 +16,7 @@ import { hardStateAfterDiskLoss, hardStateOfJoiner } from "../../engine/raft/har
 import type { ChangeResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
-import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Raft } from "../../engine/raft/raft.ts";
 import type { TransferResult } from "../../engine/raft/transfer.ts";
 import { type ServerSpec, ManualServer } from "./manual-server.ts";
@@ -28,7 +28,7 @@ interface Call {
   readonly to: MemberId;
   readonly request: Request;
   /** Whether the sender has stopped waiting, because it got the reply, was told of a loss, or crashed. */
-  settled: boolean;
+  isSettled: boolean;
 }
 
 /** A message in flight: a request, or, if `reply` is set, the reply to it. */
@@ -49,10 +49,10 @@ interface ClusterSpec {
 
 export class ManualCluster {
   readonly servers: ManualServer[];
-  readonly checker = new SafetyChecker();
+  readonly safetyChecker = new SafetyChecker();
   readonly random: Random;
   /** The messages in flight, oldest first. */
-  messages: Message[] = [];
+  inFlightMessages: Message[] = [];
   readonly #crashedIds = new Set<MemberId>();
   readonly #cutLinks = new Set<string>();
   /** The requests that each server has received and not answered yet. */
@@ -94,18 +94,18 @@ export class ManualCluster {
     const server = this.server(id);
     const result = action(server);
     for (const { to, request } of server.drainOutbox()) {
-      const call = { from: id, to, request, settled: false };
-      this.messages.push({ call, from: id, to, reply: null });
+      const call = { from: id, to, request, isSettled: false };
+      this.inFlightMessages.push({ call, from: id, to, reply: null });
     }
     for (const [rpc, reply] of server.replies) {
       const call = this.#unansweredCallsAt(id).get(rpc);
       this.#unansweredCallsAt(id).delete(rpc);
-      if (call !== undefined && !call.settled) {
-        this.messages.push({ call, from: id, to: call.from, reply });
+      if (call !== undefined && !call.isSettled) {
+        this.inFlightMessages.push({ call, from: id, to: call.from, reply });
       }
     }
     server.replies.clear();
-    this.checker.check(server, this.servers);
+    this.safetyChecker.check(server, this.servers);
     return result;
   }
 
@@ -115,7 +115,7 @@ export class ManualCluster {
 
   /** Delivers messages to one server in one turn. Messages on a cut link or to a crashed server are lost. */
   deliver(...messages: readonly Message[]): void {
-    this.messages = this.messages.filter((message) => !messages.includes(message));
+    this.inFlightMessages = this.inFlightMessages.filter((message) => !messages.includes(message));
     const arriving = messages.filter((message) => this.#isDeliverable(message));
     const [to] = arriving.map((message) => message.to);
     if (to !== undefined) {
@@ -140,26 +140,26 @@ export class ManualCluster {
   #passToCore(server: ManualServer, raft: Raft, { call, reply }: Message): void {
     if (reply === null) {
       this.#unansweredCallsAt(server.id).set(server.submitRequest(raft, call.request), call);
-    } else if (!call.settled) {
-      call.settled = true;
+    } else if (!call.isSettled) {
+      call.isSettled = true;
       raft.handleReply(call.to, call.request, reply);
     }
   }
 
   dropMessage(message: Message): void {
-    this.messages = this.messages.filter((other) => other !== message);
+    this.inFlightMessages = this.inFlightMessages.filter((other) => other !== message);
     this.reportCallLost(message.call);
   }
 
   /** Lets a request arrive once more. Its second reply is ignored. */
   duplicate(message: Message): void {
     if (message.reply !== null) return;
-    this.messages.push({ ...message, call: { ...message.call, settled: true } });
+    this.inFlightMessages.push({ ...message, call: { ...message.call, isSettled: true } });
   }
 
   protected reportCallLost(call: Call): void {
-    if (call.settled) return;
-    call.settled = true;
+    if (call.isSettled) return;
+    call.isSettled = true;
     this.runOnServer(call.from, (server) => server.reportRequestLost(call.to, call.request));
   }
 
@@ -181,8 +181,8 @@ export class ManualCluster {
   }
 
   /** Starts a read that must see everything that any server has applied so far. See ManualServer.read. */
-  read(id: MemberId): ReadId | null {
-    const floor = this.checker.committed.length;
+  startLinearizableRead(id: MemberId): ReadId | null {
+    const floor = this.safetyChecker.committedEntries.length;
     return this.runOnServer(id, (server) => server.read(floor));
   }
 
@@ -207,11 +207,11 @@ export class ManualCluster {
    * Gives a crashed server an empty disk, and returns the log position that it must reach before it votes again. All
    * other members must have the same configuration, so that no leader can roll that configuration back.
    */
-  replaceDisk(id: MemberId): SnapshotPosition | null {
+  replaceDisk(id: MemberId): LogPosition | null {
     assert(this.#crashedIds.has(id), `server ${id} is up`);
     const configuration = defined(this.configurationAgreedByOthers(id), "one configuration on all others");
     const hardState = hardStateAfterDiskLoss(this.#highestTermExcept(id), id);
-    this.server(id).disk.replace(hardState, configuration);
+    this.server(id).disk.replaceWithEmpty(hardState, configuration);
     return hardState.abstainsUntil;
   }
 
@@ -239,10 +239,10 @@ export class ManualCluster {
   join(id: MemberId, leader: ManualServer): void {
     const { currentTerm: term, commitIndex, noopIndex } = leader.status;
     const hardState = hardStateOfJoiner(term, id, Math.max(commitIndex, noopIndex ?? 0));
-    this.checker.onServerJoined(id, term);
+    this.safetyChecker.onServerJoined(id, term);
     if (id < this.servers.length) {
       if (!this.#crashedIds.has(id)) this.crash(id);
-      this.server(id).disk.replace(hardState, []);
+      this.server(id).disk.replaceWithEmpty(hardState, []);
       this.restart(id);
       return;
     }
@@ -261,9 +261,9 @@ export class ManualCluster {
 
   crash(id: MemberId): void {
     this.#crashedIds.add(id);
-    for (const { call } of this.messages) if (call.from === id) call.settled = true;
+    for (const { call } of this.inFlightMessages) if (call.from === id) call.isSettled = true;
     for (const asked of this.#unansweredCalls) {
-      for (const call of asked.values()) if (call.from === id) call.settled = true;
+      for (const call of asked.values()) if (call.from === id) call.isSettled = true;
     }
     const unanswered = [...this.#unansweredCallsAt(id).values()];
     this.#unansweredCallsAt(id).clear();
@@ -273,12 +273,12 @@ export class ManualCluster {
   /** Restarts a crashed server. Some of its pending writes may have become durable. */
   restart(id: MemberId): void {
     this.#crashedIds.delete(id);
-    this.checker.onServerRestarted(id);
+    this.safetyChecker.onServerRestarted(id);
     this.runOnServer(id, (server) => server.restart(this.random));
   }
 
   /** Cuts the link in one direction. */
-  cut(from: MemberId, to: MemberId): void {
+  cutLink(from: MemberId, to: MemberId): void {
     this.#cutLinks.add(`${from}>${to}`);
   }
 
@@ -292,8 +292,8 @@ export class ManualCluster {
     for (const a of side) {
       for (const { id: b } of this.servers) {
         if (side.includes(b)) continue;
-        this.cut(a, b);
-        this.cut(b, a);
+        this.cutLink(a, b);
+        this.cutLink(b, a);
       }
     }
   }

@@ -4,7 +4,7 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, Term } from "../../engine/raft/entry.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
 import type { PersistentState } from "../../engine/raft/persistent-state.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Random } from "../../base/random.ts";
 
 type WriteBatch = PendingDiskWrites & { readonly sequence: number };
@@ -13,13 +13,13 @@ type WriteBatch = PendingDiskWrites & { readonly sequence: number };
 export class ManualDisk {
   hardState: HardState;
   /** The index and term of the log entry just before `entries[0]`. */
-  base: SnapshotPosition;
+  logBase: LogPosition;
   entries: Entry[];
-  snapshot: SnapshotPosition;
+  snapshot: LogPosition;
   /** The configuration at the snapshot. */
-  configuration: Configuration;
+  snapshotConfiguration: Configuration;
   /** The cluster configuration in each snapshot received from a leader, keyed by the snapshot's log index. */
-  readonly receivedConfigurations = new Map<LogIndex, Configuration>();
+  readonly receivedSnapshotConfigs = new Map<LogIndex, Configuration>();
   /** Whether the disk is full. No write becomes durable meanwhile. */
   isFull = false;
   /** The batches of writes that are not durable yet, oldest first. */
@@ -27,34 +27,34 @@ export class ManualDisk {
 
   constructor({ hardState, log, snapshot, configuration }: PersistentState) {
     this.hardState = hardState;
-    this.base = log.base;
+    this.logBase = log.base;
     this.entries = [...log.entries];
     this.snapshot = snapshot;
-    this.configuration = configuration;
+    this.snapshotConfiguration = configuration;
   }
 
-  get pendingCount(): number {
+  get pendingBatchCount(): number {
     return this.#pendingBatches.length;
   }
 
   /** Whether there are writes that can become durable. */
   get canFlush(): boolean {
-    return !this.isFull && this.pendingCount > 0;
+    return !this.isFull && this.pendingBatchCount > 0;
   }
 
   get lastIndex(): LogIndex {
-    return this.base.index + this.entries.length;
+    return this.logBase.index + this.entries.length;
   }
 
   /** What a starting server recovers. */
   get recoveredState(): PersistentState {
-    const { hardState, base, entries, snapshot, configuration } = this;
-    return { hardState, log: { base, entries }, snapshot, configuration };
+    const { hardState, logBase, entries, snapshot, snapshotConfiguration } = this;
+    return { hardState, log: { base: logBase, entries }, snapshot, configuration: snapshotConfiguration };
   }
 
   /** Returns the entry at `index`, or null. */
   entryAt(index: LogIndex): Entry | null {
-    return this.entries[index - this.base.index - 1] ?? null;
+    return this.entries[index - this.logBase.index - 1] ?? null;
   }
 
   /** Returns whether the entry is durable, in the log or as part of the snapshot. */
@@ -89,9 +89,9 @@ export class ManualDisk {
   }
 
   /** Replaces the disk by an empty one with this hard state and configuration. */
-  replace(hardState: HardState, configuration: Configuration): void {
+  replaceWithEmpty(hardState: HardState, configuration: Configuration): void {
     this.hardState = hardState;
-    this.configuration = configuration;
+    this.snapshotConfiguration = configuration;
     this.snapshot = LOG_ORIGIN;
     this.#reset(LOG_ORIGIN);
     this.#pendingBatches = [];
@@ -100,7 +100,7 @@ export class ManualDisk {
 
   get #logReachesSnapshot(): boolean {
     const { index, term } = this.snapshot;
-    return index === this.base.index || this.entryAt(index)?.term === term;
+    return index === this.logBase.index || this.entryAt(index)?.term === term;
   }
 
   /** Returns the steps of a write batch in the order that batch.ts requires: the hard state, then the log. */
@@ -122,7 +122,7 @@ export class ManualDisk {
         ];
       case "install":
         return [
-          () => this.#saveSnapshot(write.snapshot, this.#receivedConfigurationAt(write.snapshot.index)),
+          () => this.#saveSnapshot(write.snapshot, this.#receivedSnapshotConfigAt(write.snapshot.index)),
           () => this.#reset(write.snapshot),
         ];
     }
@@ -135,24 +135,24 @@ export class ManualDisk {
   }
 
   #truncate(from: LogIndex): void {
-    assert(from > this.base.index && from <= this.lastIndex, `truncates ${from} of ${this.lastIndex}`);
-    this.entries.length = from - this.base.index - 1;
+    assert(from > this.logBase.index && from <= this.lastIndex, `truncates ${from} of ${this.lastIndex}`);
+    this.entries.length = from - this.logBase.index - 1;
   }
 
   #configurationAt(index: LogIndex): Configuration {
     const changes = this.entries.filter((entry) => entry.index > this.snapshot.index && entry.index <= index);
     const payload = changes.findLast((entry) => entry.payload.kind === "configuration")?.payload;
-    return payload?.kind === "configuration" ? payload.configuration : this.configuration;
+    return payload?.kind === "configuration" ? payload.configuration : this.snapshotConfiguration;
   }
 
-  #receivedConfigurationAt(index: LogIndex): Configuration {
-    return defined(this.receivedConfigurations.get(index), `a snapshot at ${index} that was sent here`);
+  #receivedSnapshotConfigAt(index: LogIndex): Configuration {
+    return defined(this.receivedSnapshotConfigs.get(index), `a snapshot at ${index} that was sent here`);
   }
 
-  #saveSnapshot(snapshot: SnapshotPosition, configuration: Configuration): void {
+  #saveSnapshot(snapshot: LogPosition, configuration: Configuration): void {
     assert(snapshot.index > this.snapshot.index, `snapshot ${snapshot.index} after ${this.snapshot.index}`);
     this.snapshot = snapshot;
-    this.configuration = configuration;
+    this.snapshotConfiguration = configuration;
   }
 
   #compact(through: LogIndex): void {
@@ -164,11 +164,11 @@ export class ManualDisk {
     const last = this.entryAt(through);
     if (last === null) return;
     this.entries = this.entries.filter(({ index }) => index > through);
-    this.base = { index: through, term: last.term };
+    this.logBase = { index: through, term: last.term };
   }
 
-  #reset(base: SnapshotPosition): void {
-    this.base = base;
+  #reset(base: LogPosition): void {
+    this.logBase = base;
     this.entries = [];
   }
 }

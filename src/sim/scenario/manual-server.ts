@@ -17,8 +17,9 @@ import { stateViolations, stateTransitionViolations } from "../checks/raft/raft-
 import type { ChangeResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
-import { Raft, type RaftStatus } from "../../engine/raft/raft.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { Raft } from "../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../engine/raft/status.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { TransferResult } from "../../engine/raft/transfer.ts";
 import { textCommand } from "./text-command.ts";
 import type { Random } from "../../base/random.ts";
@@ -34,7 +35,7 @@ export interface ServerSpec {
   /** The cluster configuration in the server's snapshot. If set, it overrides `voters`. */
   readonly configuration?: Configuration;
   /** The position of the server's snapshot. `log` continues after it. */
-  readonly base?: SnapshotPosition;
+  readonly base?: LogPosition;
   readonly log?: readonly Entry[];
   readonly term?: Term;
   readonly votedFor?: MemberId;
@@ -68,16 +69,16 @@ export class ManualServer {
   /** The index of the last entry that was applied, or that the installed snapshot contains. */
   appliedIndex: LogIndex;
   /** All entries that the Raft core has reported as committed since the server started. */
-  committed: Entry[] = [];
+  committedEntries: Entry[] = [];
   /** The read index of each finished read; null if leadership could not be confirmed. */
   readonly readIndices = new Map<ReadId, LogIndex | null>();
 
   readonly #options: RaftOptions;
   #raft: Raft;
-  #requests = new Map<RpcId, Request>();
+  #unansweredRequests = new Map<RpcId, Request>();
   #nextRpcId = 1;
   /** Maps each pending read to the lowest read index that would not be stale. */
-  #minIndexByPendingRead = new Map<ReadId, LogIndex>();
+  #minReadIndexByReadId = new Map<ReadId, LogIndex>();
   #nextReadId = 1;
 
   constructor(spec: ServerSpec = {}) {
@@ -89,7 +90,7 @@ export class ManualServer {
     const configuration = spec.configuration ?? initialConfiguration(voters);
     this.disk = new ManualDisk({ hardState, log: { base, entries: log }, snapshot: base, configuration });
     this.appliedIndex = base.index;
-    this.#raft = this.#start();
+    this.#raft = this.#newRaftFromDisk();
   }
 
   get status(): RaftStatus {
@@ -124,7 +125,7 @@ export class ManualServer {
       ...stateTransitionViolations(before, after),
     ];
     assert(violation === undefined, `server ${this.id}: ${violation}`);
-    const answered = after.role === "leader" || this.#minIndexByPendingRead.size === 0;
+    const answered = after.role === "leader" || this.#minReadIndexByReadId.size === 0;
     assert(answered, `server ${this.id}: a ${after.role} keeps reads waiting`);
     return result;
   }
@@ -140,16 +141,16 @@ export class ManualServer {
   submitRequest(raft: Raft, request: Request): RpcId {
     const rpc = this.#nextRpcId;
     this.#nextRpcId += 1;
-    this.#requests.set(rpc, request);
+    this.#unansweredRequests.set(rpc, request);
     if (request.kind === "installSnapshot") {
-      this.disk.receivedConfigurations.set(request.snapshot.index, request.configuration);
+      this.disk.receivedSnapshotConfigs.set(request.snapshot.index, request.configuration);
     }
     raft.handleRequest(rpc, request);
     return rpc;
   }
 
   reportRequestLost(to: MemberId, request: Request): void {
-    this.runTurn((raft) => raft.handleLost(to, request));
+    this.runTurn((raft) => raft.handleLostRequest(to, request));
   }
 
   /** Proposes commands in one turn. Returns false if one is not accepted. */
@@ -175,8 +176,8 @@ export class ManualServer {
     const read = this.#nextReadId;
     this.#nextReadId += 1;
     return this.runTurn((raft) => {
-      if (raft.read(read).kind !== "accepted") return null;
-      this.#minIndexByPendingRead.set(read, floor);
+      if (raft.requestReadIndex(read).kind !== "accepted") return null;
+      this.#minReadIndexByReadId.set(read, floor);
       return read;
     });
   }
@@ -208,8 +209,8 @@ export class ManualServer {
    */
   persist(count?: number): void {
     while (this.disk.canFlush) {
-      const sequence = this.disk.flush(count ?? this.disk.pendingCount);
-      this.runTurn((raft) => raft.persisted(sequence));
+      const sequence = this.disk.flush(count ?? this.disk.pendingBatchCount);
+      this.runTurn((raft) => raft.reportPersisted(sequence));
       if (count !== undefined) return;
     }
   }
@@ -224,60 +225,63 @@ export class ManualServer {
     this.disk.crash(random);
     this.disk.isFull = false;
     this.outbox = [];
-    this.committed = [];
+    this.committedEntries = [];
     this.appliedIndex = this.disk.snapshot.index;
-    this.#requests = new Map();
-    this.#minIndexByPendingRead = new Map();
-    this.#raft = this.#start();
+    this.#unansweredRequests = new Map();
+    this.#minReadIndexByReadId = new Map();
+    this.#raft = this.#newRaftFromDisk();
   }
 
-  #start(): Raft {
+  #newRaftFromDisk(): Raft {
     return new Raft(this.#options, this.disk.recoveredState);
   }
 
   protected processBatch(batch: Batch): void {
     this.events.push(...batch.events);
     for (const outgoing of batch.requests) {
-      this.#checkRequest(outgoing);
+      this.#checkOutgoingRequest(outgoing);
       this.outbox.push(outgoing);
     }
     for (const outgoing of batch.replies) {
-      this.#checkReply(outgoing);
+      this.#checkOutgoingReply(outgoing);
       this.replies.set(outgoing.rpc, outgoing.reply);
     }
-    for (const { read, readIndex } of batch.reads) {
-      const floor = defined(this.#minIndexByPendingRead.get(read), `read ${read}, which is not pending`);
-      this.#minIndexByPendingRead.delete(read);
-      this.readIndices.set(read, readIndex);
+    for (const { readId, readIndex } of batch.readOutcomes) {
+      const floor = defined(this.#minReadIndexByReadId.get(readId), `read ${readId}, which is not pending`);
+      this.#minReadIndexByReadId.delete(readId);
+      this.readIndices.set(readId, readIndex);
       const fresh = readIndex === null || readIndex >= floor;
       assert(fresh, `server ${this.id}: a stale read at ${readIndex}, after ${floor} was committed`);
     }
-    if (batch.persist !== null) this.disk.write(batch.persist);
-    if (batch.install !== null) {
-      assert(batch.install.index > this.appliedIndex, `snapshot ${batch.install.index} is not newer`);
-      this.appliedIndex = batch.install.index;
+    if (batch.diskWrites !== null) this.disk.write(batch.diskWrites);
+    if (batch.snapshotToInstall !== null) {
+      assert(
+        batch.snapshotToInstall.index > this.appliedIndex,
+        `snapshot ${batch.snapshotToInstall.index} is not newer`,
+      );
+      this.appliedIndex = batch.snapshotToInstall.index;
     }
     for (const entry of batch.committed) {
       assert(entry.index === this.appliedIndex + 1, `entry ${entry.index} is committed out of order`);
-      this.committed.push(entry);
+      this.committedEntries.push(entry);
       this.appliedIndex = entry.index;
     }
   }
 
   /** Raft figure 2: a vote and its term are durable before any message mentions them. */
-  #checkVote(term: Term, candidate: MemberId): void {
+  #checkVoteIsDurable(term: Term, candidate: MemberId): void {
     const { currentTerm, votedFor } = this.disk.hardState;
     const durable = currentTerm === term && votedFor === candidate;
     assert(durable, `server ${this.id}: vote for ${candidate} in ${term} left before it was durable`);
   }
 
-  #checkRequest({ request }: OutgoingRequest): void {
-    if (request.kind === "requestVote" && !request.preVote) this.#checkVote(request.term, this.id);
+  #checkOutgoingRequest({ request }: OutgoingRequest): void {
+    if (request.kind === "requestVote" && !request.preVote) this.#checkVoteIsDurable(request.term, this.id);
   }
 
-  #checkReply({ rpc, reply }: OutgoingReply): void {
-    const request = defined(this.#requests.get(rpc), `a reply to the unknown rpc ${rpc}`);
-    this.#requests.delete(rpc);
+  #checkOutgoingReply({ rpc, reply }: OutgoingReply): void {
+    const request = defined(this.#unansweredRequests.get(rpc), `a reply to the unknown rpc ${rpc}`);
+    this.#unansweredRequests.delete(rpc);
     if (request.kind === "requestVote" && request.preVote) return;
     // With a full disk, a server may send refusals in a term that is not durable, because a refusal promises nothing.
     const termIsDurable =
@@ -285,7 +289,7 @@ export class ManualServer {
     assert(termIsDurable, `server ${this.id}: it answered in term ${reply.term} before that was durable`);
     if (request.kind === "requestVote") {
       assert(reply.kind === "requestVoteReply", "answers match");
-      if (reply.voteGranted) this.#checkVote(request.term, request.candidateId);
+      if (reply.voteGranted) this.#checkVoteIsDurable(request.term, request.candidateId);
       return;
     }
     if (request.kind === "timeoutNow") return;
@@ -305,7 +309,7 @@ function isRefusal(reply: Reply): boolean {
 /** Returns the positions that a successful reply claims to be durable. */
 function acknowledgedPositions(
   request: Exclude<Request, { kind: "requestVote" | "timeoutNow" }>,
-): readonly SnapshotPosition[] {
+): readonly LogPosition[] {
   switch (request.kind) {
     case "appendEntries":
       return [{ index: request.prevLogIndex, term: request.prevLogTerm }, ...request.entries];

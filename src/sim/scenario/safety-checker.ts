@@ -2,7 +2,7 @@ import { assert } from "../../base/assert.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
-import { isSameEntry, LogMatching } from "../checks/raft/log-matching.ts";
+import { isSameEntry, LogMatchingChecker } from "../checks/raft/log-matching.ts";
 import type { ManualServer } from "./manual-server.ts";
 
 interface CommittedEntry {
@@ -16,16 +16,16 @@ interface CommittedEntry {
  * and leaders, so it also notices a violation by a server that has crashed since.
  */
 export class SafetyChecker {
-  readonly committed: CommittedEntry[] = [];
-  readonly #leaders = new Map<Term, MemberId>();
-  readonly #logMatching = new LogMatching();
-  readonly #votes = new Map<string, MemberId>();
+  readonly committedEntries: CommittedEntry[] = [];
+  readonly #leaderByTerm = new Map<Term, MemberId>();
+  readonly #logMatchingChecker = new LogMatchingChecker();
+  readonly #voteByServerAndTerm = new Map<string, MemberId>();
   readonly #checkedLogFingerprints = new Map<MemberId, string>();
-  readonly #appliedCount = new Map<MemberId, number>();
+  readonly #appliedCountByServer = new Map<MemberId, number>();
 
   /** The number of terms that had a leader. */
-  get leaderCount(): number {
-    return this.#leaders.size;
+  get termsWithLeaderCount(): number {
+    return this.#leaderByTerm.size;
   }
 
   /** Checks all safety properties after the server `changed` has handled an input. `servers` includes crashed servers. */
@@ -34,13 +34,13 @@ export class SafetyChecker {
     this.#checkVote(changed);
     this.#checkLogMatching(changed);
     this.#checkStateMachineSafety(changed, servers);
-    this.#checkUncommittedChanges(changed);
+    this.#checkOnePendingConfigChange(changed);
     for (const server of servers) this.#checkLeaderCompleteness(server);
   }
 
   /** Forgets how far a server was checked, because a restarted server applies the entries after its snapshot again. */
   onServerRestarted(id: MemberId): void {
-    this.#appliedCount.delete(id);
+    this.#appliedCountByServer.delete(id);
     this.#checkedLogFingerprints.delete(id);
   }
 
@@ -50,15 +50,15 @@ export class SafetyChecker {
    */
   onServerJoined(id: MemberId, term: Term): void {
     this.onServerRestarted(id);
-    this.#votes.delete(`${id} in ${term}`);
+    this.#voteByServerAndTerm.delete(`${id} in ${term}`);
   }
 
   /** Election Safety: at most one leader can be elected in a given term. */
   #checkElectionSafety({ id, status }: ManualServer): void {
     if (status.role !== "leader") return;
-    const leader = this.#leaders.get(status.currentTerm) ?? id;
+    const leader = this.#leaderByTerm.get(status.currentTerm) ?? id;
     assert(leader === id, `${leader} and ${id} both lead term ${status.currentTerm}`);
-    this.#leaders.set(status.currentTerm, id);
+    this.#leaderByTerm.set(status.currentTerm, id);
   }
 
   /** A server has at most one durable vote per term, also across restarts. */
@@ -66,9 +66,9 @@ export class SafetyChecker {
     const { currentTerm, votedFor } = disk.hardState;
     if (votedFor === null) return;
     const key = `${id} in ${currentTerm}`;
-    const before = this.#votes.get(key) ?? votedFor;
+    const before = this.#voteByServerAndTerm.get(key) ?? votedFor;
     assert(before === votedFor, `server ${key} voted for ${before} and for ${votedFor}`);
-    this.#votes.set(key, votedFor);
+    this.#voteByServerAndTerm.set(key, votedFor);
   }
 
   #checkLogMatching(server: ManualServer): void {
@@ -76,20 +76,20 @@ export class SafetyChecker {
     const seen = `${status.firstLogIndex} ${status.lastLogIndex} ${server.termAt(status.lastLogIndex)}`;
     if (this.#checkedLogFingerprints.get(server.id) === seen) return;
     this.#checkedLogFingerprints.set(server.id, seen);
-    this.#checkSingleVoterChanges(server);
+    this.#checkOneVoterPerChange(server);
     const node = {
       status: () => status,
       entryAt: server.entryAt.bind(server),
       termAt: server.termAt.bind(server),
     };
-    for (const entry of server.log) this.#logMatching.checkAppend(entry, node);
+    for (const entry of server.log) this.#logMatchingChecker.checkAppend(entry, node);
   }
 
   /** State Machine Safety: no two servers apply different entries at the same index. */
   #checkStateMachineSafety(server: ManualServer, servers: readonly ManualServer[]): void {
-    const from = this.#appliedCount.get(server.id) ?? 0;
-    for (const entry of server.committed.slice(from)) {
-      const known = this.committed[entry.index - 1];
+    const from = this.#appliedCountByServer.get(server.id) ?? 0;
+    for (const entry of server.committedEntries.slice(from)) {
+      const known = this.committedEntries[entry.index - 1];
       if (known === undefined) this.#checkAndRecordCommit(entry, server, servers);
       else
         assert(
@@ -97,7 +97,7 @@ export class SafetyChecker {
           `server ${server.id} applies another entry ${entry.index}`,
         );
     }
-    this.#appliedCount.set(server.id, server.committed.length);
+    this.#appliedCountByServer.set(server.id, server.committedEntries.length);
     this.#checkSnapshot(server);
   }
 
@@ -106,13 +106,16 @@ export class SafetyChecker {
     const { id, status, appliedIndex } = server;
     const { snapshotIndex } = status;
     assert(snapshotIndex <= appliedIndex, `server ${id} has a snapshot of what it has not applied`);
-    const term = this.committed[snapshotIndex - 1]?.entry.term ?? 0;
+    const term = this.committedEntries[snapshotIndex - 1]?.entry.term ?? 0;
     const known = server.termAt(snapshotIndex);
     assert(known === term, `server ${id} has a snapshot at ${snapshotIndex} of term ${known}, not ${term}`);
   }
 
   #checkAndRecordCommit(entry: Entry, server: ManualServer, servers: readonly ManualServer[]): void {
-    assert(entry.index === this.committed.length + 1, `entry ${entry.index} is committed out of order`);
+    assert(
+      entry.index === this.committedEntries.length + 1,
+      `entry ${entry.index} is committed out of order`,
+    );
     // A server that abstains after losing its disk counts towards the majority. It may have acknowledged the entry
     // before the loss, and it does not vote until its log has caught up.
     const voters = votersOf(server.status.configuration);
@@ -127,11 +130,11 @@ export class SafetyChecker {
       durable.length >= majority(voters.length),
       `server ${server.id} commits entry ${entry.index}, which is durable on ${durable.length} servers`,
     );
-    this.committed.push({ entry, committedInTerm: server.status.currentTerm });
+    this.committedEntries.push({ entry, committedInTerm: server.status.currentTerm });
   }
 
   /** Consecutive configurations differ by at most one voter (dissertation §4.1). */
-  #checkSingleVoterChanges({ id, log }: ManualServer): void {
+  #checkOneVoterPerChange({ id, log }: ManualServer): void {
     let before: readonly MemberId[] | null = null;
     for (const { index, payload } of log) {
       if (payload.kind !== "configuration") continue;
@@ -150,7 +153,7 @@ export class SafetyChecker {
   }
 
   /** Checks that a leader whose no-op is committed has at most one uncommitted membership change (M1 and M2 in RULES.md). */
-  #checkUncommittedChanges(server: ManualServer): void {
+  #checkOnePendingConfigChange(server: ManualServer): void {
     const { id, status } = server;
     const { role, commitIndex, noopIndex, configurationIndex } = status;
     if (role !== "leader" || commitIndex < (noopIndex ?? Infinity) || configurationIndex <= commitIndex)
@@ -167,7 +170,7 @@ export class SafetyChecker {
     if (status.role !== "leader") return;
     const { log } = server;
     const { firstLogIndex, currentTerm } = status;
-    for (const { entry, committedInTerm } of this.committed.slice(firstLogIndex - 1)) {
+    for (const { entry, committedInTerm } of this.committedEntries.slice(firstLogIndex - 1)) {
       const has =
         committedInTerm >= currentTerm || hasSameTermAndPayload(log[entry.index - firstLogIndex], entry);
       assert(has, `leader ${id} of term ${status.currentTerm} lacks committed entry ${entry.index}`);

@@ -1,11 +1,11 @@
 import type { Entry, LogIndex, Payload, MemberId, Term } from "../../engine/raft/entry.ts";
 import { textCommand } from "./text-command.ts";
 
-/** Selects in-flight messages by sender and receiver. `messageNumber` picks one of those messages, counting from 1. */
+/** Selects in-flight messages by sender and receiver. `nthMessage` picks one of those messages, counting from 1. */
 export interface LinkSelector {
   readonly senders: readonly MemberId[] | "all";
   readonly receivers: readonly MemberId[] | "all";
-  readonly messageNumber: number | null;
+  readonly nthMessage: number | null;
 }
 
 /** The arguments of a scenario command: positional ones, which are consumed in order, and `name=value` pairs. */
@@ -14,9 +14,9 @@ export class ScenarioArguments {
   readonly #namedArguments: Map<string, string>;
 
   constructor(words: readonly string[]) {
-    this.#positionalArguments = words.filter((word) => !isNamed(word));
+    this.#positionalArguments = words.filter((word) => !isNamedArgument(word));
     this.#namedArguments = new Map(
-      words.filter(isNamed).map((word) => {
+      words.filter(isNamedArgument).map((word) => {
         const at = word.indexOf("=");
         return [word.slice(0, at), word.slice(at + 1)];
       }),
@@ -50,7 +50,7 @@ export class ScenarioArguments {
   }
 }
 
-function isNamed(word: string): boolean {
+function isNamedArgument(word: string): boolean {
   return word.includes("=");
 }
 
@@ -85,7 +85,7 @@ export function parseLinkSelector(text: string): LinkSelector {
   return {
     senders: parseIdsOrWildcard(from),
     receivers: parseIdsOrWildcard(to),
-    messageNumber: nth === undefined ? null : parseScenarioNumber(nth),
+    nthMessage: nth === undefined ? null : parseScenarioNumber(nth),
   };
 }
 

@@ -16,16 +16,18 @@ export const ELECTION_TIMEOUT_MIN_TICKS = 10;
 export const ELECTION_TIMEOUT_MAX_TICKS = 20;
 
 /** The default election timeout. */
-export const DEFAULT_TIMEOUT_TICKS = 15;
+export const DEFAULT_ELECTION_TICKS = 15;
 
 /** The initial state of a cluster, as set by the scenario commands `cluster` and `given`. */
 export interface ScenarioSpec {
-  readonly size: number;
+  readonly serverCount: number;
   /** Server i's election timeout in ticks. */
-  readonly timeouts: readonly number[];
+  readonly electionTimeoutTicks: readonly number[];
   readonly options: Partial<RaftOptions>;
   /** The initial disk contents of each server, indexed by id. Undefined stands for a new server. */
-  readonly servers: readonly (Pick<ServerSpec, "base" | "log" | "term" | "votedFor"> | undefined)[];
+  readonly initialServerStates: readonly (
+    Pick<ServerSpec, "base" | "log" | "term" | "votedFor"> | undefined
+  )[];
 }
 
 /** Hooks that run before each command, tick and message delivery. They must not change the cluster. */
@@ -38,46 +40,46 @@ export interface ScenarioObserver {
 
 /** Election timers with timeouts that the scenario sets, instead of random ones. */
 class ElectionTimers {
-  readonly #timeouts: number[];
+  readonly #configuredTimeoutTicks: number[];
   readonly #elapsedTicks: number[];
   /** The timeouts of the running timers. */
-  readonly #activeTimeouts: number[] = [];
+  readonly #runningTimeoutTicks: number[] = [];
   /**
    * The server whose Raft core is running, so that a request for a new timeout resets the right timer. It is null
    * during setup, when the servers request their timeouts in id order.
    */
-  activeServerId: MemberId | null = null;
+  executingServerId: MemberId | null = null;
   #createdServerCount = 0;
 
   constructor(timeouts: readonly number[]) {
-    for (const timeout of timeouts) checkTimeout(timeout);
-    this.#timeouts = [...timeouts];
+    for (const timeout of timeouts) assertValidElectionTimeout(timeout);
+    this.#configuredTimeoutTicks = [...timeouts];
     this.#elapsedTicks = timeouts.map(() => 0);
   }
 
-  resetActiveTimer(): number {
-    const id = this.activeServerId ?? this.#createdServerCount;
-    if (this.activeServerId === null) this.#createdServerCount += 1;
+  resetExecutingServerTimer(): number {
+    const id = this.executingServerId ?? this.#createdServerCount;
+    if (this.executingServerId === null) this.#createdServerCount += 1;
     this.#elapsedTicks[id] = 0;
-    this.#activeTimeouts[id] = defined(this.#timeouts[id], `a timeout of server ${id}`);
-    return this.#activeTimeouts[id];
+    this.#runningTimeoutTicks[id] = defined(this.#configuredTimeoutTicks[id], `a timeout of server ${id}`);
+    return this.#runningTimeoutTicks[id];
   }
 
   remainingTicks(id: MemberId): number {
-    return Math.max(0, (this.#activeTimeouts[id] ?? 0) - this.elapsedTicks(id));
+    return Math.max(0, (this.#runningTimeoutTicks[id] ?? 0) - this.elapsedTicks(id));
   }
 
   /** Adds a timer for the server that is created next. */
   add(timeout: number): void {
-    checkTimeout(timeout);
-    this.#timeouts.push(timeout);
+    assertValidElectionTimeout(timeout);
+    this.#configuredTimeoutTicks.push(timeout);
     this.#elapsedTicks.push(0);
-    this.activeServerId = this.#elapsedTicks.length - 1;
+    this.executingServerId = this.#elapsedTicks.length - 1;
   }
 
   set(id: MemberId, timeout: number): void {
-    checkTimeout(timeout);
-    this.#timeouts[id] = timeout;
+    assertValidElectionTimeout(timeout);
+    this.#configuredTimeoutTicks[id] = timeout;
   }
 
   tick(id: MemberId): void {
@@ -90,7 +92,7 @@ class ElectionTimers {
   }
 }
 
-function checkTimeout(timeout: number): void {
+function assertValidElectionTimeout(timeout: number): void {
   const possible = timeout >= ELECTION_TIMEOUT_MIN_TICKS && timeout <= ELECTION_TIMEOUT_MAX_TICKS;
   assert(
     possible,
@@ -115,17 +117,17 @@ export class ScenarioCluster extends ManualCluster {
   /** The current tick within `run`, counted from 1. It is null when `run` is not executing. */
   #currentRunTick: number | null = null;
 
-  constructor({ size, timeouts, options, servers }: ScenarioSpec) {
-    const clocks = new ElectionTimers(timeouts);
+  constructor({ serverCount, electionTimeoutTicks, options, initialServerStates }: ScenarioSpec) {
+    const clocks = new ElectionTimers(electionTimeoutTicks);
     const timing = {
       electionTimeoutMinTicks: ELECTION_TIMEOUT_MIN_TICKS,
       electionTimeoutMaxTicks: ELECTION_TIMEOUT_MAX_TICKS,
-      randomInt: () => clocks.resetActiveTimer(),
+      randomInt: () => clocks.resetExecutingServerTimer(),
     };
     super({
-      size,
+      size: serverCount,
       options: { ...options, ...timing },
-      servers: Array.from({ length: size }, (_, id) => servers[id] ?? {}),
+      servers: Array.from({ length: serverCount }, (_, id) => initialServerStates[id] ?? {}),
     });
     this.initialConfiguration = initialConfiguration(this.servers.map(({ id }) => id));
     this.#electionTimers = clocks;
@@ -147,11 +149,11 @@ export class ScenarioCluster extends ManualCluster {
 
   override runOnServer<T>(id: MemberId, action: (server: ManualServer) => T): T {
     const server = this.server(id);
-    const messagesBefore = this.messages.length;
+    const messagesBefore = this.inFlightMessages.length;
     const eventsBefore = server.events.length;
     const wasLeader = this.isUp(id) && server.status.role === "leader";
     const answeredBefore = server.readIndices.size;
-    this.#electionTimers.activeServerId = id;
+    this.#electionTimers.executingServerId = id;
     const result = super.runOnServer(id, () => {
       const outcome = action(server);
       if (!this.#pausedDisks.has(id)) server.persist();
@@ -163,7 +165,7 @@ export class ScenarioCluster extends ManualCluster {
         `${id} ${readIndex === null ? `cannot confirm read ${read}` : `confirms read ${read} at index ${readIndex}`}`,
       );
     }
-    this.#logSentMessages(this.messages.slice(messagesBefore));
+    this.#logSentMessages(this.inFlightMessages.slice(messagesBefore));
     return result;
   }
 
@@ -197,11 +199,11 @@ export class ScenarioCluster extends ManualCluster {
         this.addEventLine(`${message.from} replies: ${replyText(message.reply)}`);
       } else if (this.isTracing) this.addEventLine(`${message.from}->${message.to} ${messageText(message)}`);
     }
-    this.messages = this.messages.filter(({ to }) => to !== SCRIPT_SENDER_ID);
+    this.inFlightMessages = this.inFlightMessages.filter(({ to }) => to !== SCRIPT_SENDER_ID);
   }
 
   override join(id: MemberId, leader: ManualServer): void {
-    if (id === this.servers.length) this.#electionTimers.add(DEFAULT_TIMEOUT_TICKS);
+    if (id === this.servers.length) this.#electionTimers.add(DEFAULT_ELECTION_TICKS);
     super.join(id, leader);
   }
 
@@ -247,7 +249,7 @@ export class ScenarioCluster extends ManualCluster {
   deliverAllAmong(ids: readonly MemberId[]): void {
     const among = ({ from, to }: Message): boolean => ids.includes(from) && ids.includes(to);
     for (let round = 0; round < 1000; round += 1) {
-      const messages = this.messages.filter(among);
+      const messages = this.inFlightMessages.filter(among);
       if (messages.length === 0) return;
       for (const message of messages) this.deliver(message);
     }
@@ -273,9 +275,9 @@ export class ScenarioCluster extends ManualCluster {
     const isVoteRequest = ({ call }: Message): boolean =>
       call.from === id && call.request.kind === "requestVote";
     for (
-      let requests = this.messages.filter(isVoteRequest);
+      let requests = this.inFlightMessages.filter(isVoteRequest);
       requests.length > 0;
-      requests = this.messages.filter(isVoteRequest)
+      requests = this.inFlightMessages.filter(isVoteRequest)
     ) {
       for (const message of requests) {
         if (voters.includes(message.call.to)) this.deliver(message);
@@ -287,7 +289,7 @@ export class ScenarioCluster extends ManualCluster {
   /** Delivers a request from the scenario script to server `id`. The reply is added to the scenario's output. */
   sendScriptedRequest(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
-    const call = { from: SCRIPT_SENDER_ID, to: id, request, settled: false };
+    const call = { from: SCRIPT_SENDER_ID, to: id, request, isSettled: false };
     this.#scriptedCalls.push(call);
     this.deliver({ call, from: SCRIPT_SENDER_ID, to: id, reply: null });
   }
@@ -302,8 +304,8 @@ export class ScenarioCluster extends ManualCluster {
   }
 
   /** Crashes a server. Only its `keep` oldest pending writes become durable. */
-  crashKeepingWrites(id: MemberId, keep: number): void {
-    for (const call of this.#scriptedCalls) if (call.to === id) call.settled = true;
+  crashAfterPartialFlush(id: MemberId, keep: number): void {
+    for (const call of this.#scriptedCalls) if (call.to === id) call.isSettled = true;
     this.crash(id);
     const { disk } = this.server(id);
     if (keep > 0) disk.flush(keep);
@@ -312,7 +314,7 @@ export class ScenarioCluster extends ManualCluster {
 
   /** Cuts all links from `froms` to `tos`, in this direction only. */
   cutLinks(froms: readonly MemberId[], tos: readonly MemberId[]): void {
-    for (const from of froms) for (const to of tos) if (from !== to) this.cut(from, to);
+    for (const from of froms) for (const to of tos) if (from !== to) this.cutLink(from, to);
   }
 }
 

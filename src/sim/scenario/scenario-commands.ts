@@ -2,8 +2,8 @@ import type { ChangeRefusal, Configuration, ConfigurationChange } from "../../en
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
-import type { RaftStatus } from "../../engine/raft/raft.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { RaftStatus } from "../../engine/raft/status.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Message } from "./cluster.ts";
 import {
   parseEntriesAfter,
@@ -15,26 +15,30 @@ import {
   parseLogPosition,
   ScenarioArguments,
 } from "./scenario-arguments.ts";
-import { DEFAULT_TIMEOUT_TICKS, ScenarioCluster, type ScenarioSpec } from "./scenario-cluster.ts";
+import { DEFAULT_ELECTION_TICKS, ScenarioCluster, type ScenarioSpec } from "./scenario-cluster.ts";
 import { groupServersByText, type LogRow, logTable, messageText, statusText } from "./scenario-text.ts";
 
 /** Runs the commands of one scenario. scenario.ts describes them. */
 export class ScenarioCommands {
-  #spec: { size: number; timeouts: readonly number[]; options: Partial<RaftOptions> } | null = null;
-  readonly #initialStates: ScenarioSpec["servers"][number][] = [];
+  #spec: {
+    serverCount: number;
+    electionTimeoutTicks: readonly number[];
+    options: Partial<RaftOptions>;
+  } | null = null;
+  readonly #initialStates: ScenarioSpec["initialServerStates"][number][] = [];
   #cluster: ScenarioCluster | null = null;
-  readonly #onStart: (cluster: ScenarioCluster) => void;
+  readonly #onClusterStarted: (cluster: ScenarioCluster) => void;
 
   /** Calls `onStart` with the cluster once it is set up. */
   constructor(onStart: (cluster: ScenarioCluster) => void) {
-    this.#onStart = onStart;
+    this.#onClusterStarted = onStart;
   }
 
   /** Runs the commands of one script line and returns their output. Each command is an array: its name, then its arguments. */
   runLine(line: readonly (readonly string[])[]): readonly string[] {
     const commands = line.map(([name = "", ...words]) => ({ name, args: new ScenarioArguments(words) }));
     if (commands.every(({ name }) => name === "cluster" || name === "given")) {
-      for (const { name, args } of commands) this.#setUp(name, args);
+      for (const { name, args } of commands) this.#runSetupCommand(name, args);
       return [];
     }
     const cluster = this.#ensureStarted();
@@ -52,7 +56,7 @@ export class ScenarioCommands {
     return [...cluster.takeEventLines(), ...groupServersByText(changed), ...shown];
   }
 
-  #setUp(name: string, args: ScenarioArguments): void {
+  #runSetupCommand(name: string, args: ScenarioArguments): void {
     if (this.#cluster !== null) fail("cluster and given must come before all other commands");
     if (name === "cluster") this.#parseClusterSpec(args);
     else this.#parseInitialStates(args);
@@ -73,10 +77,10 @@ export class ScenarioCommands {
       ),
     );
     this.#spec = {
-      size,
-      timeouts:
+      serverCount: size,
+      electionTimeoutTicks:
         timeouts === null
-          ? Array.from({ length: size }, () => DEFAULT_TIMEOUT_TICKS)
+          ? Array.from({ length: size }, () => DEFAULT_ELECTION_TICKS)
           : parseServerIds(timeouts),
       options,
     };
@@ -99,8 +103,8 @@ export class ScenarioCommands {
   #ensureStarted(): ScenarioCluster {
     const spec = this.#spec ?? fail('the first command must be "cluster"');
     if (this.#cluster === null) {
-      this.#cluster = new ScenarioCluster({ ...spec, servers: this.#initialStates });
-      this.#onStart(this.#cluster);
+      this.#cluster = new ScenarioCluster({ ...spec, initialServerStates: this.#initialStates });
+      this.#onClusterStarted(this.#cluster);
     }
     return this.#cluster;
   }
@@ -146,7 +150,7 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
     if (result.kind === "accepted") return [];
     if (result.kind === "notLeader") return [notLeaderText(id, result.leaderId)];
     return [
-      `${id} refuses: ${result.kind === "refused" ? CHANGE_REFUSAL_TEXTS[result.why] : "its disk is full"}`,
+      `${id} refuses: ${result.kind === "refused" ? MEMBERSHIP_REFUSAL_TEXTS[result.why] : "its disk is full"}`,
     ];
   },
   transfer(cluster, args) {
@@ -160,7 +164,7 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   read(cluster, args) {
     const id = takeServerId(args);
     const { leaderId } = cluster.server(id).status;
-    return cluster.read(id) === null ? [notLeaderText(id, leaderId)] : [];
+    return cluster.startLinearizableRead(id) === null ? [notLeaderText(id, leaderId)] : [];
   },
   deliver(cluster, args) {
     for (const message of selectedMessages(cluster, args)) cluster.deliver(message);
@@ -201,18 +205,18 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   },
   persist(cluster, args) {
     const id = takeServerId(args);
-    if (cluster.server(id).disk.pendingCount === 0) fail(`server ${id} has no pending writes`);
+    if (cluster.server(id).disk.pendingBatchCount === 0) fail(`server ${id} has no pending writes`);
     cluster.persist(id, parseScenarioNumber(args.takeOptional() ?? "1"));
   },
   crash(cluster, args) {
     const keep = parseScenarioNumber(args.takeNamed("keep") ?? "0");
-    for (const id of parseServerIds(args.takeRequired("the ids"))) cluster.crashKeepingWrites(id, keep);
+    for (const id of parseServerIds(args.takeRequired("the ids"))) cluster.crashAfterPartialFlush(id, keep);
   },
   "leader-gone"(cluster, args) {
     for (const id of parseServerIds(args.takeRequired("the ids"))) {
       const { leaderId, currentTerm } = cluster.server(id).status;
       const gone = leaderId ?? fail(`server ${id} knows no leader`);
-      cluster.runOnServer(id, (server) => server.runTurn((raft) => raft.leaderGone(gone, currentTerm)));
+      cluster.runOnServer(id, (server) => server.runTurn((raft) => raft.handleLeaderGone(gone, currentTerm)));
     }
   },
   compact(cluster, args) {
@@ -248,13 +252,13 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   },
   disk(cluster, args) {
     return parseIdsOrAll(cluster, args.takeOptional() ?? "all").map((id) => {
-      const { hardState, base, lastIndex, snapshot, pendingCount } = cluster.server(id).disk;
+      const { hardState, logBase, lastIndex, snapshot, pendingBatchCount } = cluster.server(id).disk;
       const vote = hardState.votedFor === null ? "no vote" : `vote ${hardState.votedFor}`;
-      const range = base.index === 0 ? `${lastIndex}` : `${lastIndex} from ${base.index + 1} on`;
+      const range = logBase.index === 0 ? `${lastIndex}` : `${lastIndex} from ${logBase.index + 1} on`;
       return [
         `${id}: term ${hardState.currentTerm}, ${vote}, log ${range}`,
         ...(snapshot.index === 0 ? [] : [`snapshot ${snapshot.index}`]),
-        ...(pendingCount === 0 ? [] : [`${pendingCount} pending`]),
+        ...(pendingBatchCount === 0 ? [] : [`${pendingBatchCount} pending`]),
       ]
         .join(", ")
         .concat(abstentionText(hardState.abstainsUntil));
@@ -262,7 +266,7 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   },
   network(cluster, args) {
     const counts = new Map<string, number>();
-    if (cluster.messages.length === 0) return ["no messages in flight"];
+    if (cluster.inFlightMessages.length === 0) return ["no messages in flight"];
     return selectedMessages(cluster, args).map((message) => {
       const link = `${message.from}->${message.to}`;
       const nth = (counts.get(link) ?? 0) + 1;
@@ -272,11 +276,11 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   },
 };
 
-function abstentionText(until: SnapshotPosition | null): string {
+function abstentionText(until: LogPosition | null): string {
   return until === null ? "" : `, abstains until its log reaches ${until.index}(${until.term})`;
 }
 
-const CHANGE_REFUSAL_TEXTS: Readonly<Record<ChangeRefusal, string>> = {
+const MEMBERSHIP_REFUSAL_TEXTS: Readonly<Record<ChangeRefusal, string>> = {
   notReady: "its no-op is not on enough servers",
   inProgress: "the previous change is not committed",
   transferring: "it is transferring leadership",
@@ -330,13 +334,13 @@ function expandWildcard(cluster: ScenarioCluster, side: LinkSelector["senders"])
 /** Returns the messages in flight on the given links, by default on all links, oldest first. */
 function selectedMessages(cluster: ScenarioCluster, args: ScenarioArguments): readonly Message[] {
   const words = args.takeRest();
-  if (words.length === 0) return [...cluster.messages];
-  const chosen = words.map(parseLinkSelector).flatMap(({ senders, receivers, messageNumber }) => {
-    const on = cluster.messages.filter(
+  if (words.length === 0) return [...cluster.inFlightMessages];
+  const chosen = words.map(parseLinkSelector).flatMap(({ senders, receivers, nthMessage }) => {
+    const on = cluster.inFlightMessages.filter(
       ({ from, to }) =>
         (senders === "all" || senders.includes(from)) && (receivers === "all" || receivers.includes(to)),
     );
-    const found = messageNumber === null ? on : on.slice(messageNumber - 1, messageNumber);
+    const found = nthMessage === null ? on : on.slice(nthMessage - 1, nthMessage);
     return found.length > 0 ? found : fail("there is no such message in flight");
   });
   return [...new Set(chosen)];
@@ -377,7 +381,7 @@ function parseRequest(args: ScenarioArguments, configuration: Configuration): Re
   };
 }
 
-function parseSnapshotPosition(text: string): SnapshotPosition {
+function parseSnapshotPosition(text: string): LogPosition {
   const [index, term] = parseLogPosition(text);
   return { index, term };
 }
@@ -391,8 +395,8 @@ function logRow(cluster: ScenarioCluster, id: MemberId): LogRow {
   const { status, log, disk } = cluster.server(id);
   const isUp = cluster.isUp(id);
   if (!isUp) {
-    const { base, entries, lastIndex } = disk;
-    return { id, isUp, baseIndex: base.index, entries, durableIndex: lastIndex, commitIndex: 0 };
+    const { logBase, entries, lastIndex } = disk;
+    return { id, isUp, baseIndex: logBase.index, entries, durableIndex: lastIndex, commitIndex: 0 };
   }
   const { firstLogIndex, durableIndex, commitIndex } = status;
   return { id, isUp, baseIndex: firstLogIndex - 1, entries: log, durableIndex, commitIndex };

@@ -6,7 +6,7 @@ import { unreachable } from "../../base/assert.ts";
 import { type Configuration, isSameConfiguration } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { Conflict, Reply, Request } from "../../engine/raft/message.ts";
-import type { RaftStatus } from "../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../engine/raft/status.ts";
 import type { Message } from "./cluster.ts";
 import { commandText } from "./text-command.ts";
 

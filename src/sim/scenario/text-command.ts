@@ -2,11 +2,11 @@
 import type { Payload } from "../../engine/raft/entry.ts";
 
 /** Commands are padded to this size, so that limits in bytes are easy to calculate. */
-export const COMMAND_BYTES = 100;
+export const PADDED_COMMAND_BYTES = 100;
 
 export function textCommand(
   text: string,
-  byteLength = COMMAND_BYTES,
+  byteLength = PADDED_COMMAND_BYTES,
 ): Payload & { readonly kind: "command" } {
   return { kind: "command", command: Buffer.from(text.padEnd(byteLength)) };
 }

@@ -1,13 +1,13 @@
 /** A simulated process that runs `raftkv follow` or one of its subcommands. */
 import { Authenticator } from "../../auth/identity.ts";
-import { expectedError } from "../../base/errors.ts";
+import { raftKvErrorOrRethrow } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
 import { SourceRateLimiter } from "../../standby/rpc/budget.ts";
 import type { ClusterAccess } from "../../standby/rpc/link.ts";
 import type { FollowDependencies } from "../../standby/dependencies.ts";
 import { createMemoryScratchFile } from "../backup/sim-archive.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import { SimProcess } from "../world/process.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
 import { STUB_CLUSTER_SECRET } from "../world/rpc/system.ts";
@@ -17,12 +17,12 @@ const PORT_PROBE_TIMEOUT_MS = 1000;
 
 export type FollowCommand = (parts: FollowDependencies) => Promise<unknown>;
 
-export class FollowProcess {
+export class FollowCommandProcess {
   hasEnded = false;
   hasSucceeded = false;
   readonly #simProcess: SimProcess;
 
-  constructor(source: Site, standby: Site, name: string, command: FollowCommand) {
+  constructor(source: ClusterSite, standby: ClusterSite, name: string, command: FollowCommand) {
     const { timeline, fail } = source.environment;
     this.#simProcess = new SimProcess(timeline, 1, () => {});
     const parts = createFollowDependencies(source, standby, name, this.#simProcess);
@@ -30,7 +30,7 @@ export class FollowProcess {
     command(parts)
       .then(
         () => (this.hasSucceeded = true),
-        (error: unknown) => parts.log.error(`exits: ${expectedError(error).message}`),
+        (error: unknown) => parts.log.error(`exits: ${raftKvErrorOrRethrow(error).message}`),
       )
       .catch(fail)
       .finally(() => this.kill());
@@ -43,21 +43,21 @@ export class FollowProcess {
 }
 
 function createFollowDependencies(
-  source: Site,
-  standby: Site,
+  source: ClusterSite,
+  standby: ClusterSite,
   subject: string,
   clock: SimProcess,
 ): FollowDependencies {
   const { network } = source;
-  const { random, record } = source.environment;
+  const { random, recordTraceEvent } = source.environment;
   const dialer = new SimDialer(network, { host: STANDBY_AGENT_HOST, clock }, null);
-  const sideOf = (name: ClusterAccess["name"], { machines }: Site): ClusterAccess => ({
+  const sideOf = (name: ClusterAccess["name"], { machines }: ClusterSite): ClusterAccess => ({
     name,
     addresses: random.shuffle(machines).map(({ address }) => address),
     dialer: new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
-    logins: async () => [],
+    loadAccounts: async () => [],
   });
-  const log = (what: string, detail?: LogFields): void => record({ subject, what, detail });
+  const log = (what: string, detail?: LogFields): void => recordTraceEvent({ subject, what, detail });
   const budget = new SourceRateLimiter(clock, {
     readBytesPerSecond: random.pick([10_000, 1_000_000]),
     maxThrottleDelayMs: 5000,
@@ -71,7 +71,7 @@ function createFollowDependencies(
     retryTimeoutMs: 5000,
     compareEveryMs: random.pick([1000, 5000]),
     maxWriteBytes: random.pick([60, 200, 600]),
-    createScratch: () => createMemoryScratchFile("memory"),
+    createScratchFile: () => createMemoryScratchFile("memory"),
     probePort: async (address) => {
       const isCut = network.isCut(STANDBY_AGENT_HOST, address.split(":")[0] ?? "");
       const state = network.ports.has(address) ? "open" : "refused";
@@ -79,6 +79,6 @@ function createFollowDependencies(
       return isCut ? "unknown" : state;
     },
     newAgentId: () => random.int(1, 2 ** 31),
-    newSecret: () => String(random.int(1, 2 ** 31)).padStart(43, "s"),
+    newTokenKey: () => String(random.int(1, 2 ** 31)).padStart(43, "s"),
   };
 }

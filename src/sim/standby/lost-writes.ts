@@ -1,11 +1,11 @@
 /** Faults in which the source cluster loses writes, leaving the standby with the only copy (rule Y4). */
 import { check } from "../checks/violation.ts";
 import { mountEmptyVolume } from "../lifecycle/disasters.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import type { SourceAndStandby } from "./site-pair.ts";
 
 /** A fault that calls `write` and then replaces the source cluster's disks, so that the written data is lost. */
-type WriteLossFault = (source: Site, write: () => Promise<void>) => Promise<void>;
+type WriteLossFault = (source: ClusterSite, write: () => Promise<void>) => Promise<void>;
 
 export const rollBackSource: WriteLossFault = async ({ machines }, write) => {
   const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
@@ -21,7 +21,7 @@ export const wipeSource: WriteLossFault = async (source, write) => {
   const initialCluster = source.machines.map(({ address }) => address);
   for (const machine of source.machines) {
     mountEmptyVolume(source, machine);
-    machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
+    machine.flags = { initialCluster, initialClusterState: "new", autoRejoin: false, forceNewCluster: false };
   }
 };
 
@@ -37,10 +37,10 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
     await workload.sendRandomWrites();
     // Lose at least three revisions, because up to two may be lease expiries. The same leases can expire again after
     // the rollback and recreate identical revisions, which would leave no loss to detect.
-    await workload.writeUntilRevision(checker.revision + 3);
+    await workload.writeUntilRevision(checker.standbyRevision + 3);
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
-    await pair.catchUp();
-    if (random.chance(0.7)) await pair.endAgents();
+    await pair.waitForStandbyCatchUp();
+    if (random.chance(0.7)) await pair.stopOrKillAgents();
     checker.acknowledgedWrites = [];
     checker.keysOnlyOnStandby = workload.permanentKeys.splice(0);
   });
@@ -52,18 +52,14 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   await source.requireEventually("the source has a key", () => workload.putPermanentKey());
   await workload.sendRandomWrites();
   if (random.chance(0.7)) {
-    await workload.writeUntilRevision(checker.revision + 2);
+    await workload.writeUntilRevision(checker.standbyRevision + 2);
     if (random.chance(0.7)) await hideLossByCompaction(pair);
   }
   const isHeld = await source.pollUntil(() => {
     pair.ensureAgentRunning();
-    return checker.storedProgress?.hasParted === true && checker.storedProgress.fault.includes("--reload");
+    return checker.storedNotes?.hasParted === true && checker.storedNotes.fault.includes("--reload");
   });
-  check(
-    "Standby is true",
-    isHeld,
-    () => `the loss is not reported: ${JSON.stringify(checker.storedProgress)}`,
-  );
+  check("Standby is true", isHeld, () => `the loss is not reported: ${JSON.stringify(checker.storedNotes)}`);
   await workload.compact();
   await source.sleep(random.pick([0, 2000]));
   checker.keysOnlyOnStandby = [];
@@ -75,6 +71,6 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
  * compare, and raise the source's log index.
  */
 async function hideLossByCompaction({ source, workload }: SourceAndStandby): Promise<void> {
-  source.record("compacts the new history");
+  source.traceOperatorAction("compacts the new history");
   for (let left = source.environment.random.pick([1, 20]); left > 0; left--) await workload.compact();
 }

@@ -3,52 +3,52 @@ import { StandbyAgent } from "../../standby/agent.ts";
 import { SourceRateLimiter, type SourceLoadLimits } from "../../standby/rpc/budget.ts";
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
-import { Site } from "../lifecycle/site.ts";
-import { FollowProcess, type FollowCommand } from "./follow-process.ts";
+import { ClusterSite } from "../lifecycle/site.ts";
+import { FollowCommandProcess, type FollowCommand } from "./follow-process.ts";
 import { SourceLoadChecker } from "./source-meter.ts";
 import { StandbyChecker } from "./standby-checker.ts";
 import { StandbyWorkload } from "./workload.ts";
 import { reloadStandbyFromSource, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
 
 export class SourceAndStandby {
-  readonly source: Site;
-  readonly standby: Site;
+  readonly source: ClusterSite;
+  readonly standby: ClusterSite;
   readonly checker: StandbyChecker;
-  readonly sourceLoad: SourceLoadChecker;
+  readonly sourceLoadChecker: SourceLoadChecker;
   readonly workload: StandbyWorkload;
   /** Whether the source has lost writes since the standby last caught up. */
   hasDiverged = false;
   #hasReloadingAgent = false;
-  readonly #processes: FollowProcess[] = [];
+  readonly #followProcesses: FollowCommandProcess[] = [];
   readonly #agents: StandbyAgent[] = [];
 
-  constructor(source: Site, outcomes: OutcomeCounts) {
+  constructor(source: ClusterSite, outcomes: OutcomeCounts) {
     this.source = source;
-    this.standby = new Site(source.environment, source.machines.length, source);
+    this.standby = new ClusterSite(source.environment, source.machines.length, source);
     this.checker = new StandbyChecker(source, this.standby);
-    this.sourceLoad = new SourceLoadChecker(source, this.checker);
+    this.sourceLoadChecker = new SourceLoadChecker(source, this.checker);
     this.workload = new StandbyWorkload(source, this.standby, this.checker, outcomes);
   }
 
-  startCommand(name: string, command: FollowCommand): FollowProcess {
-    return new FollowProcess(this.source, this.standby, name, command);
+  startCommand(name: string, command: FollowCommand): FollowCommandProcess {
+    return new FollowCommandProcess(this.source, this.standby, name, command);
   }
 
   startAgent(reloads: boolean = false, allowance: Partial<SourceLoadLimits> = {}): void {
     this.#hasReloadingAgent ||= reloads;
-    const process = this.startCommand(`agent${this.#processes.length}`, async (parts) => {
+    const process = this.startCommand(`agent${this.#followProcesses.length}`, async (parts) => {
       if (reloads) await reloadStandbyFromSource(parts);
       const budget = new SourceRateLimiter(parts.clock, { ...parts.source.budget.loadLimits, ...allowance });
-      this.sourceLoad.backlogLimitsByAgent.set(parts.clock, budget.loadLimits.maxWatchBacklogBytes);
+      this.sourceLoadChecker.maxBacklogBytesByAgent.set(parts.clock, budget.loadLimits.maxWatchBacklogBytes);
       const agent = new StandbyAgent({ ...parts, source: { ...parts.source, budget } });
       await agent.initializeStandby();
       this.#agents.push(agent);
       await agent.run();
     });
-    this.#processes.push(process);
+    this.#followProcesses.push(process);
   }
 
-  async endAgents(): Promise<void> {
+  async stopOrKillAgents(): Promise<void> {
     const { random, fail } = this.source.environment;
     for (const agent of this.#agents.splice(0)) if (random.chance(0.5)) agent.stop().catch(fail);
     await this.source.sleep(random.int(0, 200));
@@ -58,46 +58,42 @@ export class SourceAndStandby {
   killAgents(): void {
     this.#hasReloadingAgent = false;
     this.#agents.length = 0;
-    this.source.record("kills the agents");
-    for (const process of this.#processes.splice(0)) process.kill();
+    this.source.traceOperatorAction("kills the agents");
+    for (const process of this.#followProcesses.splice(0)) process.kill();
   }
 
   /** Starts an agent if none runs, as a service manager does. */
   ensureAgentRunning(allowance?: Partial<SourceLoadLimits>): void {
-    if (this.#processes.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
+    if (this.#followProcesses.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
   }
 
   /** Stops any agent that was started with --reload, then waits until the standby has caught up. */
   async endReloadAndCatchUp(): Promise<void> {
-    if (this.#hasReloadingAgent) await this.endAgents();
-    await this.catchUp();
+    if (this.#hasReloadingAgent) await this.stopOrKillAgents();
+    await this.waitForStandbyCatchUp();
   }
 
   /**
    * Waits until the standby has the same data as the source, and rejects with Violation on timeout. If the standby
    * reports a valid reason for needing --reload, the agent is restarted with that flag.
    */
-  async catchUp(): Promise<void> {
+  async waitForStandbyCatchUp(): Promise<void> {
     const { source, checker } = this;
-    const formerMs = checker.storedProgress?.currentMs ?? 0;
+    const formerMs = checker.storedNotes?.currentMs ?? 0;
     const isCurrent = (): boolean =>
-      checker.storedProgress?.fault === "" &&
-      checker.storedProgress.currentMs > formerMs &&
+      checker.storedNotes?.fault === "" &&
+      checker.storedNotes.currentMs > formerMs &&
       checker.isStandbyInSync;
     const hasCaughtUp = await source.pollUntil(async () => {
       this.ensureAgentRunning();
-      if (checker.storedProgress?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
-        await this.endAgents();
+      if (checker.storedNotes?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
+        await this.stopOrKillAgents();
         this.startAgent(true);
         await source.pollUntil(isCurrent, 20_000);
       }
       return isCurrent();
     });
-    check(
-      "Standby catches up",
-      hasCaughtUp,
-      () => `it stays behind: ${JSON.stringify(checker.storedProgress)}`,
-    );
+    check("Standby catches up", hasCaughtUp, () => `it stays behind: ${JSON.stringify(checker.storedNotes)}`);
     this.hasDiverged = false;
   }
 }

@@ -4,7 +4,7 @@
  */
 import { RPC } from "../../net/methods.ts";
 import { check } from "../checks/violation.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import { ProtoFields } from "../world/clients/etcd-messages.ts";
 import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
@@ -13,35 +13,35 @@ import type { StandbyChecker } from "./standby-checker.ts";
 const MAX_SNAPSHOT_BURST = 4;
 const SUSTAINED_SNAPSHOT_INTERVAL_MS = 5000;
 /** The minimum size that an agent must assume for each missed revision when it estimates the backlog of a watch. */
-const MIN_BYTES_PER_REVISION = 512;
+const MIN_BACKLOG_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
 
 export class SourceLoadChecker {
   /** The number of calls that all `raftkv follow` processes have made to the source. */
   callCount = 0;
   /** When agents have asked for snapshots. */
-  readonly snapshotTimesMs: number[] = [];
-  onSnapshot: () => void = () => {};
+  readonly snapshotRequestTimesMs: number[] = [];
+  onSnapshotRequested: () => void = () => {};
   /**
    * Each agent's limit on its watch backlog, in bytes. The key is the clock object that identifies the agent's process.
    * Short-lived commands have no entry.
    */
-  readonly backlogLimitsByAgent: WeakMap<object, number> = new WeakMap();
-  readonly #source: Site;
+  readonly maxBacklogBytesByAgent: WeakMap<object, number> = new WeakMap();
+  readonly #source: ClusterSite;
   /** The latest Watch call of each `raftkv follow` process, keyed by the process's clock. */
   readonly #lastWatchByProcess = new WeakMap<object, ArrivedCall>();
   /** For each connection, the source member's revision when the connection's first call arrived. */
-  readonly #firstRevisionByConnection = new WeakMap<object, number>();
+  readonly #revisionAtFirstCall = new WeakMap<object, number>();
 
-  constructor(source: Site, witness: StandbyChecker) {
+  constructor(source: ClusterSite, witness: StandbyChecker) {
     this.#source = source;
-    source.network.onCall = (arrived) => {
+    source.network.onCallArrived = (arrived) => {
       if (arrived.caller.host !== STANDBY_AGENT_HOST) return;
-      const machine = source.machines.find(({ host }) => host === arrived.host);
+      const machine = source.machines.find(({ host }) => host === arrived.serverHost);
       if (machine === undefined) return;
       this.callCount += 1;
       const present = witness.stateMachines.get(machine)?.revision ?? 0;
-      const revision = this.#firstRevisionByConnection.getOrInsert(arrived.connection, present);
+      const revision = this.#revisionAtFirstCall.getOrInsert(arrived.connection, present);
       try {
         if (arrived.path === RPC.Watch.Watch.path) this.#checkWatch(arrived, revision);
         if (arrived.path === RPC.Maintenance.Snapshot.path) this.#checkSnapshotRate(arrived);
@@ -52,7 +52,7 @@ export class SourceLoadChecker {
   }
 
   #checkWatch(arrived: ArrivedCall, revision: number): void {
-    const { caller, call, message } = arrived;
+    const { caller, callState, message } = arrived;
     const [request] = new ProtoFields(message).messages(WATCH_FIELD_NUMBERS.create);
     check(
       "Source is spared",
@@ -61,24 +61,24 @@ export class SourceLoadChecker {
     );
     const behind = revision - (request?.integer(WATCH_FIELD_NUMBERS.startRevision) ?? 0);
     const isNear =
-      behind * MIN_BYTES_PER_REVISION <= (this.backlogLimitsByAgent.get(caller.clock) ?? Infinity);
+      behind * MIN_BACKLOG_BYTES_PER_REVISION <= (this.maxBacklogBytesByAgent.get(caller.clock) ?? Infinity);
     check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
-    if (call.isOver) return;
-    const isAlone = this.#lastWatchByProcess.get(caller.clock)?.call.isOver ?? true;
+    if (callState.isOver) return;
+    const isAlone = this.#lastWatchByProcess.get(caller.clock)?.callState.isOver ?? true;
     check("Source is spared", isAlone, () => "a process has two watches");
     this.#lastWatchByProcess.set(caller.clock, arrived);
   }
 
   #checkSnapshotRate({ caller }: ArrivedCall): void {
-    if (!this.backlogLimitsByAgent.has(caller.clock)) return;
+    if (!this.maxBacklogBytesByAgent.has(caller.clock)) return;
     const nowMs = this.#source.clock.nowMs();
-    const total = this.snapshotTimesMs.push(nowMs);
-    for (const [at, timeMs] of this.snapshotTimesMs.entries()) {
+    const total = this.snapshotRequestTimesMs.push(nowMs);
+    for (const [at, timeMs] of this.snapshotRequestTimesMs.entries()) {
       const allowed = MAX_SNAPSHOT_BURST + Math.ceil((nowMs - timeMs) / SUSTAINED_SNAPSHOT_INTERVAL_MS);
       check("Source is spared", total - at <= allowed, () => {
         return `the agents ask for ${total - at} snapshots in ${Math.round(nowMs - timeMs)} ms`;
       });
     }
-    this.onSnapshot();
+    this.onSnapshotRequested();
   }
 }

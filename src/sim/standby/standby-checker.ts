@@ -4,7 +4,7 @@
  */
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
-import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { UNKNOWN_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
 import { raftCodecOf } from "../../net/wire/definition.ts";
@@ -12,9 +12,9 @@ import type { StandbyNotes } from "../../net/wire/wire.ts";
 import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 
-const HASH_EVERY_ENTRIES = 8;
+const STATE_HASH_INTERVAL_ENTRIES = 8;
 
 type ComparedKeyFields = Pick<
   KeyVersion,
@@ -25,41 +25,41 @@ export class StandbyChecker {
   /** The state machine of each machine's latest process. */
   readonly stateMachines: Map<SimMachine, KvStateMachine> = new Map();
   /** The latest replication progress that the agent has stored in the standby cluster. */
-  storedProgress: StandbyNotes | null = null;
-  bulkCopyCount = 0;
+  storedNotes: StandbyNotes | null = null;
+  snapshotLoadCount = 0;
   /** The standby's latest revision. It is no longer updated once a takeover makes the standby writable. */
-  revision = 0;
+  standbyRevision = 0;
   isOpenForWrites = false;
   /** The time at which a takeover made the standby writable, and the TTL of each lease at that time. */
-  takeoverState: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
+  leasesAtTakeover: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
   /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
   keysOnlyOnStandby: readonly string[] = [];
   /** Whether the operator has agreed, with --source-is-lost, to lose the writes that the standby has not copied yet. */
   isDataLossAccepted = false;
   /** The revision and wall-clock time of each write that the source has acknowledged since it last lost data. */
   acknowledgedWrites: { readonly timeMs: number; readonly revision: number }[] = [];
-  readonly #source: Site;
-  readonly #standby: Site;
+  readonly #source: ClusterSite;
+  readonly #standby: ClusterSite;
   /** Every key-value state that the source has ever had, including rolled-back ones, as text. */
-  readonly #sourceKeyStates = new Set([serializeVersions(1, [])]);
+  readonly #seenSourceKeyStates = new Set([serializeVersions(1, [])]);
   /** Each state of keys, leases and users that the source has had while fenced. */
-  readonly #fencedStates = new Set<string>();
+  readonly #sourceStatesWhileFenced = new Set<string>();
   /** Each lease that the source has had, with its TTL. */
-  readonly #sourceLeases = new Set<string>();
+  readonly #seenSourceLeases = new Set<string>();
   /**
-   * For each serialized set of keys, the lowest auth revision at which the source had it. `#lastAuthRevisionByUsers`
+   * For each serialized set of keys, the lowest auth revision at which the source had it. `#maxAuthRevisionByUserState`
    * holds the highest auth revision for each set of users. Comparing the two reveals a standby whose users are older
    * than its keys.
    */
-  readonly #firstAuthRevisionByKeys = new Map<string, number>();
-  readonly #lastAuthRevisionByUsers = new Map<string, number>();
+  readonly #minAuthRevisionByKeyState = new Map<string, number>();
+  readonly #maxAuthRevisionByUserState = new Map<string, number>();
   /** The highest revision that the source has ever had, including rolled-back ones. */
-  #highestRevision = 0;
+  #highestSourceRevision = 0;
   /** The standby's state hash at each sampled log index. All standby members must compute the same hash. */
   readonly #stateHashByIndex = new Map<number, string>();
   #lastCheckedEntry = { index: 0, step: "", content: "" };
 
-  constructor(source: Site, standby: Site) {
+  constructor(source: ClusterSite, standby: ClusterSite) {
     [this.#source, this.#standby] = [source, standby];
     this.#observeAppliedEntries(source, (state) => this.#recordSourceState(state));
     this.#observeAppliedEntries(standby, (state, host) => this.#checkStandbyState(state, host));
@@ -70,7 +70,7 @@ export class StandbyChecker {
     const areServing = this.#standby.machines.every(({ isServing }) => isServing);
     return (
       areServing &&
-      this.bulkCopyCount > 0 &&
+      this.snapshotLoadCount > 0 &&
       new Set(this.stateMachines.values().map(serializeState)).size === 1
     );
   }
@@ -82,13 +82,13 @@ export class StandbyChecker {
   #checkSourceHadKeys(host: string, keys: string): void {
     check(
       "Standby is true",
-      this.#sourceKeyStates.has(keys),
+      this.#seenSourceKeyStates.has(keys),
       () => `the source never had the keys of ${host}: ${keys}`,
     );
   }
 
   #observeAppliedEntries(
-    { machines, environment }: Site,
+    { machines, environment }: ClusterSite,
     applied: (state: KvStateMachine, host: string) => void,
   ): void {
     for (const machine of machines) {
@@ -113,25 +113,26 @@ export class StandbyChecker {
 
   #recordSourceState(state: KvStateMachine): void {
     const [keys, users, { revision }] = [serializeKeys(state), serializeUsers(state), state.auth];
-    this.#sourceKeyStates.add(keys);
-    this.#firstAuthRevisionByKeys.set(
+    this.#seenSourceKeyStates.add(keys);
+    this.#minAuthRevisionByKeyState.set(
       keys,
-      Math.min(revision, this.#firstAuthRevisionByKeys.get(keys) ?? Infinity),
+      Math.min(revision, this.#minAuthRevisionByKeyState.get(keys) ?? Infinity),
     );
-    this.#lastAuthRevisionByUsers.set(
+    this.#maxAuthRevisionByUserState.set(
       users,
-      Math.max(revision, this.#lastAuthRevisionByUsers.get(users) ?? 0),
+      Math.max(revision, this.#maxAuthRevisionByUserState.get(users) ?? 0),
     );
-    for (const { id, ttlSeconds } of state.store.leases.all()) this.#sourceLeases.add(`${id}:${ttlSeconds}`);
-    this.#highestRevision = Math.max(this.#highestRevision, state.revision);
+    for (const { id, ttlSeconds } of state.store.leases.all())
+      this.#seenSourceLeases.add(`${id}:${ttlSeconds}`);
+    this.#highestSourceRevision = Math.max(this.#highestSourceRevision, state.revision);
     if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT_ALARM))
-      this.#fencedStates.add(serializeState(state));
+      this.#sourceStatesWhileFenced.add(serializeState(state));
   }
 
   #checkStandbyState(state: KvStateMachine, host: string): void {
     const [index, { standby }] = [state.appliedIndex, state.clusterInfo];
     if (standby === null) return;
-    if (index % HASH_EVERY_ENTRIES === 0) {
+    if (index % STATE_HASH_INTERVAL_ENTRIES === 0) {
       const hash = computeStateHash(state);
       check(
         "Equal hashes",
@@ -145,11 +146,11 @@ export class StandbyChecker {
     const isPassive = step !== this.#lastCheckedEntry.step || content === this.#lastCheckedEntry.content;
     check("Standby is passive", isPassive, () => `entry ${index} is no new step, but changes ${host}`);
     this.#lastCheckedEntry = { index, step, content };
-    [this.bulkCopyCount, this.isOpenForWrites] = [standby.loads, standby.isOpen];
+    [this.snapshotLoadCount, this.isOpenForWrites] = [standby.loads, standby.isOpen];
     const notes = raftCodecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
     this.#checkStoredProgress(notes, state.revision, content);
     if (!standby.isOpen && standby.loads > 0) this.#checkUsers(state, notes);
-    this.storedProgress = notes;
+    this.storedNotes = notes;
     const lost = this.keysOnlyOnStandby.filter((key) => state.store.get(key) === null);
     check(
       "Last copy is kept",
@@ -158,7 +159,7 @@ export class StandbyChecker {
     );
     this.#checkLeases(state);
     if (standby.isOpen) this.#checkTakeover(state.revision, content);
-    else this.revision = state.revision;
+    else this.standbyRevision = state.revision;
   }
 
   #checkUsers(state: KvStateMachine, notes: StandbyNotes): void {
@@ -166,21 +167,21 @@ export class StandbyChecker {
     // The users may be stale if the connection to the source has failed. The agent still copies the revisions that it
     // has already received, but cannot read the source's users again.
     if (notes.sessionFault !== "") return;
-    if (state.revision === this.revision && this.storedProgress?.awaitsUsers !== true) return;
+    if (state.revision === this.standbyRevision && this.storedNotes?.awaitsUsers !== true) return;
     const users = serializeUsers(state);
     const isCurrent =
-      (this.#lastAuthRevisionByUsers.get(users) ?? 0) >=
-      (this.#firstAuthRevisionByKeys.get(serializeKeys(state)) ?? 0);
+      (this.#maxAuthRevisionByUserState.get(users) ?? 0) >=
+      (this.#minAuthRevisionByKeyState.get(serializeKeys(state)) ?? 0);
     check("Rights", isCurrent, () => `the standby serves revision ${state.revision} with the older ${users}`);
   }
 
   #checkLeases({ store }: KvStateMachine): void {
     const ttls = new Map(Array.from(store.leases.all(), ({ id, ttlSeconds }) => [id, ttlSeconds]));
     for (const [id, ttl] of ttls) {
-      const isTrue = ttl === PLACEHOLDER_TTL_SECONDS || this.#sourceLeases.has(`${id}:${ttl}`);
+      const isTrue = ttl === UNKNOWN_LEASE_TTL_SECONDS || this.#seenSourceLeases.has(`${id}:${ttl}`);
       check("Leases", isTrue, () => `lease ${id} never had a TTL of ${ttl} s at the source`);
     }
-    if (this.isOpenForWrites) this.takeoverState = { atMs: this.#standby.clock.nowMs(), ttls };
+    if (this.isOpenForWrites) this.leasesAtTakeover = { atMs: this.#standby.clock.nowMs(), ttls };
   }
 
   /**
@@ -199,14 +200,14 @@ export class StandbyChecker {
     check("Standby is true", missing === undefined, () => {
       return `the standby reports every write up to ${currentMs}, but lacks ${JSON.stringify(missing)}`;
     });
-    const isNewSeal = sealedMs > (this.storedProgress?.sealedMs ?? 0);
-    check("Takeover is safe", !isNewSeal || this.#fencedStates.has(content), () => {
+    const isNewSeal = sealedMs > (this.storedNotes?.sealedMs ?? 0);
+    check("Takeover is safe", !isNewSeal || this.#sourceStatesWhileFenced.has(content), () => {
       return `the standby is sealed with what the source never had behind its fence:\n${content}`;
     });
   }
 
   #checkTakeover(revision: number, content: string): void {
-    check("Takeover is safe", !this.isDataLossAccepted || revision > this.#highestRevision, () => {
+    check("Takeover is safe", !this.isDataLossAccepted || revision > this.#highestSourceRevision, () => {
       return `the standby opens at revision ${revision}, which the lost source has used`;
     });
     const { machines, network } = this.#source;
@@ -225,7 +226,7 @@ export class StandbyChecker {
 }
 
 function computeStateHash(state: KvStateMachine): string {
-  const hashing = state.hash();
+  const hashing = state.startHashing();
   let hash: string | null = null;
   while (hash === null) hash = hashing.step();
   hashing.release();

@@ -2,25 +2,25 @@
  * Simulates a standby cluster. Each round injects faults into the source, the standby and the replication agents, then
  * undoes them. The standby must then catch up.
  */
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { STANDBY_REPLICATION_FAULTS, type StandbyReplicationFault } from "../faults/fault-kinds.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { mountEmptyVolume, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import type { Random } from "../../base/random.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
-import { fallFarBehind, simulateFullStandby, crashLoopAgent } from "./source-load-faults.ts";
+import { letStandbyFallFarBehind, simulateFullStandby, crashLoopAgent } from "./source-load-faults.ts";
 import { wipeSource, loseWrites, rollBackSource } from "./lost-writes.ts";
 import { SourceAndStandby } from "./site-pair.ts";
 import { TakeoverScenarios } from "./takeovers.ts";
 
-export class StandbyRounds {
+export class StandbyFaultRounds {
   readonly #clusters: SourceAndStandby;
   readonly #random: Random;
 
-  constructor(source: Site, outcomes: OutcomeCounts) {
+  constructor(source: ClusterSite, outcomes: OutcomeCounts) {
     this.#clusters = new SourceAndStandby(source, outcomes);
     this.#random = source.environment.random;
   }
@@ -29,7 +29,7 @@ export class StandbyRounds {
   async run(rounds: number): Promise<void> {
     const pair = this.#clusters;
     const { source, standby, workload } = pair;
-    const { random, settings, faults, fail } = source.environment;
+    const { random, settings, faultCounter, fail } = source.environment;
     const kinds = STANDBY_REPLICATION_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.bootstrap(), standby.bootstrap()]);
     // Write a key that is never deleted. If the source compacts past the standby's revision, the agent needs such a key
@@ -40,22 +40,22 @@ export class StandbyRounds {
     for (let round = 0; round < rounds; round++) {
       for (const kind of random.shuffle(kinds).slice(0, random.int(2, 3))) {
         pair.ensureAgentRunning();
-        source.record(kind);
-        faults.count(kind);
+        source.traceOperatorAction(kind);
+        faultCounter.increment(kind);
         await this.#faultInjectors[kind]();
       }
       await workload.sendRandomWrites();
-      await pair.catchUp();
-      faults.count("recovered");
+      await pair.waitForStandbyCatchUp();
+      faultCounter.increment("recovered");
     }
     await new TakeoverScenarios(pair).run();
-    await pair.endAgents();
+    await pair.stopOrKillAgents();
     standby.close();
   }
 
   /** One function per kind of fault. Each injects the fault and ends it before resolving. */
   readonly #faultInjectors: Readonly<Record<StandbyReplicationFault, () => Promise<void>>> = {
-    followerKilled: () => this.#injectDuringWrites(() => this.#clusters.endAgents()),
+    followerKilled: () => this.#injectDuringWrites(() => this.#clusters.stopOrKillAgents()),
     secondFollower: () => this.#injectDuringWrites(() => this.#clusters.startAgent()),
     sideCrashed: async () => {
       const machines = this.#pickMachines(this.#pickSourceOrStandby());
@@ -78,7 +78,7 @@ export class StandbyRounds {
       for (const disk of disks) disk.capacityBytes = Infinity;
     },
     loadDisturbed: async () => {
-      await this.#reloadUntil((machine) => this.#hasPartialBulkCopy(machine));
+      await this.#reloadUntil((machine) => this.#hasPartialSnapshotLoad(machine));
       await this.#faultInjectors[
         this.#random.pick(["followerKilled", "sideCrashed", "sideCutOff", "standbyDiskFull"] as const)
       ]();
@@ -86,18 +86,18 @@ export class StandbyRounds {
     rejoinDuringLoad: async () => {
       const { standby } = this.#clusters;
       if (standby.machines.length === 1) return;
-      await this.#reloadUntil((machine) => this.#hasPartialBulkCopy(machine));
+      await this.#reloadUntil((machine) => this.#hasPartialSnapshotLoad(machine));
       // Take snapshots while the reload is in progress. The rejoining member then receives the partly copied data in a
       // snapshot, instead of through the log.
       await Promise.all(
         standby.machines.map(({ address }) => {
           const client = new RpcClient("KeyValueStore", address, standby.authenticator.privilegedDialer);
-          return client.call("TakeSnapshot", { withoutLeader: true }, 1000).catch(nullIfExpected);
+          return client.call("TakeSnapshot", { withoutLeader: true }, 1000).catch(nullIfRaftKvError);
         }),
       );
       const machine = this.#random.pick(standby.machines);
       mountEmptyVolume(standby, machine);
-      machine.flags.state = "rejoin";
+      machine.flags.initialClusterState = "rejoin";
       machine.flags.initialCluster = standby.machines.map(({ address }) => address);
       machine.start();
       await standby.requireEventually(`${machine.host} votes again`, () => standby.isVoting(machine));
@@ -105,15 +105,15 @@ export class StandbyRounds {
     stagedPartDamaged: async () => {
       // Skip a single-member standby, which has no second copy to repair from.
       if (this.#clusters.standby.machines.length === 1) return;
-      await this.#reloadUntil((machine) => this.#damageBulkCopyChunk(machine));
-      await this.#clusters.catchUp();
+      await this.#reloadUntil((machine) => this.#damageSnapshotLoadChunk(machine));
+      await this.#clusters.waitForStandbyCatchUp();
     },
     compactionMissed: async () => {
-      await this.#clusters.endAgents();
+      await this.#clusters.stopOrKillAgents();
       await this.#clusters.workload.sendRandomWrites();
       await this.#clusters.workload.compact();
     },
-    farBehind: () => fallFarBehind(this.#clusters),
+    farBehind: () => letStandbyFallFarBehind(this.#clusters),
     followerLoops: () => crashLoopAgent(this.#clusters),
     standbyFull: () => simulateFullStandby(this.#clusters),
     sourceRestored: () => loseWrites(this.#clusters, restoreSiteFromBackup),
@@ -123,25 +123,28 @@ export class StandbyRounds {
 
   async #injectDuringWrites(strike: () => Promise<void> | void): Promise<void> {
     const { source, workload } = this.#clusters;
-    await Promise.all([workload.sendRandomWrites(), source.sleep(this.#random.skewed(1, 400)).then(strike)]);
+    await Promise.all([
+      workload.sendRandomWrites(),
+      source.sleep(this.#random.intSkewedToMin(1, 400)).then(strike),
+    ]);
     await source.sleep(this.#random.pick([0, 1000, 4000]));
   }
 
   /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
   async #reloadUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
     const { standby, checker } = this.#clusters;
-    await this.#clusters.endAgents();
+    await this.#clusters.stopOrKillAgents();
     this.#clusters.startAgent(true);
-    const [{ bulkCopyCount }, endMs] = [checker, standby.clock.nowMs() + 5000];
+    const [{ snapshotLoadCount }, endMs] = [checker, standby.clock.nowMs() + 5000];
     while (
-      checker.bulkCopyCount === bulkCopyCount &&
+      checker.snapshotLoadCount === snapshotLoadCount &&
       standby.clock.nowMs() < endMs &&
       !standby.machines.some(holds)
     )
       await standby.sleep(20);
   }
 
-  #hasPartialBulkCopy(machine: SimMachine): boolean {
+  #hasPartialSnapshotLoad(machine: SimMachine): boolean {
     return (this.#clusters.checker.stateMachines.get(machine)?.store.staged.count ?? 0) > 0;
   }
 
@@ -149,24 +152,24 @@ export class StandbyRounds {
    * Overwrites with zeros the first chunk of data that an unfinished --reload has stored on this machine. Returns false
    * if the chunk is not on disk yet.
    */
-  #damageBulkCopyChunk(machine: SimMachine): boolean {
+  #damageSnapshotLoadChunk(machine: SimMachine): boolean {
     const part = machine.isServing && this.#clusters.checker.stateMachines.get(machine)?.store.staged.read(0);
     if (!part) return false;
     for (const { name, file } of machine.drive.volume.dataFiles().toReversed()) {
       const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(part) : -1;
       if (offset < 0) continue;
-      this.#clusters.standby.record(`damages a staged part in ${name} at ${machine.host}`);
+      this.#clusters.standby.traceOperatorAction(`damages a staged part in ${name} at ${machine.host}`);
       file.overwrite(offset, new Uint8Array(part.length));
       return true;
     }
     return false;
   }
 
-  #pickSourceOrStandby(): Site {
+  #pickSourceOrStandby(): ClusterSite {
     return this.#random.chance(0.6) ? this.#clusters.standby : this.#clusters.source;
   }
 
-  #pickMachines({ machines }: Site): readonly SimMachine[] {
+  #pickMachines({ machines }: ClusterSite): readonly SimMachine[] {
     return this.#random.shuffle(machines).slice(0, this.#random.pick([1, 1, 2, machines.length]));
   }
 }

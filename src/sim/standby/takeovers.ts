@@ -7,31 +7,32 @@ import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import { reloadStandbyFromSource } from "../../standby/loading.ts";
 import { StandbyClient } from "../../standby/standby-client.ts";
 import { connectSource } from "../../standby/source.ts";
-import { abortTakeover, planWithLostSource } from "../../standby/takeover/exits.ts";
+import { abortTakeover, planTakeoverOfLostSource } from "../../standby/takeover/exits.ts";
 import { fenceAlarmMemberId, setFence } from "../../standby/rpc/fence.ts";
 import { Takeover } from "../../standby/takeover/takeover.ts";
 import { check } from "../checks/violation.ts";
 import type { TakeoverFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
-import { request } from "../world/clients/etcd-messages.ts";
+import { etcdRequest } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import { STANDBY_AGENT_HOST, type FollowCommand, type FollowProcess } from "./follow-process.ts";
+import { STANDBY_AGENT_HOST, type FollowCommand, type FollowCommandProcess } from "./follow-process.ts";
 import type { SourceAndStandby } from "./site-pair.ts";
 
 /** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
 const RECOVERABLE_FAULT_CHANCE = 0.75;
-const LIFTED_FENCE_TIMEOUT_MS = 10_000;
+const DETECT_LIFTED_FENCE_TIMEOUT_MS = 10_000;
 /** The possible delays before a process supervisor restarts the source's members. */
-const RESTART_DELAYS_MS = [1000, 1000, 5000, 25_000] as const;
+const SOURCE_RESTART_DELAYS_MS = [1000, 1000, 5000, 25_000] as const;
 const PARTITION_DURATION_MS = 4000;
 
-const abort: FollowCommand = (parts) => abortTakeover(parts, new StandbyClient(parts));
+const abortTakeoverCommand: FollowCommand = (parts) => abortTakeover(parts, new StandbyClient(parts));
 
-const planTakeoverOnly: FollowCommand = (parts) => new Takeover(parts, new StandbyClient(parts), []).plan();
+const planTakeoverCommand: FollowCommand = (parts) =>
+  new Takeover(parts, new StandbyClient(parts), []).plan();
 
 export class TakeoverScenarios {
   readonly #clusters: SourceAndStandby;
-  #takeoverProcess: FollowProcess | null = null;
+  #takeoverProcess: FollowCommandProcess | null = null;
   /** Whether the last takeover has told the operator to stop the source. */
   #mayStopSource = false;
   /**
@@ -40,11 +41,11 @@ export class TakeoverScenarios {
    */
   #operatorConfirmsStop = true;
   /** The text of the last plan that --source-is-lost printed. It states which writes are kept. */
-  #lostSourcePlan = "";
+  #lostSourcePlanText = "";
 
   readonly #takeOverFromLostSource: FollowCommand = async (parts) => {
-    const plan = await planWithLostSource(parts, new StandbyClient(parts));
-    this.#lostSourcePlan = plan.lines.join(" ") || this.#lostSourcePlan;
+    const plan = await planTakeoverOfLostSource(parts, new StandbyClient(parts));
+    this.#lostSourcePlanText = plan.confirmationLines.join(" ") || this.#lostSourcePlanText;
     await plan.run(parts.log.info);
   };
 
@@ -56,8 +57,8 @@ export class TakeoverScenarios {
   async run(): Promise<void> {
     const { workload, checker } = this.#clusters;
     await workload.sendRandomWrites();
-    await workload.grantLongLease();
-    workload.changesUsers = false;
+    await workload.grantLongLivedLease();
+    workload.mayChangeUsers = false;
     await this.#falselyDeclareSourceLost();
     if (this.#shouldInjectFault("takeoverAborted", RECOVERABLE_FAULT_CHANCE)) await this.#abortTakeover();
     if (this.#shouldInjectFault("stoppedTooEarly", RECOVERABLE_FAULT_CHANCE))
@@ -66,9 +67,11 @@ export class TakeoverScenarios {
       await this.#changeSourceWhileFenced();
     if (this.#shouldInjectFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) await this.#liftFence();
     if (this.#shouldInjectFault("fenceOutOfSight", 0.2)) await this.#liftFenceUnobserved();
-    await (this.#shouldInjectFault("sourceLost", 0.3) ? this.#loseSource() : this.#completeTakeover());
+    await (this.#shouldInjectFault("sourceLost", 0.3)
+      ? this.#loseSourceAndTakeOver()
+      : this.#completeTakeover());
     await workload.checkAfterTakeover();
-    await workload.checkLeases();
+    await workload.checkLeaseTtlsWereReset();
     this.#takeoverProcess?.kill();
     if (!checker.isDataLossAccepted && this.#shouldInjectFault("sourceReturned", RECOVERABLE_FAULT_CHANCE))
       await this.#restartSourceAfterTakeover();
@@ -79,7 +82,7 @@ export class TakeoverScenarios {
    * command must detect the live source without their help.
    */
   async #falselyDeclareSourceLost(): Promise<void> {
-    await this.#clusters.endAgents();
+    await this.#clusters.stopOrKillAgents();
     await this.#runCommandOnce("takeover", this.#takeOverFromLostSource);
     this.#clusters.ensureAgentRunning();
   }
@@ -91,16 +94,16 @@ export class TakeoverScenarios {
       await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
       // Stop the agents before the abort. The abort must reset the takeover state in the standby, but a running agent
       // would reset it too, and so hide a faulty abort.
-      await this.#clusters.endAgents();
+      await this.#clusters.stopOrKillAgents();
     }
-    await this.#retryUntilSuccess("abort", abort);
+    await this.#retryUntilSuccess("abort", abortTakeoverCommand);
     // Kill the takeover and abort again, because a takeover that was still planning is not stopped by an abort.
     this.#takeoverProcess?.kill();
     await source.sleep(500);
-    await this.#retryUntilSuccess("abort", abort);
+    await this.#retryUntilSuccess("abort", abortTakeoverCommand);
     check(
       "Takeover is safe",
-      checker.storedProgress?.sealedMs === 0,
+      checker.storedNotes?.sealedMs === 0,
       () => "the standby is sealed after an abort",
     );
     this.#clusters.ensureAgentRunning();
@@ -112,19 +115,19 @@ export class TakeoverScenarios {
   /** Stops the source before it is fenced, while the standby still lacks a write. The takeover must refuse to proceed. */
   async #stopSourceBeforeFence(): Promise<void> {
     const { source, workload } = this.#clusters;
-    await this.#clusters.endAgents();
+    await this.#clusters.stopOrKillAgents();
     await workload.putPermanentKey();
     for (const machine of source.machines) machine.kill();
     this.#ensureTakeoverRunning();
     await source.requireEventually("the takeover refuses", () => this.#takeoverProcess?.hasEnded === true);
     await this.#startSource();
-    await this.#clusters.catchUp();
+    await this.#clusters.waitForStandbyCatchUp();
   }
 
   /** Makes changes that create no revision: a lease just before the source is fenced, and a user afterwards. */
   async #changeSourceWhileFenced(): Promise<void> {
     const { workload, checker } = this.#clusters;
-    await workload.addLease();
+    await workload.grantKeylessLease();
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
     await workload.addUser();
     await this.#runTakeoverUntil(
@@ -141,14 +144,18 @@ export class TakeoverScenarios {
     const { source, standby, workload, checker } = this.#clusters;
     await this.#beginTakeover();
     await this.#retryUntilSuccess("disarm", async (parts) =>
-      setFence(await connectSource(parts.source, parts.clock), fenceAlarmMemberId(standby.clusterId), false),
+      setFence(
+        await connectSource(parts.source, parts.clock),
+        fenceAlarmMemberId(standby.expectedClusterId),
+        false,
+      ),
     );
     const liftedMs = trueTimeMs(source.environment.timeline);
     // `sealedMs` is the time at which the standby last matched the fenced source. Lifting the fence invalidates it. It
     // must be reset to 0, or advance because the takeover has fenced the source again.
     const isNoticed = (): boolean =>
-      checker.storedProgress?.sealedMs === 0 || (checker.storedProgress?.sealedMs ?? 0) > liftedMs;
-    check("Takeover is safe", await source.pollUntil(isNoticed, LIFTED_FENCE_TIMEOUT_MS), () => {
+      checker.storedNotes?.sealedMs === 0 || (checker.storedNotes?.sealedMs ?? 0) > liftedMs;
+    check("Takeover is safe", await source.pollUntil(isNoticed, DETECT_LIFTED_FENCE_TIMEOUT_MS), () => {
       return "the standby stays sealed without a fence";
     });
     await workload.sendRandomWrites();
@@ -166,14 +173,14 @@ export class TakeoverScenarios {
       STANDBY_AGENT_HOST,
       source.machines.map(({ host }) => host),
     );
-    const disarm = request(
+    const disarm = etcdRequest(
       "Maintenance/Alarm",
       [1, 2],
-      [2, fenceAlarmMemberId(standby.clusterId)],
+      [2, fenceAlarmMemberId(standby.expectedClusterId)],
       [3, CORRUPT_ALARM],
     );
     await source.requireEventually("the source takes a write", async () => {
-      await source.call(source.machines[0], disarm);
+      await source.callEtcdApi(source.machines[0], disarm);
       return workload.putPermanentKey();
     });
     await source.sleep(PARTITION_DURATION_MS);
@@ -181,7 +188,7 @@ export class TakeoverScenarios {
     source.network.unreachableHostsBySender.clear();
     await source.requireEventually("the takeover ends", () => this.#takeoverProcess?.hasEnded === true);
     await this.#startSource();
-    await this.#clusters.catchUp();
+    await this.#clusters.waitForStandbyCatchUp();
   }
 
   /**
@@ -192,9 +199,9 @@ export class TakeoverScenarios {
     const { source, workload, checker } = this.#clusters;
     this.#operatorConfirmsStop = false;
     for (const machine of source.machines) machine.kill();
-    await source.sleep(source.environment.random.pick(RESTART_DELAYS_MS));
+    await source.sleep(source.environment.random.pick(SOURCE_RESTART_DELAYS_MS));
     await this.#startSource();
-    await workload.renewLongLease();
+    await workload.renewLongLivedLease();
     check("Takeover is safe", !checker.isOpenForWrites, () => "a restart of the source counts as its stop");
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
   }
@@ -213,9 +220,9 @@ export class TakeoverScenarios {
     const { workload } = this.#clusters;
     await this.#startSource();
     for (const [name, command] of Object.entries({
-      abort,
+      abort: abortTakeoverCommand,
       reload: reloadStandbyFromSource,
-      takeover: planTakeoverOnly,
+      takeover: planTakeoverCommand,
     }))
       check(
         "Takeover is safe",
@@ -239,7 +246,7 @@ export class TakeoverScenarios {
     if (hidden !== null) source.isolatedHosts.add(hidden.host);
     for (const machine of random.shuffle(source.machines).filter((each) => each !== hidden)) {
       await (random.chance(0.5) ? machine.stop() : machine.kill());
-      await source.sleep(random.skewed(1, 500));
+      await source.sleep(random.intSkewedToMin(1, 500));
     }
     if (this.#shouldInjectFault("takeoverKilled")) this.#takeoverProcess?.kill();
     if (random.chance(0.3)) {
@@ -262,24 +269,24 @@ export class TakeoverScenarios {
     await this.#runTakeoverUntil("the standby opens", () => checker.isOpenForWrites);
   }
 
-  async #loseSource(): Promise<void> {
+  async #loseSourceAndTakeOver(): Promise<void> {
     const { source, checker, workload } = this.#clusters;
     this.#takeoverProcess?.kill();
-    await this.#clusters.catchUp();
+    await this.#clusters.waitForStandbyCatchUp();
     const kept = [...workload.permanentKeys];
     const { random } = source.environment;
-    if (random.chance(0.5)) await this.#clusters.endAgents();
+    if (random.chance(0.5)) await this.#clusters.stopOrKillAgents();
     await workload.sendRandomWrites();
     for (const machine of source.machines) machine.losePower();
     [checker.isDataLossAccepted, workload.permanentKeys] = [true, kept];
     if (random.chance(0.5)) this.#clusters.ensureAgentRunning();
     await this.#retryUntilSuccess("takeover", this.#takeOverFromLostSource);
     const [, revision = "", time = ""] =
-      /revision (\d+), with every write up to (\S+Z)/.exec(this.#lostSourcePlan) ?? [];
+      /revision (\d+), with every write up to (\S+Z)/.exec(this.#lostSourcePlanText) ?? [];
     const promised = checker.acknowledgedWrites.filter(({ timeMs }) => isoTimeText(timeMs) < time);
     const needed = Math.max(Number.parseInt(revision), ...promised.map((each) => each.revision));
-    check("Takeover is safe", needed <= checker.revision, () => {
-      return `the standby had revision ${checker.revision}, but its plan promises ${needed}: ${this.#lostSourcePlan}`;
+    check("Takeover is safe", needed <= checker.standbyRevision, () => {
+      return `the standby had revision ${checker.standbyRevision}, but its plan promises ${needed}: ${this.#lostSourcePlanText}`;
     });
   }
 
@@ -316,12 +323,12 @@ export class TakeoverScenarios {
           if (line.includes("Stop every member")) this.#mayStopSource = true;
           if (line.includes("must keep running")) this.#mayStopSource = false;
         },
-        () => this.#confirmStop(),
+        () => this.#confirmSourceStopped(),
       );
     });
   }
 
-  #confirmStop(): Promise<boolean> {
+  #confirmSourceStopped(): Promise<boolean> {
     const { source } = this.#clusters;
     const isDown = ({ host, address }: SimMachine): boolean =>
       source.isolatedHosts.has(host) || !source.network.ports.has(address);
@@ -345,10 +352,10 @@ export class TakeoverScenarios {
 
   #shouldInjectFault(kind: TakeoverFault, probability: number = 0.4): boolean {
     const { source } = this.#clusters;
-    const { random, settings, faults } = source.environment;
+    const { random, settings, faultCounter } = source.environment;
     if (!settings.lifecycle?.includes(kind) || !random.chance(probability)) return false;
-    source.record(kind);
-    faults.count(kind);
+    source.traceOperatorAction(kind);
+    faultCounter.increment(kind);
     return true;
   }
 }

@@ -4,7 +4,7 @@ import { defined } from "../../base/assert.ts";
 import type { Field } from "../../base/protobuf/message-writer.ts";
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
-import type { Site } from "../lifecycle/site.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
 import {
   compactionRequest,
   leaseGrantRequest,
@@ -12,7 +12,7 @@ import {
   leaseKeepAliveRequest,
   parseKeyValueFields,
   nestedField,
-  request,
+  etcdRequest,
   leaseRevokeRequest,
   parseLeaseTtl,
   type SimEtcdRequest,
@@ -26,39 +26,41 @@ const ALL_KEYS_FIELDS: readonly Field[] = [
 ];
 const SERIALIZABLE_READ_FIELD: Field = [7, 1];
 /** The id of a lease whose TTL outlasts the run. */
-const LONG_LEASE_ID = 99n;
+const LONG_LIVED_LEASE_ID = 99n;
 
 export class StandbyWorkload {
   /** The keys whose writes the source has acknowledged, and which the workload never deletes. */
   permanentKeys: string[] = [];
   /** Whether the workload adds and deletes users. This is off during a takeover, when operators are told not to change users. */
-  changesUsers = true;
-  readonly #source: Site;
-  readonly #standby: Site;
+  mayChangeUsers = true;
+  readonly #source: ClusterSite;
+  readonly #standby: ClusterSite;
   readonly #checker: StandbyChecker;
-  readonly #outcomes: OutcomeCounts;
+  readonly #outcomeCounts: OutcomeCounts;
   #lastUniqueSuffix = 0;
   /** The revision of the last acknowledged change. */
   #lastAcknowledgedRevision = 1;
 
-  constructor(source: Site, standby: Site, witness: StandbyChecker, outcomes: OutcomeCounts) {
+  constructor(source: ClusterSite, standby: ClusterSite, witness: StandbyChecker, outcomes: OutcomeCounts) {
     this.#checker = witness;
-    [this.#source, this.#standby, this.#outcomes] = [source, standby, outcomes];
+    [this.#source, this.#standby, this.#outcomeCounts] = [source, standby, outcomes];
   }
 
   async sendRandomWrites(): Promise<void> {
     const { random } = this.#source.environment;
     const calls: Promise<boolean>[] = [];
     for (let left = random.int(3, 12); left > 0; left--) {
-      calls.push(random.chance(0.1) ? this.putPermanentKey() : this.#writeToSource(this.#randomChange()));
-      await this.#source.sleep(random.skewed(2, 150));
+      calls.push(
+        random.chance(0.1) ? this.putPermanentKey() : this.#writeToSource(this.#randomWriteRequest()),
+      );
+      await this.#source.sleep(random.intSkewedToMin(2, 150));
     }
     await Promise.all(calls);
   }
 
   async putPermanentKey(): Promise<boolean> {
     const key = `kept${(this.#lastUniqueSuffix += 1)}`;
-    const isDone = await this.#writeToSource(request("KV/Put", [1, key], [2, key]));
+    const isDone = await this.#writeToSource(etcdRequest("KV/Put", [1, key], [2, key]));
     if (isDone) this.permanentKeys.push(key);
     return isDone;
   }
@@ -66,36 +68,39 @@ export class StandbyWorkload {
   /** Adds a user at the source. That creates no revision, and succeeds even while the source is fenced. */
   addUser(): Promise<boolean> {
     return this.#writeToSource(
-      request("Auth/UserAdd", [1, `late${(this.#lastUniqueSuffix += 1)}`], nestedField(3, [1, 1])),
+      etcdRequest("Auth/UserAdd", [1, `late${(this.#lastUniqueSuffix += 1)}`], nestedField(3, [1, 1])),
     );
   }
 
   /** Grants a lease without keys at the source. It causes no event, so the standby's agent cannot learn of it by watching. */
-  addLease(): Promise<boolean> {
+  grantKeylessLease(): Promise<boolean> {
     return this.#writeToSource(leaseGrantRequest(BigInt(100 + (this.#lastUniqueSuffix += 1)), 600));
   }
 
   /** Overwrites one key until the source has this revision. */
   writeUntilRevision(revision: number): Promise<void> {
     const put = (): Promise<boolean> =>
-      this.#writeToSource(request("KV/Put", [1, "hot1"], [2, `value${(this.#lastUniqueSuffix += 1)}`]));
+      this.#writeToSource(etcdRequest("KV/Put", [1, "hot1"], [2, `value${(this.#lastUniqueSuffix += 1)}`]));
     return this.#source.requireEventually(`the source has revision ${revision}`, async () => {
       while (await put()) if (this.#lastAcknowledgedRevision >= revision) return true;
       return false;
     });
   }
 
-  grantLongLease(): Promise<boolean> {
-    return this.#writeToSource(leaseGrantRequest(LONG_LEASE_ID, 3600));
+  grantLongLivedLease(): Promise<boolean> {
+    return this.#writeToSource(leaseGrantRequest(LONG_LIVED_LEASE_ID, 3600));
   }
 
   /**
-   * Tries to renew the lease `LONG_LEASE_ID` at the source. The fence does not block renewals. Rejects with Violation
+   * Tries to renew the lease `LONG_LIVED_LEASE_ID` at the source. The fence does not block renewals. Rejects with Violation
    * if the renewal succeeds after the standby has taken over.
    */
-  async renewLongLease(): Promise<void> {
+  async renewLongLivedLease(): Promise<void> {
     const { isOpenForWrites } = this.#checker;
-    const answer = await this.#source.call(this.#source.machines[0], leaseKeepAliveRequest(LONG_LEASE_ID));
+    const answer = await this.#source.callEtcdApi(
+      this.#source.machines[0],
+      leaseKeepAliveRequest(LONG_LIVED_LEASE_ID),
+    );
     const isRenewed = typeof answer !== "string" && parseLeaseTtl(answer) > 0;
     check(
       "Leases",
@@ -108,12 +113,15 @@ export class StandbyWorkload {
    * Checks that the takeover restarted every lease with its full TTL. This is required because a client may have
    * renewed the lease just before the source stopped.
    */
-  async checkLeases(): Promise<void> {
+  async checkLeaseTtlsWereReset(): Promise<void> {
     const site = this.#standby;
-    const { atMs, ttls } = defined(this.#checker.takeoverState, "the standby has opened");
+    const { atMs, ttls } = defined(this.#checker.leasesAtTakeover, "the standby has opened");
     for (const [id, ttl] of ttls) {
       await site.requireEventually(`the TTL of lease ${id} is known`, async () => {
-        const answer = await site.call(site.machines[0], request("Lease/LeaseTimeToLive", [1, id]));
+        const answer = await site.callEtcdApi(
+          site.machines[0],
+          etcdRequest("Lease/LeaseTimeToLive", [1, id]),
+        );
         if (typeof answer === "string") return false;
         const left = Number(BigInt.asIntN(64, answer.bigInteger(3)));
         const passed = ((1 + site.environment.settings.clockDrift) * (site.clock.nowMs() - atMs)) / 1000;
@@ -141,13 +149,13 @@ export class StandbyWorkload {
       if (state === undefined || state.clusterInfo.standby === null) continue;
       const past = random.pick([0, random.int(1, state.revision)]);
       const forbidden = random.pick([
-        this.#randomChange(),
+        this.#randomWriteRequest(),
         leaseKeepAliveRequest(1n),
-        request("KV/Range", ...ALL_KEYS_FIELDS),
+        etcdRequest("KV/Range", ...ALL_KEYS_FIELDS),
       ]);
-      const read = await site.call(
+      const read = await site.callEtcdApi(
         machine,
-        request("KV/Range", ...ALL_KEYS_FIELDS, [4, past], SERIALIZABLE_READ_FIELD),
+        etcdRequest("KV/Range", ...ALL_KEYS_FIELDS, [4, past], SERIALIZABLE_READ_FIELD),
       );
       if (witness.isOpenForWrites) return;
       if (typeof read !== "string") {
@@ -157,7 +165,7 @@ export class StandbyWorkload {
           .map((pair) => Object.assign(pair, { valueChecksum: crc32(pair.value) }));
         witness.checkServedKeys(machine.host, past || parseResponseHeader(read).revision, versions);
       }
-      const isRefused = typeof (await site.call(machine, forbidden)) === "string";
+      const isRefused = typeof (await site.callEtcdApi(machine, forbidden)) === "string";
       check(
         "Standby is passive",
         isRefused || witness.isOpenForWrites,
@@ -171,8 +179,8 @@ export class StandbyWorkload {
     const site = this.#standby;
     for (const machine of site.machines) {
       await site.requireEventually(`${machine.host} serves clients`, async () => {
-        const put = await site.call(machine, request("KV/Put", [1, "moved"]));
-        const read = await site.call(machine, request("KV/Range", ...ALL_KEYS_FIELDS));
+        const put = await site.callEtcdApi(machine, etcdRequest("KV/Put", [1, "moved"]));
+        const read = await site.callEtcdApi(machine, etcdRequest("KV/Range", ...ALL_KEYS_FIELDS));
         if (typeof put === "string" || typeof read === "string") return false;
         const values = new Set(read.messages(2).map((pair) => parseKeyValueFields(pair).value));
         const lost = this.permanentKeys.filter((key) => !values.has(key));
@@ -184,9 +192,9 @@ export class StandbyWorkload {
 
   async #writeToSource(change: SimEtcdRequest): Promise<boolean> {
     const site = this.#source;
-    const answer = await site.call(site.environment.random.pick(site.machines), change);
+    const answer = await site.callEtcdApi(site.environment.random.pick(site.machines), change);
     const isDone = site.isFromExpectedCluster(answer);
-    this.#outcomes[isDone ? "done" : "unknown"] += 1;
+    this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
     if (!isDone) return false;
     this.#lastAcknowledgedRevision = parseResponseHeader(answer).revision;
     this.#checker.acknowledgedWrites.push({
@@ -197,30 +205,30 @@ export class StandbyWorkload {
   }
 
   /** Returns a random write request. Every value is unique, so a source that was rolled back never repeats a Put that it lost. */
-  #randomChange(): SimEtcdRequest {
+  #randomWriteRequest(): SimEtcdRequest {
     const { random } = this.#source.environment;
     const [number, lease] = [random.int(1, 6), BigInt(random.int(1, 2))];
-    const value = `value${(this.#lastUniqueSuffix += 1)}`.padEnd(random.skewed(1, 100), ".");
+    const value = `value${(this.#lastUniqueSuffix += 1)}`.padEnd(random.intSkewedToMin(1, 100), ".");
     const pairAt = (offset: number): Field[] => [
       [1, `hot${number + offset}`],
       [2, value],
     ];
-    if (this.changesUsers && random.chance(0.08)) {
+    if (this.mayChangeUsers && random.chance(0.08)) {
       const name: Field = [1, `user${random.int(1, 2)}`];
       return random.pick([
-        request("Auth/UserAdd", name, nestedField(3, [1, 1])),
-        request("Auth/UserDelete", name),
+        etcdRequest("Auth/UserAdd", name, nestedField(3, [1, 1])),
+        etcdRequest("Auth/UserDelete", name),
       ]);
     }
     if (random.chance(0.04)) return leaseRevokeRequest(lease);
     return random.pick([
-      request("KV/Put", ...pairAt(0)),
-      request("KV/Put", ...pairAt(1), [3, lease]),
-      request(
+      etcdRequest("KV/Put", ...pairAt(0)),
+      etcdRequest("KV/Put", ...pairAt(1), [3, lease]),
+      etcdRequest(
         "KV/Txn",
         ...random.shuffle([0, 1, 2]).map((offset) => nestedField(2, nestedField(2, ...pairAt(offset)))),
       ),
-      request("KV/DeleteRange", [1, `hot${number}`], [2, `hot${number + 2}`]),
+      etcdRequest("KV/DeleteRange", [1, `hot${number}`], [2, `hot${number + 2}`]),
       leaseGrantRequest(lease, random.pick([2, 5, 600])),
     ]);
   }

@@ -21,14 +21,14 @@ export interface SimCluster extends SimEnvironment {
 
 /** Creates the network, the servers, and the data files of the initial members. It does not start the servers. */
 export function createCluster(environment: SimEnvironment, hooks: ServerHooks): SimCluster {
-  const { timeline, settings, random, faults } = environment;
+  const { timeline, settings, random, faultCounter } = environment;
   const members = initialConfiguration(range(settings.servers));
   const { retryWindow, leaseSpeed } = settings;
   const checks = new Checks({
     timeline,
     initialConfiguration: members,
-    retryWindow,
-    leaseSpeed,
+    retryWindowCalls: retryWindow,
+    leaseClockSpeedup: leaseSpeed,
     ...bootstrapVersionOption(settings),
   });
   const history = { ...settings.history };
@@ -45,8 +45,15 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
   });
   const newServer = (id: MemberId): SimServer => {
     const clockRate = 1 + (settings.clockDrift * random.int(-100, 100)) / 100;
-    if (clockRate !== 1) faults.count("clockDrift");
-    const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, rpc, checks, config });
+    if (clockRate !== 1) faultCounter.increment("clockDrift");
+    const server = new SimServer(id, clockRate, {
+      ...environment,
+      ...hooks,
+      network,
+      rpcNetwork: rpc,
+      checks,
+      config,
+    });
     servers.set(id, server);
     return server;
   };

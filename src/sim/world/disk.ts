@@ -26,7 +26,7 @@ export interface DiskHooks {
  * can fill up.
  */
 export class SimDisk {
-  readonly #environment: Pick<SimEnvironment, "random" | "faults">;
+  readonly #environment: Pick<SimEnvironment, "random" | "faultCounter">;
   readonly #hooks: DiskHooks;
   #disk: MemoryDisk;
   /**
@@ -43,14 +43,14 @@ export class SimDisk {
   settings: DiskSettings;
 
   constructor(
-    environment: Pick<SimEnvironment, "random" | "faults">,
+    environment: Pick<SimEnvironment, "random" | "faultCounter">,
     settings: DiskSettings,
     hooks: DiskHooks,
   ) {
     this.#environment = environment;
     this.settings = settings;
     this.#hooks = hooks;
-    this.#disk = this.#emptyDisk();
+    this.#disk = this.#newEmptyDisk();
   }
 
   /** Returns a file system for the process `clock`. Its operations have latency, and never complete once the process has died. */
@@ -65,11 +65,17 @@ export class SimDisk {
       return () => (this.openFileCount -= 1);
     };
     const onRead = (): void => clock.block(this.blockingReadLatencyUs);
-    return new DelayedFileSystem(this.#disk.mount(this.#faultPlan), delayed, this.#sync, onOpen, onRead);
+    return new DelayedFileSystem(
+      this.#disk.mount(this.#faultPlan),
+      delayed,
+      this.#fsyncWrapper,
+      onOpen,
+      onRead,
+    );
   }
 
   /** Direct access to the files, without latency or faults, for setup and for injecting damage. */
-  get files(): FileSystem {
+  get directFileSystem(): FileSystem {
     return this.#disk.mount();
   }
 
@@ -80,7 +86,7 @@ export class SimDisk {
 
   /** A copy of the file system that contains only the synced data. */
   get filesAfterPowerLoss(): FileSystem {
-    return this.#disk.durableCopy().mount();
+    return this.#disk.copyDurableState().mount();
   }
 
   /** The size of all files together. */
@@ -115,7 +121,7 @@ export class SimDisk {
   }
 
   /** Runs `work` with unlimited capacity, so that a fault can modify files on a full disk. */
-  ignoringCapacity(work: () => void): void {
+  withUnlimitedCapacity(work: () => void): void {
     const { capacityBytes } = this.#disk;
     this.#disk.capacityBytes = Infinity;
     work();
@@ -123,15 +129,15 @@ export class SimDisk {
   }
 
   /** Replaces the disk by an empty one. */
-  replace(): void {
-    this.#disk.killAll();
-    this.#disk = this.#emptyDisk();
+  replaceWithEmpty(): void {
+    this.#disk.killAllProcesses();
+    this.#disk = this.#newEmptyDisk();
     this.#pathsWithFailedFsync.clear();
   }
 
   /** Simulates a process crash without a power loss. Unsynced data normally survives in the page cache. */
   onProcessDied(): void {
-    this.#disk.killAll();
+    this.#disk.killAllProcesses();
     // After a failed fsync, the page cache has data that will never reach the disk. Drop the cache, so that the next
     // process cannot read that data.
     if (this.#pathsWithFailedFsync.size > 0) this.losePower();
@@ -154,10 +160,10 @@ export class SimDisk {
     this.#pathsWithFailedFsync.clear();
   }
 
-  #emptyDisk(): MemoryDisk {
+  #newEmptyDisk(): MemoryDisk {
     const disk = new MemoryDisk();
     disk.onFull = () => {
-      if (!this.#hasReportedDiskFull) this.#environment.faults.count("diskFull");
+      if (!this.#hasReportedDiskFull) this.#environment.faultCounter.increment("diskFull");
       this.#hasReportedDiskFull = true;
     };
     return disk;
@@ -166,29 +172,29 @@ export class SimDisk {
   readonly #faultPlan: FaultPlan = (operation) => {
     const { name, path } = operation;
     this.#hooks.onOperation(operation);
-    if (name === "removeFile" && path.endsWith(".values") && this.files.exists(path))
-      this.#environment.faults.count("segmentDeleted");
+    if (name === "removeFile" && path.endsWith(".values") && this.directFileSystem.exists(path))
+      this.#environment.faultCounter.increment("segmentDeleted");
     const isSync = name === "append.sync" || name === "syncFile" || name === "syncDirectory";
     if (!isSync || !this.#environment.random.chance(this.settings.fsyncError)) return null;
-    this.#environment.faults.count("fsyncError");
+    this.#environment.faultCounter.increment("fsyncError");
     this.#pathsWithFailedFsync.add(path);
     return { kind: "refuse", message: "EIO: fsync failed" };
   };
 
   /** Runs an fsync of `path`. After an earlier fsync of that path has failed, it succeeds without writing anything. */
-  readonly #sync: FsyncWrapper = async (path, sync) => {
+  readonly #fsyncWrapper: FsyncWrapper = async (path, sync) => {
     if (!this.#pathsWithFailedFsync.has(path)) await sync();
     if (path === STATE_DIRECTORY) this.#hooks.onStateFileReplaced();
   };
 
   #latencyUs(): number {
-    const { random, faults } = this.#environment;
+    const { random, faultCounter } = this.#environment;
     const { latencyMinUs, latencyMaxUs, slow, slowMaxUs } = this.settings;
     if (random.chance(slow)) {
-      faults.count("slowDisk");
+      faultCounter.increment("slowDisk");
       return random.int(latencyMaxUs, latencyMaxUs + slowMaxUs);
     }
-    return random.skewed(latencyMinUs, latencyMaxUs);
+    return random.intSkewedToMin(latencyMinUs, latencyMaxUs);
   }
 }
 
@@ -208,28 +214,28 @@ const MAX_INSTANT_APPEND_BYTES = 512;
 
 type DelayWrapper = <T>(operation: () => Promise<T>) => Promise<T>;
 /** Called when a file was opened. Returns the function to call when it is closed. */
-type OnOpen = () => () => void;
+type FileOpenListener = () => () => void;
 type FsyncWrapper = (path: string, sync: () => Promise<void>) => Promise<void>;
 
 /** A file system wrapper that adds latency. Each operation takes effect atomically when its delay ends. */
 export class DelayedFileSystem implements FileSystem {
   readonly #inner: FileSystem;
   readonly #withLatency: DelayWrapper;
-  readonly #sync: FsyncWrapper;
-  readonly #onOpen: OnOpen;
+  readonly #fsyncWrapper: FsyncWrapper;
+  readonly #onFileOpened: FileOpenListener;
   readonly #onRead: (path: string) => void;
 
   constructor(
     inner: FileSystem,
     delayed: DelayWrapper,
     sync: FsyncWrapper,
-    onOpen: OnOpen,
+    onOpen: FileOpenListener,
     onRead: (path: string) => void,
   ) {
     this.#inner = inner;
     this.#withLatency = delayed;
-    this.#sync = sync;
-    this.#onOpen = onOpen;
+    this.#fsyncWrapper = sync;
+    this.#onFileOpened = onOpen;
     this.#onRead = onRead;
   }
 
@@ -252,7 +258,7 @@ export class DelayedFileSystem implements FileSystem {
     return this.#withLatency(() => this.#inner.writeFile(path, data));
   }
   syncFile(path: string): Promise<void> {
-    return this.#withLatency(() => this.#sync(path, () => this.#inner.syncFile(path)));
+    return this.#withLatency(() => this.#fsyncWrapper(path, () => this.#inner.syncFile(path)));
   }
   rename(from: string, to: string): Promise<void> {
     return this.#withLatency(() => this.#inner.rename(from, to));
@@ -270,7 +276,7 @@ export class DelayedFileSystem implements FileSystem {
     return this.#withLatency(() => this.#inner.listDirectory(path));
   }
   syncDirectory(path: string): Promise<void> {
-    return this.#withLatency(() => this.#sync(path, () => this.#inner.syncDirectory(path)));
+    return this.#withLatency(() => this.#fsyncWrapper(path, () => this.#inner.syncDirectory(path)));
   }
   lock(path: string): Promise<FileLock | null> {
     return this.#withLatency(() => this.#inner.lock(path));
@@ -280,7 +286,7 @@ export class DelayedFileSystem implements FileSystem {
     const delayed = this.#withLatency;
     const file = await delayed(() => this.#inner.openRead(path));
     if (file === null) return null;
-    const onClose = this.#onOpen();
+    const onClose = this.#onFileOpened();
     return {
       size: file.size,
       read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
@@ -295,7 +301,7 @@ export class DelayedFileSystem implements FileSystem {
   async openAppend(path: string, paddingBytes?: number): Promise<AppendFile> {
     const delayed = this.#withLatency;
     const file = await delayed(() => this.#inner.openAppend(path, paddingBytes));
-    const onClose = this.#onOpen();
+    const onClose = this.#onFileOpened();
     return {
       get size() {
         return file.size;
@@ -306,7 +312,7 @@ export class DelayedFileSystem implements FileSystem {
           : delayed(() => file.append(data)),
       pad: (byteLength) => file.pad(byteLength),
       overwrite: (data) => file.overwrite(data),
-      sync: () => delayed(() => this.#sync(path, () => file.sync())),
+      sync: () => delayed(() => this.#fsyncWrapper(path, () => file.sync())),
       truncate: (size) => delayed(() => file.truncate(size)),
       close: () => delayed(() => file.close()).finally(onClose),
     };

@@ -12,22 +12,26 @@ import { defaultConfig } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { isMarkedRetired, unmarkDamaged } from "../../engine/storage/rebuild/damage.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { serverPaths } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
 import type { Engine } from "../../server/engine.ts";
 import { createMemberComponents } from "../../server/server.ts";
 import { join } from "../../server/lifecycle/steps/joining.ts";
-import { rebuild, replaceRetiredFiles, type DamagedServer } from "../../server/lifecycle/steps/rebuilding.ts";
+import {
+  rebuildIfDamaged,
+  replaceRetiredFiles,
+  type DamagedServer,
+} from "../../server/lifecycle/steps/rebuilding.ts";
 import { rejoin } from "../../server/lifecycle/steps/rejoin.ts";
 import type { Checks } from "../checks/checks.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import { SimProcess } from "./process.ts";
 import type { RpcNetwork } from "./rpc/rpc-network.ts";
-import { PORT, simulatedOptions } from "./rpc/system.ts";
+import { PEER_PORT, simulatedOptions } from "./rpc/system.ts";
 import { CLUSTER_ID } from "./server-files.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
-const CONFIG = defaultConfig();
+const DEFAULT_CONFIG = defaultConfig();
 
 function hostOf(id: MemberId): string {
   return `server ${id}`;
@@ -58,7 +62,7 @@ export class FileRecovery {
 
   /** Opens the RPC port through which this server helps other servers to join, rebuild or rejoin. */
   serveRecoveryRpcs(clock: SimProcess, { node, machine, capacity }: Engine, identity: ServerIdentity): void {
-    const { addresses, authenticator, fs, files, system } = this.#newServer(clock);
+    const { addresses, authenticator, fs, files, system } = this.#newDamagedServer(clock);
     const context = {
       node,
       identity,
@@ -69,7 +73,7 @@ export class FileRecovery {
       health: () => serverHealth(node, machine, capacity),
       usage: () => null,
       vitals: () => null,
-      timings: () => ({ roundTrips: [] }),
+      uptimeAndPeerStats: () => ({ roundTrips: [] }),
       readFile: readFileHandler(fs, files, CLUSTER_ID),
       checkPeer: () => ({}),
     } as unknown as ServiceContext;
@@ -81,15 +85,15 @@ export class FileRecovery {
       ...peerHandlers(context),
       Status: async () => serverStatus(context),
     };
-    port.add("KeyValueStore", handlers as Handlers<"KeyValueStore">);
-    port.listen([], PORT).catch(this.#network.environment.fail);
+    port.addService("KeyValueStore", handlers as Handlers<"KeyValueStore">);
+    port.listen([], PEER_PORT).catch(this.#network.environment.fail);
   }
 
   /** Creates the files of a joining server. Resolves to whether that succeeded. */
-  join(): Promise<boolean> {
+  joinCluster(): Promise<boolean> {
     return this.#runRecoveryProcess((server) => {
-      const { contacts, stop } = server.process.options;
-      return join(server, contacts, stop);
+      const { contactAddresses, stop } = server.process.options;
+      return join(server, contactAddresses, stop);
     });
   }
 
@@ -101,7 +105,7 @@ export class FileRecovery {
     return this.#runRecoveryProcess(async (server) => {
       const { fs, files, id } = server;
       if (isMarkedRetired(fs, files)) return replaceRetiredFiles(server);
-      const needsOperator = await rebuild(server).then(
+      const needsOperator = await rebuildIfDamaged(server).then(
         () => !fs.exists(files.stateFile),
         (error: unknown) => {
           if (error instanceof RaftKvError && error.code !== "diskFull") return true;
@@ -110,7 +114,7 @@ export class FileRecovery {
       );
       if (!needsOperator) return unmarkDamaged(fs, files);
       await eraseServer(fs, STATE_DIRECTORY, id);
-      const members = this.#checks.configurations.committed.filter(({ voter }) => voter);
+      const members = this.#checks.configurations.committedConfiguration.filter(({ voter }) => voter);
       return rejoin(server, { clusterId: CLUSTER_ID, members });
     });
   }
@@ -127,47 +131,47 @@ export class FileRecovery {
   }
 
   #runRecoveryProcess(work: (server: DamagedServer) => Promise<void>): Promise<boolean> {
-    const { timeline, record, fail } = this.#network.environment;
+    const { timeline, recordTraceEvent, fail } = this.#network.environment;
     const clock = new SimProcess(timeline, 1, () => {});
     const { promise, resolve } = Promise.withResolvers<boolean>();
     this.endAttempt();
     this.#currentAttempt = { clock, resolve };
     const failed = (error: unknown): void => {
       if (!(error instanceof RaftKvError)) fail(error);
-      record({
+      recordTraceEvent({
         subject: hostOf(this.#id),
         what: "has no usable files yet",
         detail: { error: String(error) },
       });
       this.endAttempt();
     };
-    clock.defer(() => void work(this.#newServer(clock)).then(() => this.endAttempt(true), failed));
+    clock.defer(() => void work(this.#newDamagedServer(clock)).then(() => this.endAttempt(true), failed));
     return promise;
   }
 
-  #newServer(clock: SimProcess): DamagedServer {
-    const [id, fs, stateDirectory] = [this.#id, this.#disk.files, STATE_DIRECTORY];
+  #newDamagedServer(clock: SimProcess): DamagedServer {
+    const [id, fs, stateDirectory] = [this.#id, this.#disk.directFileSystem, STATE_DIRECTORY];
     const { servers, spares } = this.#network.environment.settings;
     const via = Array.from({ length: servers + spares }, (_, each) => ({
       id: each,
-      address: `${hostOf(each)}:${PORT}`,
+      address: `${hostOf(each)}:${PEER_PORT}`,
     }));
-    const storage = { fileSystem: () => fs, freeBytes: () => this.#disk.freeBytes };
+    const storage = { createFileSystem: () => fs, freeBytes: () => this.#disk.freeBytes };
     const options = {
       ...simulatedOptions(this.#network, { host: hostOf(id), clock }, storage, null),
-      config: CONFIG,
+      config: DEFAULT_CONFIG,
       id,
       stateDirectory,
-      via,
-      contacts: via.filter((each) => each.id !== id).map(({ address }) => address),
+      peerAddressOverrides: via,
+      contactAddresses: via.filter((each) => each.id !== id).map(({ address }) => address),
       stop: new AbortController().signal,
     };
     const started = createMemberComponents(options);
     return {
       ...started,
-      ...options.listening,
+      ...options.peerListenOptions,
       fs,
-      files: serverFiles(stateDirectory, id),
+      files: serverPaths(stateDirectory, id),
       id,
       stateDirectory,
       process: started,

@@ -12,7 +12,7 @@ import type { SimProcess } from "./process.ts";
 const FIREWALL_REJECT_CHANCE = 0.5;
 const CONNECT_TIMEOUT_US = 1_000_000;
 
-interface LinkStatus {
+interface NetworkView {
   readonly isRunning: (id: MemberId) => boolean;
   readonly isLinkUp: (from: MemberId, to: MemberId) => boolean;
   readonly latencyUs: () => number;
@@ -26,15 +26,15 @@ interface IdleConnection {
 
 export class SimIdleConnections {
   readonly #environment: Pick<SimEnvironment, "timeline" | "random">;
-  readonly #links: LinkStatus;
+  readonly #network: NetworkView;
   readonly #openConnections = new Set<IdleConnection>();
   readonly #poweredOffServers = new Set<MemberId>();
   /** The cut links that actively reject connections, as "from>to". */
   readonly #rejectingLinks = new Set<string>();
 
-  constructor(environment: Pick<SimEnvironment, "timeline" | "random">, links: LinkStatus) {
+  constructor(environment: Pick<SimEnvironment, "timeline" | "random">, links: NetworkView) {
     this.#environment = environment;
-    this.#links = links;
+    this.#network = links;
   }
 
   open(from: MemberId, process: SimProcess, to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
@@ -49,10 +49,10 @@ export class SimIdleConnections {
         });
       },
     };
-    if (this.#rejectingLinks.has(`${from}>${to}`)) held.end("refused", this.#links.latencyUs());
+    if (this.#rejectingLinks.has(`${from}>${to}`)) held.end("refused", this.#network.latencyUs());
     else if (!this.#isReachable(held)) held.end("failed", CONNECT_TIMEOUT_US);
-    else if (this.#links.isRunning(to)) this.#openConnections.add(held);
-    else held.end("refused", this.#links.latencyUs());
+    else if (this.#network.isRunning(to)) this.#openConnections.add(held);
+    else held.end("refused", this.#network.latencyUs());
     return () => {
       isCancelled = true;
       this.#openConnections.delete(held);
@@ -62,7 +62,7 @@ export class SimIdleConnections {
   /** Marks the server as powered on, and resets any connections to it that were left open by a power loss. */
   onProcessStarted(id: MemberId): void {
     this.#poweredOffServers.delete(id);
-    this.#close((held) => held.to === id && this.#isReachable(held));
+    this.#closeMatching((held) => held.to === id && this.#isReachable(held));
   }
 
   onProcessEnded(id: MemberId): void {
@@ -70,7 +70,7 @@ export class SimIdleConnections {
     // Defer closing the connections, because `onPowerLost` may be called next. A machine that has lost power cannot
     // close them.
     this.#environment.timeline.schedule(0, () =>
-      this.#close((held) => held.to === id && this.#isReachable(held)),
+      this.#closeMatching((held) => held.to === id && this.#isReachable(held)),
     );
   }
 
@@ -81,7 +81,7 @@ export class SimIdleConnections {
   cut(from: MemberId, to: MemberId): void {
     if (!this.#environment.random.chance(FIREWALL_REJECT_CHANCE)) return;
     this.#rejectingLinks.add(`${from}>${to}`);
-    this.#close((held) => held.from === from && held.to === to);
+    this.#closeMatching((held) => held.from === from && held.to === to);
   }
 
   heal(): void {
@@ -90,12 +90,12 @@ export class SimIdleConnections {
 
   #isReachable({ from, to }: IdleConnection): boolean {
     return (
-      !this.#poweredOffServers.has(to) && this.#links.isLinkUp(from, to) && this.#links.isLinkUp(to, from)
+      !this.#poweredOffServers.has(to) && this.#network.isLinkUp(from, to) && this.#network.isLinkUp(to, from)
     );
   }
 
-  #close(isAffected: (held: IdleConnection) => boolean): void {
+  #closeMatching(isAffected: (held: IdleConnection) => boolean): void {
     for (const held of this.#openConnections)
-      if (isAffected(held)) held.end("closed", this.#links.latencyUs());
+      if (isAffected(held)) held.end("closed", this.#network.latencyUs());
   }
 }

@@ -16,7 +16,9 @@ import type { SimProcess } from "./process.ts";
 /** The timeout of a forwarded request. It is far below the real one, because this network does not retransmit as TCP does. */
 export const LEADER_LINK_TIMEOUT_MS = 500;
 
-type LeaderLinkDependencies = Pick<SimEnvironment, "record" | "fail"> & { readonly network: SimNetwork };
+type LeaderLinkDependencies = Pick<SimEnvironment, "recordTraceEvent" | "fail"> & {
+  readonly network: SimNetwork;
+};
 
 /**
  * Passes a request to the leader's handler, and calls `reply` with the result. `mayRepeat` is true if the leader
@@ -29,12 +31,12 @@ type DeliverToLeader<R> = (
 
 /** Forwards a member's requests to the leader, over the same simulated network as Raft messages. */
 export class SimLeaderLink implements LeaderLink {
-  readonly #from: MemberId;
+  readonly #ownId: MemberId;
   readonly #process: SimProcess;
   readonly #dependencies: LeaderLinkDependencies;
 
   constructor(from: MemberId, process: SimProcess, parts: LeaderLinkDependencies) {
-    this.#from = from;
+    this.#ownId = from;
     this.#process = process;
     this.#dependencies = parts;
   }
@@ -75,7 +77,7 @@ export class SimLeaderLink implements LeaderLink {
     const timeout = this.#process.setTimer(LEADER_LINK_TIMEOUT_MS, () => settleOnce("lost"));
     if (!network.acceptsCalls(to)) return;
     const sendBack = (reply: R | NoReplyCause): void => {
-      network.send(to, this.#from, null, () => this.#process.scheduleInput(0, () => settleOnce(reply)));
+      network.send(to, this.#ownId, null, () => this.#process.scheduleInput(0, () => settleOnce(reply)));
     };
     const atHandler = (reply: Parameters<DeliverToLeader<R>>[1]): boolean => {
       const endpoint = network.endpointOf(to);
@@ -87,7 +89,7 @@ export class SimLeaderLink implements LeaderLink {
     // Deliver a duplicate only after the original was accepted. Otherwise a refused write could still take effect.
     const isRepeatable = Promise.withResolvers<void>();
     let hasArrived = false;
-    network.send(this.#from, to, null, () => {
+    network.send(this.#ownId, to, null, () => {
       if (hasArrived) return void isRepeatable.promise.then(() => atHandler(() => {}));
       hasArrived = true;
       const isRunning = atHandler((reply, mayRepeat) => {
@@ -99,6 +101,6 @@ export class SimLeaderLink implements LeaderLink {
   }
 
   #trace(what: string, detail: unknown): void {
-    this.#dependencies.record({ subject: `server ${this.#from}`, what, detail });
+    this.#dependencies.recordTraceEvent({ subject: `server ${this.#ownId}`, what, detail });
   }
 }

@@ -31,14 +31,14 @@ const NO_BYTES = new Uint8Array(0);
  * The metadata of a new file. Its timestamps are 0 because the disk has no clock. Only simulated file copies set real
  * timestamps.
  */
-const DEFAULT_FILE_METADATA: FileMetadata = { id: "", createdMs: 0, modifiedMs: 0, changedMs: 0 };
+const DEFAULT_FILE_METADATA: FileMetadata = { id: "", createdAtMs: 0, modifiedAtMs: 0, statusChangedAtMs: 0 };
 
 let nextInode = 1;
 
 export class MemoryFile {
   readonly inode = nextInode++;
   readonly kind = "file";
-  stamp: FileMetadata = DEFAULT_FILE_METADATA;
+  metadata: FileMetadata = DEFAULT_FILE_METADATA;
   #cachedBytes = NO_BYTES;
   #size = 0;
   /**
@@ -92,9 +92,9 @@ export class MemoryFile {
   }
 
   /** Returns a new file with the durable bytes. */
-  durableCopy(): MemoryFile {
+  copyDurableState(): MemoryFile {
     const copy = new MemoryFile();
-    copy.stamp = this.stamp;
+    copy.metadata = this.metadata;
     // The two files can share these bytes, because `overwrite` copies them first.
     copy.#cachedBytes = copy.#durableBytes = this.#durableBytes.subarray(0, this.#durableSize);
     copy.#size = this.#durableSize;
@@ -130,7 +130,7 @@ export class MemoryFile {
 export class MemoryDirectory {
   readonly inode = nextInode++;
   readonly kind = "directory";
-  stamp: FileMetadata = DEFAULT_FILE_METADATA;
+  metadata: FileMetadata = DEFAULT_FILE_METADATA;
   #cachedEntries = new Map<string, MemoryNode>();
   #durableEntries = new Map<string, MemoryNode>();
   /** The names that were set or removed since the last fsync. */
@@ -187,10 +187,10 @@ export class MemoryDirectory {
   }
 
   /** Returns a new directory with everything that is durable in this one. */
-  durableCopy(): MemoryDirectory {
+  copyDurableState(): MemoryDirectory {
     const copy = new MemoryDirectory();
-    copy.stamp = this.stamp;
-    for (const [name, node] of this.#durableEntries) copy.set(name, node.durableCopy());
+    copy.metadata = this.metadata;
+    for (const [name, node] of this.#durableEntries) copy.set(name, node.copyDurableState());
     return copy;
   }
 

@@ -24,7 +24,7 @@ import { MemoryDirectory, MemoryFile, type SurvivesCrash, type MemoryNode } from
 
 /** One call of the file system. For a rename, `path` is the old name. */
 export interface FileOperation {
-  readonly number: number;
+  readonly sequenceNumber: number;
   readonly name: keyof FileSystem | `append.${keyof AppendFile}` | `read.${keyof ReadFile}`;
   readonly path: string;
   /** The destination path of a rename. */
@@ -74,19 +74,19 @@ export class MemoryDisk {
   }
 
   /** Kills one process. Its writes stay in the page cache, and its locks are released. */
-  kill(mount: MemoryFileSystem): void {
+  killProcess(mount: MemoryFileSystem): void {
     mount.markProcessDead();
     this.#mounts.delete(mount);
     for (const [path, holder] of this.#locks) if (holder === mount) this.#locks.delete(path);
   }
 
-  killAll(): void {
-    for (const mount of this.#mounts) this.kill(mount);
+  killAllProcesses(): void {
+    for (const mount of this.#mounts) this.killProcess(mount);
   }
 
   /** Simulates a power loss, which kills every process. An unsynced change survives only if `keep` returns true for it. */
   crash(keep: SurvivesCrash = () => false): void {
-    this.killAll();
+    this.killAllProcesses();
     this.#root.crash("", keep);
     this.bootCount += 1;
   }
@@ -97,8 +97,8 @@ export class MemoryDisk {
   }
 
   /** Returns a copy of this disk that contains only the synced data. */
-  durableCopy(): MemoryDisk {
-    const copy = new MemoryDisk(this.#root.durableCopy());
+  copyDurableState(): MemoryDisk {
+    const copy = new MemoryDisk(this.#root.copyDurableState());
     copy.bootCount = this.bootCount + 1;
     return copy;
   }
@@ -149,7 +149,7 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   metadataOf(path: string): FileMetadata | null {
-    return this.#find(path)?.stamp ?? null;
+    return this.#find(path)?.metadata ?? null;
   }
 
   identityOf(path: string): string | null {
@@ -343,7 +343,7 @@ export class MemoryFileSystem implements FileSystem {
     more?: Pick<FileOperation, "target">,
   ): T {
     if (!this.#isAlive) throw ioError(path, "the process has died");
-    const fault = this.#faultPlan({ number: this.#operationCount++, name, path, ...more });
+    const fault = this.#faultPlan({ sequenceNumber: this.#operationCount++, name, path, ...more });
     if (fault === null) return effect();
     if (fault.kind === "refuse") throw injectedError(name, path, fault.message);
     if (fault.kind === "short") {

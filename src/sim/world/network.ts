@@ -16,15 +16,15 @@ const REQUEST_VOTE_TIMEOUT_MS = 300;
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 const TIMEOUT_NOW_TIMEOUT_MS = 300;
 const READ_INDEX_TIMEOUT_MS = 500;
-const CHUNK_TIMEOUT_MS = 500;
+const SNAPSHOT_CHUNK_TIMEOUT_MS = 500;
 /**
  * The last chunk of a snapshot has a longer timeout, because the receiver verifies and installs the whole snapshot
  * before it replies.
  */
-const LAST_CHUNK_TIMEOUT_MS = 2000;
+const LAST_SNAPSHOT_CHUNK_TIMEOUT_MS = 2000;
 
 /** The longest delay between the end of a partition and the delivery of the messages that it delayed. */
-const MAX_LATE_DELIVERY_US = 1_000_000;
+const MAX_DELAY_AFTER_HEAL_US = 1_000_000;
 
 /** A running server, as the network sees it. */
 export interface PeerEndpoint {
@@ -36,18 +36,18 @@ export interface PeerEndpoint {
 
 /** The network between servers, and between clients and servers. It loses, duplicates, delays and reorders messages. */
 export class SimNetwork {
-  readonly #environment: Pick<SimEnvironment, "timeline" | "random" | "faults" | "record">;
+  readonly #environment: Pick<SimEnvironment, "timeline" | "random" | "faultCounter" | "recordTraceEvent">;
   readonly endpointOf: (id: MemberId) => PeerEndpoint | null;
   /** Links that are cut, as "from>to". */
   #cutLinks = new Set<string>();
   /** The servers that accept no incoming connections. Their outgoing calls still work. */
-  readonly #blockedPorts = new Set<MemberId>();
+  readonly #serversWithBlockedPort = new Set<MemberId>();
   /** The servers whose non-empty AppendEntries are dropped. This simulates a network path that loses large packets. */
-  readonly #sendersLosingEntries = new Set<MemberId>();
+  readonly #sendersWithEntriesDropped = new Set<MemberId>();
   /** The throttled servers, with the bytes per second at which they can send entries to each peer. */
   readonly #bytesPerSecondBySender = new Map<MemberId, number>();
   /** The time until which each throttled link is busy, by "from>to". */
-  readonly #busyUntilUs = new Map<string, number>();
+  readonly #busyUntilUsByLink = new Map<string, number>();
   /** The name of each link in the trace, by sender and receiver. */
   readonly #linkNames: string[][] = [];
   /** The deliveries of messages that a partition has delayed. `heal` schedules them. */
@@ -59,7 +59,7 @@ export class SimNetwork {
 
   /** `endpointOf` returns the server `id` if it is running. */
   constructor(
-    environment: Pick<SimEnvironment, "timeline" | "random" | "faults" | "record">,
+    environment: Pick<SimEnvironment, "timeline" | "random" | "faultCounter" | "recordTraceEvent">,
     settings: NetworkSettings,
     endpointOf: (id: MemberId) => PeerEndpoint | null,
   ) {
@@ -92,16 +92,16 @@ export class SimNetwork {
 
   /** Drops the calls of other servers to server `id` until `heal`. */
   blockPort(id: MemberId): void {
-    this.#blockedPorts.add(id);
+    this.#serversWithBlockedPort.add(id);
   }
 
   acceptsCalls(id: MemberId): boolean {
-    return !this.#blockedPorts.has(id);
+    return !this.#serversWithBlockedPort.has(id);
   }
 
   /** Drops every non-empty AppendEntries that server `id` sends, until `heal` is called. */
   dropEntriesFrom(id: MemberId): void {
-    this.#sendersLosingEntries.add(id);
+    this.#sendersWithEntriesDropped.add(id);
   }
 
   /** Throttles the entries that server `id` sends, until `heal`. Other messages overtake them, as with the real transport. */
@@ -111,7 +111,7 @@ export class SimNetwork {
 
   /** Whether a throttled link is still carrying entries. */
   get hasBusyThrottledLink(): boolean {
-    return this.#busyUntilUs.values().some((untilUs) => untilUs > this.#environment.timeline.nowUs);
+    return this.#busyUntilUsByLink.values().some((untilUs) => untilUs > this.#environment.timeline.nowUs);
   }
 
   /** Repairs all links. The messages that were held back arrive soon, as when TCP sends them again. */
@@ -119,13 +119,13 @@ export class SimNetwork {
     const { timeline, random } = this.#environment;
     const held = this.#delayedDeliveries;
     this.#cutLinks = new Set();
-    this.#blockedPorts.clear();
-    this.#sendersLosingEntries.clear();
+    this.#serversWithBlockedPort.clear();
+    this.#sendersWithEntriesDropped.clear();
     this.#bytesPerSecondBySender.clear();
-    this.#busyUntilUs.clear();
+    this.#busyUntilUsByLink.clear();
     this.#delayedDeliveries = [];
     this.idleConnections.heal();
-    for (const arrive of held) timeline.schedule(random.int(1, MAX_LATE_DELIVERY_US), arrive);
+    for (const arrive of held) timeline.schedule(random.int(1, MAX_DELAY_AFTER_HEAL_US), arrive);
   }
 
   /** Whether any message that a partition has delayed has yet to arrive. */
@@ -154,7 +154,7 @@ export class SimNetwork {
         else process.scheduleInput(transferUs, () => this.#call(from, process, to, request, settle));
       },
       sinceProgressMs: (to) => {
-        const untilUs = this.#busyUntilUs.get(`${from}>${to}`);
+        const untilUs = this.#busyUntilUsByLink.get(`${from}>${to}`);
         return untilUs === undefined ? null : Math.max(0, this.#environment.timeline.nowUs - untilUs) / 1000;
       },
       setPeers: (configuration) => {
@@ -176,8 +176,8 @@ export class SimNetwork {
     const bytes = request.entries.reduce((sum, entry) => sum + entryByteLength(entry), 0);
     const link = `${from}>${to}`;
     const untilUs =
-      Math.max(nowUs, this.#busyUntilUs.get(link) ?? 0) + Math.ceil((1e6 * bytes) / bytesPerSecond);
-    this.#busyUntilUs.set(link, untilUs);
+      Math.max(nowUs, this.#busyUntilUsByLink.get(link) ?? 0) + Math.ceil((1e6 * bytes) / bytesPerSecond);
+    this.#busyUntilUsByLink.set(link, untilUs);
     return untilUs - nowUs;
   }
 
@@ -197,7 +197,7 @@ export class SimNetwork {
     };
     const timeout = process.setTimer(timeoutMs(request), () => settleOnce(null));
     const hasEntries = request.kind === "appendEntries" && request.entries.length > 0;
-    if (!this.acceptsCalls(to) || (hasEntries && this.#sendersLosingEntries.has(from))) {
+    if (!this.acceptsCalls(to) || (hasEntries && this.#sendersWithEntriesDropped.has(from))) {
       this.#trace(from, to, request, "is lost");
       return;
     }
@@ -218,14 +218,14 @@ export class SimNetwork {
 
   /** Sends a message from one server to another. `arrive` is called once, twice or never. */
   send(from: MemberId, to: MemberId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
-    const { random, faults, timeline } = this.#environment;
+    const { random, faultCounter, timeline } = this.#environment;
     if (random.chance(this.settings.loss)) {
-      faults.count("messageLost");
+      faultCounter.increment("messageLost");
       this.#trace(from, to, message, "is lost");
       return;
     }
     const isDuplicated = random.chance(this.settings.duplication);
-    if (isDuplicated) faults.count("messageDuplicated");
+    if (isDuplicated) faultCounter.increment("messageDuplicated");
     for (let copy = 0; copy < (isDuplicated ? 2 : 1); copy += 1) {
       const latencyUs = this.#latencyUs();
       timeline.schedule(latencyUs, () => {
@@ -253,7 +253,7 @@ export class SimNetwork {
         return;
       }
       this.#lateMessageCount -= 1;
-      this.#environment.faults.count("messageLate");
+      this.#environment.faultCounter.increment("messageLate");
       this.#trace(from, to, message, "arrives late");
       arrive();
     };
@@ -268,13 +268,13 @@ export class SimNetwork {
   }
 
   #latencyUs(): number {
-    const { random, faults } = this.#environment;
+    const { random, faultCounter } = this.#environment;
     const { latencyMinUs, latencyMaxUs, delay, delayMaxUs } = this.settings;
     if (random.chance(delay)) {
-      faults.count("messageDelayed");
+      faultCounter.increment("messageDelayed");
       return random.int(latencyMaxUs, latencyMaxUs + delayMaxUs);
     }
-    return random.skewed(latencyMinUs, latencyMaxUs);
+    return random.intSkewedToMin(latencyMinUs, latencyMaxUs);
   }
 
   #trace(
@@ -286,7 +286,7 @@ export class SimNetwork {
   ): void {
     if (message === null) return;
     const subject = ((this.#linkNames[from] ??= [])[to] ??= `${from} -> ${to}`);
-    this.#environment.record({ subject, what, message, latencyUs });
+    this.#environment.recordTraceEvent({ subject, what, message, latencyUs });
   }
 }
 
@@ -315,7 +315,9 @@ function timeoutMs(request: PeerRequest): number {
       return APPEND_ENTRIES_TIMEOUT_MS;
     case "snapshotChunk": {
       const { offset, data, info } = request;
-      return offset + data.length === info.totalBytes ? LAST_CHUNK_TIMEOUT_MS : CHUNK_TIMEOUT_MS;
+      return offset + data.length === info.totalBytes
+        ? LAST_SNAPSHOT_CHUNK_TIMEOUT_MS
+        : SNAPSHOT_CHUNK_TIMEOUT_MS;
     }
   }
 }

@@ -1,4 +1,8 @@
-import { FIRST_VERSION, SEGMENTS_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import {
+  FIRST_CLUSTER_VERSION,
+  MIN_VERSION_FOR_SEGMENTS,
+  MAX_SUPPORTED_VERSION,
+} from "../../engine/kv/cluster-version.ts";
 import { TARGET_SECTION_CHARS } from "../../engine/kv/state/sections.ts";
 import type { NodeLimits } from "../../engine/node/node-parts.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -7,7 +11,7 @@ import type { SimEnvironment } from "../environment.ts";
 import { NEVER_US, type SimulationSettings } from "../settings.ts";
 
 /** The rate limit of snapshot transfers, high enough that the pauses between chunks hardly matter. */
-const TRANSFER_BYTES_PER_SECOND = 1_000_000;
+const SNAPSHOT_BYTES_PER_SECOND = 1_000_000;
 
 /** The size limit of an AppendEntries. It is low on purpose, so that some single values exceed it. */
 const MAX_BATCH_BYTES = 10_000;
@@ -75,20 +79,20 @@ export function nodeOptions(
       randomInt: (min, max) => random.int(min, max),
     },
     limits: SIM_QUEUE_LIMITS,
-    holds: { budgetBytes: settings.heldBytes, copyMs: 0 },
+    holds: { budgetBytes: settings.heldBytes, keepForCopyToolsMs: 0 },
     config,
     routerId: MIN_MEMBER_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
     corruptCheckMs: 2000,
     supportedVersion: () => {
-      if (timeline.nowUs >= upgradedUs) return SUPPORTED_VERSION;
-      return timeline.nowUs < secondUs ? FIRST_VERSION : SEGMENTS_VERSION;
+      if (timeline.nowUs >= upgradedUs) return MAX_SUPPORTED_VERSION;
+      return timeline.nowUs < secondUs ? FIRST_CLUSTER_VERSION : MIN_VERSION_FOR_SEGMENTS;
     },
     snapshots: {
       entries: snapshot.everyEntries || Infinity,
       bytes: Infinity,
       keepEntries: snapshot.keepEntries,
       chunkBytes: snapshot.maxChunkBytes,
-      transferBytesPerSecond: TRANSFER_BYTES_PER_SECOND,
+      transferBytesPerSecond: SNAPSHOT_BYTES_PER_SECOND,
     },
   };
 }

@@ -13,16 +13,16 @@ interface ReceivingServer {
   readonly isStopping: boolean;
 }
 
-type CheckedEnvironment = SimEnvironment & { readonly checks: Checks };
+type EnvironmentWithChecks = SimEnvironment & { readonly checks: Checks };
 
-export class PeerRequests {
+export class PeerRequestHandler {
   readonly #server: ReceivingServer;
-  readonly #environment: CheckedEnvironment;
+  readonly #environment: EnvironmentWithChecks;
   readonly #onVoted: () => void;
   /** The unanswered requests, with their arrival times. */
   readonly #arrivalUsByRequest = new Map<PeerRequest, number>();
 
-  constructor(server: ReceivingServer, parts: CheckedEnvironment, onVoted: () => void) {
+  constructor(server: ReceivingServer, parts: EnvironmentWithChecks, onVoted: () => void) {
     this.#onVoted = onVoted;
     this.#server = server;
     this.#environment = parts;
@@ -37,7 +37,7 @@ export class PeerRequests {
   }
 
   /** Returns the number of AppendEntries and RequestVote requests that arrived before `untilUs` and are still unanswered. */
-  countPendingWrites(untilUs: number): number {
+  countPendingAppendsAndVotes(untilUs: number): number {
     let count = 0;
     for (const [{ kind }, sinceUs] of this.#arrivalUsByRequest) {
       if (sinceUs < untilUs && (kind === "appendEntries" || kind === "requestVote")) count += 1;
@@ -56,17 +56,17 @@ export class PeerRequests {
     answered.catch(() => {});
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
-      checks.transfer.onTimeoutNow(request, before, after);
+      checks.leaderTransferChecker.onTimeoutNow(request, before, after);
     // The term check below does not apply to a leader that the member has not accepted yet. The member first verifies
     // that its log has not diverged from the leader's, and until then withholds that leader's messages from the Raft
     // core.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
-    const isKeptOut = isFromLeader && !node.histories.isFromAcceptedLeader(request);
+    const isKeptOut = isFromLeader && !node.divergenceGuard.isFromVerifiedLeader(request);
     // The term check does not apply to a stopping member. If a request reveals that the member's files are outdated,
     // the member exits without adopting the request's term.
     const isEnding = this.#server.isStopping || this.#server.node !== node;
     if (!isEnding && !isKeptOut) checks.checkTermAdopted(termToAdoptFromRequest(request), after);
-    const hasVoted = checks.timeouts.onRequest(request, after) && request.kind === "requestVote";
+    const hasVoted = checks.timeoutChecker.onRequest(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#onVoted();
     void this.#checkAndSendReply(request, answered, reply);
   }
@@ -80,12 +80,17 @@ export class PeerRequests {
     const requests = this.#arrivalUsByRequest;
     requests.set(request, this.#environment.timeline.nowUs);
     const hasLed = this.#isLeader;
-    const { sentRequestCount } = checks.reads;
+    const { sentRequestCount } = checks.readIndexChecker;
     try {
       const answer = await answered;
       const status = this.#server.node?.status();
       if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null && status)
-        checks.reads.checkConfirmation(status, sentRequestCount, hasLed || this.#isLeader, request.asker);
+        checks.readIndexChecker.checkConfirmation(
+          status,
+          sentRequestCount,
+          hasLed || this.#isLeader,
+          request.asker,
+        );
       checks.checkReply(this.#server.id, request, answer, status?.currentTerm ?? 0);
       reply(answer);
     } catch (error) {

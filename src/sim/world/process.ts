@@ -12,10 +12,10 @@ const EVENT_LOOP_TURN_US = 20;
 export class SimProcess implements Clock {
   /** Returns the extra virtual time that the current event loop turn takes, to simulate CPU load. */
   extraTurnDelayUs: () => number = () => 0;
-  onTimer: () => void = () => {};
+  onTimerFired: () => void = () => {};
   readonly #timeline: Timeline;
   readonly #clockRate: number;
-  readonly #afterAction: () => void;
+  readonly #onCallbackRan: () => void;
   #isAlive = true;
   #isPaused = false;
   #blockedUntilUs = 0;
@@ -26,7 +26,7 @@ export class SimProcess implements Clock {
   constructor(timeline: Timeline, rate: number, onRan: () => void) {
     this.#timeline = timeline;
     this.#clockRate = rate;
-    this.#afterAction = onRan;
+    this.#onCallbackRan = onRan;
   }
 
   get isPaused(): boolean {
@@ -58,7 +58,7 @@ export class SimProcess implements Clock {
       // Most timers are cancelled before they fire. Returning early skips the invariant checks that follow every
       // action.
       if (pending === null) return;
-      this.onTimer();
+      this.onTimerFired();
       this.#runOrQueue(run, this.#queuedTimers);
     });
     return { cancel: () => (pending = null) };
@@ -101,6 +101,6 @@ export class SimProcess implements Clock {
       return;
     }
     action();
-    this.#afterAction();
+    this.#onCallbackRan();
   }
 }

@@ -17,13 +17,13 @@ export interface RunningSimServer {
   readonly machine: ObservedStateMachine;
   readonly peerTrafficChecker: PeerTrafficChecker;
   readonly services: SimServices;
-  readonly pendingClients: Set<PendingClientCall>;
+  readonly pendingClientCalls: Set<PendingClientCall>;
   /** Whether the server has received SIGTERM. */
   isStopping: boolean;
 }
 
 export interface PendingClientCall {
-  readonly call: "put" | "get" | "change";
+  readonly kind: "put" | "get" | "change";
   readonly sinceUs: number;
 }
 
@@ -31,12 +31,15 @@ export interface PendingClientCall {
  * Counts the unanswered client calls that the server accepted as leader. Reads accepted after `untilUs` are excluded.
  * All reads are excluded while committed entries remain to be applied, because a read may be waiting for those entries.
  */
-export function countPendingClients({ node, pendingClients }: RunningSimServer, untilUs: number): number {
-  if (pendingClients.size === 0) return 0;
+export function countUnansweredClientCalls(
+  { node, pendingClientCalls }: RunningSimServer,
+  untilUs: number,
+): number {
+  if (pendingClientCalls.size === 0) return 0;
   const isApplying = node.appliedIndex < node.status().commitIndex;
   let count = 0;
-  for (const { call, sinceUs } of pendingClients) {
-    if (call !== "get" || (!isApplying && sinceUs + MAX_READ_ACCEPT_DELAY_US < untilUs)) count += 1;
+  for (const { kind, sinceUs } of pendingClientCalls) {
+    if (kind !== "get" || (!isApplying && sinceUs + MAX_READ_ACCEPT_DELAY_US < untilUs)) count += 1;
   }
   return count;
 }

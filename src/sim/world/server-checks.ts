@@ -12,43 +12,43 @@ interface CheckedServer {
   readonly disk: SimDisk;
   readonly isDamaged: boolean;
   readonly state:
-    | { readonly kind: "running"; readonly machine: { historyLossCount: number } }
+    | { readonly kind: "running"; readonly machine: { pinInvalidationCount: number } }
     | { readonly kind: "empty" | "down" | "starting" | "refused" };
   electionsStarted: number;
   installedSnapshotCount: number;
 }
 
-type CheckedEnvironment = SimEnvironment & { readonly checks: Checks };
+type EnvironmentWithChecks = SimEnvironment & { readonly checks: Checks };
 
 export function reportNodeEventToChecks(
   server: CheckedServer,
   event: NodeEvent,
-  { faults, checks }: CheckedEnvironment,
+  { faultCounter, checks }: EnvironmentWithChecks,
 ): void {
   switch (event.kind) {
     case "snapshotTaken":
-      faults.count("snapshotTaken");
+      faultCounter.increment("snapshotTaken");
       break;
     case "repaired":
-      faults.count("damageFound");
+      faultCounter.increment("damageFound");
       break;
     case "votesAgain":
-      checks.elections.onCaughtUp(server.id);
+      checks.electionChecker.onCaughtUp(server.id);
       break;
     case "becamePreCandidate":
       server.electionsStarted += 1;
       break;
     case "transferFailed":
-      faults.count("transferFailed");
-      checks.timeouts.onTransferFailed(server.id);
+      faultCounter.increment("transferFailed");
+      checks.timeoutChecker.onLeaderTransferFailed(server.id);
       break;
     case "slowClientsDropped":
-      if (server.state.kind === "running") server.state.machine.historyLossCount += 1;
+      if (server.state.kind === "running") server.state.machine.pinInvalidationCount += 1;
       break;
     case "installed":
-      faults.count("snapshotInstalled");
+      faultCounter.increment("snapshotInstalled");
       server.installedSnapshotCount += 1;
-      checks.timeouts.onSnapshotInstalled(server.id);
+      checks.timeoutChecker.onSnapshotInstalled(server.id);
       break;
     default:
   }
@@ -59,7 +59,7 @@ export function reportNodeEventToChecks(
  * or a write is reported as durable. It catches brief unsafe windows that random power losses would seldom hit, such as
  * one between two steps of a snapshot installation.
  */
-export function checkSurvivesPowerLoss(server: CheckedServer, { checks, fail }: CheckedEnvironment): void {
+export function checkSurvivesPowerLoss(server: CheckedServer, { checks, fail }: EnvironmentWithChecks): void {
   if (server.state.kind !== "running" || server.isDamaged) return;
   const expected = checks.expectedDiskOf(server.id);
   if (!server.disk.isDirty && !expected.isInstallingSnapshot) return;

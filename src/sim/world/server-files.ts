@@ -16,7 +16,13 @@ export function simulatedIdentity(
 }
 
 /** Summarises the recovered state for the trace. */
-export function describeRecovered({ hardState, snapshot, log, repairs }: RecoveredStorage): object {
+export function describeRecovered({ hardState, snapshot, log, repairMessages }: RecoveredStorage): object {
   const snapshotIndex = snapshot?.info.position.index ?? 0;
-  return { ...hardState, snapshotIndex, base: log.base.index, entries: log.entries.length, repairs };
+  return {
+    ...hardState,
+    snapshotIndex,
+    base: log.base.index,
+    entries: log.entries.length,
+    repairs: repairMessages,
+  };
 }

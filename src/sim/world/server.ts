@@ -20,7 +20,7 @@ import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import { markDamaged, markRetired, RetiredFilesError } from "../../engine/storage/rebuild/damage.ts";
-import { serverFiles } from "../../engine/storage/server-files.ts";
+import { serverPaths } from "../../engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../engine/storage/server-storage.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { type Engine, type EngineParts, createEngine } from "../../server/engine.ts";
@@ -35,13 +35,17 @@ import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
 import { SimLeaderLink } from "./leader-link.ts";
 import type { PeerEndpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
-import { timeOfDayAt } from "./time-of-day.ts";
+import { serverTimeOfDayMs } from "./time-of-day.ts";
 import { SimProcess } from "./process.ts";
 import { simulatedIdentity, describeRecovered } from "./server-files.ts";
 import { startServices } from "./services.ts";
 import { reportNodeEventToChecks, checkSurvivesPowerLoss } from "./server-checks.ts";
-import { PeerRequests } from "./peer-requests.ts";
-import { countPendingClients, type PendingClientCall, type RunningSimServer } from "./running-server.ts";
+import { PeerRequestHandler } from "./peer-requests.ts";
+import {
+  countUnansweredClientCalls,
+  type PendingClientCall,
+  type RunningSimServer,
+} from "./running-server.ts";
 import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { FileRecovery } from "./file-recovery.ts";
@@ -52,7 +56,7 @@ const RESTART_DELAY_US = 500_000;
 
 export interface ServerHooks {
   /** Called after each action that runs in the server's process. */
-  readonly afterAction: (server: SimServer) => void;
+  readonly onProcessCallbackRan: (server: SimServer) => void;
   /** Called where a crash is most likely to expose a bug, such as just after a vote or during a file operation. */
   readonly onCrashPoint: (server: SimServer, point: CrashPoint) => void;
   readonly onStartRefused: (server: SimServer) => void;
@@ -64,11 +68,11 @@ export interface ServerHooks {
 
 export interface ServerParts extends SimEnvironment, ServerHooks, Pick<EngineParts, "config"> {
   readonly network: SimNetwork;
-  readonly rpc: RpcNetwork;
+  readonly rpcNetwork: RpcNetwork;
   readonly checks: Checks;
 }
 
-type OpenFiles = Pick<EngineParts, "diskSpace" | "reserve" | "storage" | "recovered">;
+type OpenedStorageParts = Pick<EngineParts, "diskSpace" | "reserve" | "storage" | "recovered">;
 
 type ServerState =
   | { readonly kind: "empty" }
@@ -80,10 +84,10 @@ type ServerState =
 export class SimServer implements PeerEndpoint {
   readonly id: MemberId;
   readonly disk: SimDisk;
-  readonly recovery: FileRecovery;
+  readonly fileRecovery: FileRecovery;
   readonly #parts: ServerParts;
   readonly #clockRate: number;
-  readonly #servedStateCheck = new MonotonicStateChecker();
+  readonly #monotonicStateChecker = new MonotonicStateChecker();
   #state: ServerState = { kind: "empty" };
   /** Whether a fault has damaged the files since the last start. The server is then allowed to exit, and to refuse to start. */
   isDamaged = false;
@@ -91,7 +95,7 @@ export class SimServer implements PeerEndpoint {
    * Sizes the emergency disk space (`DiskReserve`) that the server allocates at its next start. If null, the server
    * reserves no space, and a full disk stops writes at once.
    */
-  reserveUnitBytes: number | null = null;
+  diskReserveUnitBytes: number | null = null;
   /** The server has new files and has not caught up yet. */
   #isCatchingUp = false;
   /** A rebuild or a rejoin may have changed the files since the server last ran. */
@@ -100,19 +104,19 @@ export class SimServer implements PeerEndpoint {
   installedSnapshotCount = 0;
   /** How many elections this server has started, counted at the pre-vote. */
   electionsStarted = 0;
-  #peerRequests: PeerRequests;
+  #peerRequestHandler: PeerRequestHandler;
 
   /** `clockRate` is the speed of the server's clock; 1 is exact. */
   constructor(id: MemberId, clockRate: number, parts: ServerParts) {
     this.id = id;
     this.#parts = parts;
     this.#clockRate = clockRate;
-    this.#peerRequests = new PeerRequests(this, parts, () => this.#notifyCrashPoint("voted"));
+    this.#peerRequestHandler = new PeerRequestHandler(this, parts, () => this.#notifyCrashPoint("voted"));
     this.disk = new SimDisk(parts, parts.settings.disk, {
       onOperation: (operation) => this.#notifyCrashPoint(crashPointOfOperation(operation)),
       onStateFileReplaced: () => checkSurvivesPowerLoss(this, this.#parts),
     });
-    this.recovery = new FileRecovery(id, this.disk, parts.rpc, parts.checks);
+    this.fileRecovery = new FileRecovery(id, this.disk, parts.rpcNetwork, parts.checks);
   }
 
   get state(): ServerState {
@@ -140,35 +144,35 @@ export class SimServer implements PeerEndpoint {
   }
   /** Returns the number of non-empty AppendEntries in flight to a follower. */
   entriesInFlight(to: MemberId, term: Term): number {
-    return this.#state.kind === "running" ? this.#state.peerTrafficChecker.entriesInFlight(to, term) : 0;
+    return this.#state.kind === "running" ? this.#state.peerTrafficChecker.inFlightAppendCount(to, term) : 0;
   }
   get isReceivingSnapshot(): boolean {
-    return this.#peerRequests.hasPendingSnapshotChunk;
+    return this.#peerRequestHandler.hasPendingSnapshotChunk;
   }
 
   /** Counts the unanswered client calls that the server accepted as leader. `untilUs` is a cutoff for reads only. */
   countPendingClientCalls(untilUs: number): number {
-    return this.#state.kind === "running" ? countPendingClients(this.#state, untilUs) : 0;
+    return this.#state.kind === "running" ? countUnansweredClientCalls(this.#state, untilUs) : 0;
   }
 
   /** Returns how many AppendEntries and RequestVote requests from before `untilUs` are unanswered. */
-  countPendingPeerWrites(untilUs: number): number {
-    return this.#peerRequests.countPendingWrites(untilUs);
+  countPendingAppendsAndVotes(untilUs: number): number {
+    return this.#peerRequestHandler.countPendingAppendsAndVotes(untilUs);
   }
 
   /** Registers a pending client call. Returns the function to call once it is answered. */
-  addPendingClient(call: PendingClientCall["call"]): () => void {
+  addPendingClientCall(call: PendingClientCall["kind"]): () => void {
     if (this.#state.kind !== "running") return () => {};
-    const { pendingClients } = this.#state;
-    const client = { call, sinceUs: this.#parts.timeline.nowUs };
-    pendingClients.add(client);
-    return () => pendingClients.delete(client);
+    const { pendingClientCalls } = this.#state;
+    const client = { kind: call, sinceUs: this.#parts.timeline.nowUs };
+    pendingClientCalls.add(client);
+    return () => pendingClientCalls.delete(client);
   }
 
   /** Creates the files of a member of a new cluster, as StartRaft does. */
   createBootstrapFiles(members: Configuration): void {
     createServerStorage(
-      this.disk.files,
+      this.disk.directFileSystem,
       STATE_DIRECTORY,
       simulatedIdentity(this.id, this.#parts.settings, members),
     ).catch(this.#parts.fail);
@@ -182,9 +186,9 @@ export class SimServer implements PeerEndpoint {
    * nothing if a repair is already running.
    */
   async repair(): Promise<void> {
-    if (this.#state.kind !== "refused" || this.recovery.isRunning) return;
+    if (this.#state.kind !== "refused" || this.fileRecovery.isRunning) return;
     this.#wasRepairAttempted = true;
-    if (!(await this.recovery.repair())) return;
+    if (!(await this.fileRecovery.repair())) return;
     this.#state = { kind: "down" };
     this.start();
   }
@@ -192,7 +196,7 @@ export class SimServer implements PeerEndpoint {
   /** Kills the process and removes the files. The server must not be a member of any Raft configuration still in use. */
   removeFiles(): void {
     this.kill();
-    this.disk.replace();
+    this.disk.replaceWithEmpty();
     this.#state = { kind: "empty" };
     this.#parts.checks.configurations.forgetServer(this.id);
     this.#trace("loses its files");
@@ -201,10 +205,13 @@ export class SimServer implements PeerEndpoint {
   /** Creates the files of a joining server and starts it. Resolves to whether that succeeded. */
   async join(): Promise<boolean> {
     const { checks } = this.#parts;
-    const committed = checks.clientResponses.acknowledgedIndex;
-    if (!(await this.recovery.join())) return false;
-    const { stateFile } = serverFiles(STATE_DIRECTORY, this.id);
-    const { hardState } = decodeStateFile(stateFile, await readRequiredFile(this.disk.files, stateFile));
+    const committed = checks.clientResponseChecker.acknowledgedIndex;
+    if (!(await this.fileRecovery.joinCluster())) return false;
+    const { stateFile } = serverPaths(STATE_DIRECTORY, this.id);
+    const { hardState } = decodeStateFile(
+      stateFile,
+      await readRequiredFile(this.disk.directFileSystem, stateFile),
+    );
     this.#trace("joins with new files", hardState);
     checks.onServerJoined(this.id, hardState, committed);
     this.isDamaged = this.#wasRepairAttempted = false;
@@ -218,15 +225,15 @@ export class SimServer implements PeerEndpoint {
   start(): void {
     if (this.#state.kind !== "down") return;
     const process = new SimProcess(this.#parts.timeline, this.#clockRate, () => {
-      this.#parts.afterAction(this);
-      this.#servedStateCheck.afterStep(this.node);
+      this.#parts.onProcessCallbackRan(this);
+      this.#monotonicStateChecker.checkAfterEvent(this.node);
     });
     this.#state = { kind: "starting", process };
     this.#trace("starts");
     const diskSpace = new DiskSpace(process);
     const fs = this.disk.mount(process);
-    const { directory } = serverFiles(STATE_DIRECTORY, this.id);
-    const unitBytes = this.reserveUnitBytes;
+    const { directory } = serverPaths(STATE_DIRECTORY, this.id);
+    const unitBytes = this.diskReserveUnitBytes;
     const freeBytes = (): Promise<number> => Promise.resolve(this.disk.freeBytes);
     const reserved =
       unitBytes === null ? {} : { reserve: new DiskReserve(fs, directory, freeBytes, unitBytes) };
@@ -234,14 +241,14 @@ export class SimServer implements PeerEndpoint {
       ...reserved,
       windowBytes: this.#parts.settings.windowBytes,
       maxLogFileBytes: Math.min(this.#parts.settings.maxSegmentBytes, (unitBytes ?? Infinity) / 4),
-      whenFull: (error: RaftKvError) => diskSpace.whenFull(error),
+      whenFull: (error: RaftKvError) => diskSpace.waitToRetryWrite(error),
     };
     void openServerStorage(fs, STATE_DIRECTORY, this.id, options)
       .then((opened) => this.#startEngine(process, { ...opened, ...reserved, diskSpace }))
       .catch((error: unknown) => this.#onStartFailed(error));
   }
 
-  #startEngine(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenFiles): void {
+  #startEngine(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenedStorageParts): void {
     const { checks, network, settings } = this.#parts;
     this.#trace("recovered", describeRecovered(recovered));
     if (this.#wasRepairAttempted && checks.onRepaired(this.id, recovered) === "rejoined")
@@ -257,16 +264,16 @@ export class SimServer implements PeerEndpoint {
       clock: process,
       timeOfDay: () => {
         const voters = votersOf(engine.node.status().configuration).length;
-        return timeOfDayAt(this.id, process, settings.clockDrift > 0, voters);
+        return serverTimeOfDayMs(this.id, process, settings.clockDrift > 0, voters);
       },
       transport: observeTransport(network.transport(this.id, process), this, checks, queues),
       storage: observeStorage(storage, {
         id: this.id,
         checks,
         node: () => checks.fullLogView(engine.node),
-        faults: this.#parts.faults,
-        files: serverFiles(STATE_DIRECTORY, this.id),
-        durableFiles: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
+        faultCounter: this.#parts.faultCounter,
+        filePaths: serverPaths(STATE_DIRECTORY, this.id),
+        filesAfterPowerLoss: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
         onPersisted: () => this.#onPersisted(),
       }),
       diskSpace,
@@ -280,11 +287,13 @@ export class SimServer implements PeerEndpoint {
     const { node } = engine;
     const services = startServices(engine, process, this.#parts);
     const running = { process, node, storage, machine, peerTrafficChecker: queues, services };
-    this.#state = { kind: "running", ...running, pendingClients: new Set(), isStopping: false };
-    checks.timeouts.onServerStarted(this.id);
-    this.#peerRequests = new PeerRequests(this, this.#parts, () => this.#notifyCrashPoint("voted"));
-    this.recovery.serveRecoveryRpcs(process, engine, recovered.identity);
-    void node.replay();
+    this.#state = { kind: "running", ...running, pendingClientCalls: new Set(), isStopping: false };
+    checks.timeoutChecker.onServerStarted(this.id);
+    this.#peerRequestHandler = new PeerRequestHandler(this, this.#parts, () =>
+      this.#notifyCrashPoint("voted"),
+    );
+    this.fileRecovery.serveRecoveryRpcs(process, engine, recovered.identity);
+    void node.replayCommittedLog();
     engine.start();
   }
 
@@ -295,7 +304,7 @@ export class SimServer implements PeerEndpoint {
   #onPersisted(): void {
     checkSurvivesPowerLoss(this, this.#parts);
     const { checks, onCaughtUp } = this.#parts;
-    if (!this.#isCatchingUp || checks.elections.abstains(this.id)) return;
+    if (!this.#isCatchingUp || checks.electionChecker.abstains(this.id)) return;
     this.#isCatchingUp = false;
     onCaughtUp(this);
   }
@@ -303,7 +312,8 @@ export class SimServer implements PeerEndpoint {
   #handleEvent(event: NodeEvent): void {
     this.#trace(event.kind, event);
     reportNodeEventToChecks(this, event, this.#parts);
-    if (event.kind === "valueMissing") this.#parts.checks.stateMachine.stamps.mayHaveLostStamps = true;
+    if (event.kind === "valueMissing")
+      this.#parts.checks.stateMachineChecker.stampChecker.mayHaveLostStamps = true;
     // A follower emits "refused" only if its leader has broken Raft's rules, so the event is a violation.
     if (event.kind === "refused") {
       const what = `server ${this.id} refuses the leader of term ${event.term}: ${event.why}`;
@@ -364,7 +374,7 @@ export class SimServer implements PeerEndpoint {
   /** Writes a marker file and waits for a repair. Without the marker, the next start would accept the files. */
   #markForRepair(mark: typeof markDamaged): void {
     // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
-    mark(this.disk.files, serverFiles(STATE_DIRECTORY, this.id)).catch(() => {});
+    mark(this.disk.directFileSystem, serverPaths(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };
     this.#parts.onStartRefused(this);
   }
@@ -374,7 +384,7 @@ export class SimServer implements PeerEndpoint {
   }
 
   handleRequest(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
-    this.#peerRequests.handle(request, reply);
+    this.#peerRequestHandler.handle(request, reply);
   }
 
   /** Sends SIGTERM to a running server: it transfers leadership, finishes its writes and ends. It is restarted soon. */
@@ -388,7 +398,7 @@ export class SimServer implements PeerEndpoint {
     const stopped = (): void => {
       if (this.#state !== state) return;
       if (role === "leader" && node.status().currentTerm > currentTerm)
-        this.#parts.faults.count("transferOnStop");
+        this.#parts.faultCounter.increment("transferOnStop");
       this.kill();
       this.#restartLater();
     };
@@ -399,10 +409,10 @@ export class SimServer implements PeerEndpoint {
 
   /** Sends SIGKILL. Unsynced writes stay in the page cache. */
   kill(): void {
-    this.recovery.endAttempt();
+    this.fileRecovery.endAttempt();
     if ("process" in this.#state) {
       this.#state.process.kill();
-      this.#parts.rpc.onProcessEnded(this.#state.process);
+      this.#parts.rpcNetwork.onProcessEnded(this.#state.process);
       this.#state = { kind: "down" };
     }
     this.disk.onProcessDied();
@@ -429,11 +439,11 @@ export class SimServer implements PeerEndpoint {
   resume(): void {
     if (this.#state.kind !== "running" || !this.#state.process.isPaused) return;
     this.#trace("is resumed");
-    this.#parts.checks.timeouts.onServerResumed(this.id);
+    this.#parts.checks.timeoutChecker.onServerResumed(this.id);
     this.#state.process.resume();
   }
 
   #trace(what: string, detail?: unknown): void {
-    this.#parts.record({ subject: `server ${this.id}`, what, detail });
+    this.#parts.recordTraceEvent({ subject: `server ${this.id}`, what, detail });
   }
 }

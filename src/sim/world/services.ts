@@ -5,7 +5,7 @@ import { RateGate } from "../../api/limits/rate-gate.ts";
 import { MemberRateLimiter } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
 import { AuthGuard } from "../../auth/guard.ts";
-import { NO_AUTHENTICATOR } from "../../auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../auth/identity.ts";
 import { Passwords, type PasswordHasher } from "../../auth/passwords.ts";
 import { createUserAuthView, Authorizer } from "../../auth/rights.ts";
 import { Tokens } from "../../auth/tokens.ts";
@@ -18,7 +18,7 @@ import type { Method } from "../../net/grpc/server/server-call.ts";
 import { TurnQueue, type TurnClock } from "../../net/grpc/server/turn-queue.ts";
 import type { Routing } from "../../routing/routing.ts";
 import type { Engine } from "../../server/engine.ts";
-import { observeWrites } from "../checks/waiting-writes.ts";
+import { installResendCheck } from "../checks/waiting-writes.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { LEADER_LINK_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
@@ -28,7 +28,7 @@ import { Audit } from "../../api/journal/audit.ts";
 import { Journal } from "../../api/journal/journal.ts";
 
 /** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
-const WATCH_RESPONSE_SIZES = [100, 100, 3000] as const;
+const WATCH_RESPONSE_BYTES_CHOICES = [100, 100, 3000] as const;
 
 /** The longest simulated delay between two runs of the task queue. */
 const MAX_TURN_DELAY_US = 2000;
@@ -42,12 +42,12 @@ const MAX_TASK_DURATION_MS = 10;
 const WATCH_PROGRESS_INTERVAL_MS = 100;
 
 /** Stores passwords as plain text, because bcrypt would take real time. */
-const PLAIN_HASHER: PasswordHasher = {
+const PLAINTEXT_PASSWORD_HASHER: PasswordHasher = {
   hash: (password) => Promise.resolve(password.toString("latin1")),
   verify: (password, hash) => Promise.resolve(password.toString("latin1") === hash),
 };
 
-const ADDRESSES = new Addresses(defaultConfig(), []);
+const DEFAULT_ADDRESSES = new Addresses(defaultConfig(), []);
 
 /**
  * A clock that advances whenever it is read, to simulate CPU time. Work otherwise takes no virtual time, so the task
@@ -67,7 +67,9 @@ class CpuTimeClock implements TurnClock {
 
   nowMs(): number {
     this.#simulatedCpuMs +=
-      this.fixedTurnDurationUs === null ? this.#random.skewed(0, MAX_TASK_DURATION_MS) : MAX_TASK_DURATION_MS;
+      this.fixedTurnDurationUs === null
+        ? this.#random.intSkewedToMin(0, MAX_TASK_DURATION_MS)
+        : MAX_TASK_DURATION_MS;
     return this.#clock.nowMs() + this.#simulatedCpuMs;
   }
 
@@ -76,7 +78,10 @@ class CpuTimeClock implements TurnClock {
   }
 
   defer(action: () => void): void {
-    this.#clock.scheduleInput(this.fixedTurnDurationUs ?? this.#random.skewed(1, MAX_TURN_DELAY_US), action);
+    this.#clock.scheduleInput(
+      this.fixedTurnDurationUs ?? this.#random.intSkewedToMin(1, MAX_TURN_DELAY_US),
+      action,
+    );
   }
 }
 
@@ -104,7 +109,7 @@ export function startServices(
   const { node, machine, routing } = engine;
   const { id } = node.status();
   clock.extraTurnDelayUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
-  observeWrites(routing.writes, { id, clock, linkTimeoutMs: LEADER_LINK_TIMEOUT_MS, fail });
+  installResendCheck(routing.writes, { serverId: id, clock, linkTimeoutMs: LEADER_LINK_TIMEOUT_MS, fail });
   const busyClock = new CpuTimeClock(clock, random);
   // Pass `Tokens` only the auth state, so that it cannot see the store's wall-clock timestamps. In the simulator,
   // `Tokens` runs on the monotonic clock, and must not compare the two kinds of time.
@@ -117,27 +122,27 @@ export function startServices(
   const authority = createUserAuthView(machine, (token) => tokens.userForToken(token));
   const guard = new AuthGuard({
     isEncrypted: false,
-    authenticator: NO_AUTHENTICATOR,
+    authenticator: PLAIN_AUTHENTICATOR,
     getAuthState: () => authority,
   });
   const rights = new Authorizer(guard, node, machine, machine);
   const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
   const log = createLogger("server", String(id));
-  const journal = new Journal({ id, processId: "", clock, timeOfDay: () => clock.nowMs(), log });
+  const journal = new Journal({ memberId: id, processId: "", clock, timeOfDay: () => clock.nowMs(), log });
   const etcd = new EtcdServices({
     ...engine,
     tokens,
-    passwords: new Passwords(clock, "simulated", undefined, PLAIN_HASHER),
+    passwords: new Passwords(clock, "simulated", undefined, PLAINTEXT_PASSWORD_HASHER),
     waitUntilUsersSaved: () => Promise.resolve(),
-    checkPeers: () => Promise.resolve(),
+    checkPeersCanAuthenticate: () => Promise.resolve(),
     clock,
     log,
     audit: new Audit(journal, clock),
-    members: new Members(node, machine, ADDRESSES, {}, { clusterId: "simulated" }),
-    authenticator: NO_AUTHENTICATOR,
+    members: new Members(node, machine, DEFAULT_ADDRESSES, {}, { clusterId: "simulated" }),
+    authenticator: PLAIN_AUTHENTICATOR,
     rights,
     queue,
-    watchSliceBytes: random.pick(WATCH_RESPONSE_SIZES),
+    watchSliceBytes: random.pick(WATCH_RESPONSE_BYTES_CHOICES),
     leaseTimeSource: acceleratedClock(clock, settings.leaseSpeed),
     progressMs: WATCH_PROGRESS_INTERVAL_MS,
     requestLimits: DEFAULT_REQUEST_LIMITS,
@@ -146,11 +151,22 @@ export function startServices(
   });
   if (settings.leaseholders + settings.contenders + settings.tenants > 0) etcd.start();
   // Simulated members do not exchange their usage of rate limits, so each admits the full configured rate by itself.
-  const rates = new MemberRateLimiter({ id, clock, tally: etcd.limitTally, broadcastUsage: () => {} });
+  const rates = new MemberRateLimiter({
+    memberId: id,
+    clock,
+    tally: etcd.limitTally,
+    broadcastUsage: () => {},
+  });
   const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
   follow();
-  engine.onApplied(follow);
-  const gate = new RateGate({ rates, machine, requestLimits: DEFAULT_REQUEST_LIMITS, rights, clock });
+  engine.addAppliedListener(follow);
+  const gate = new RateGate({
+    rateLimiter: rates,
+    machine,
+    requestLimits: DEFAULT_REQUEST_LIMITS,
+    rights,
+    clock,
+  });
   const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.wrap(path, method, queue)]));
   methods.set(...createNativeGetHandler({ node, rights, clock }, queue));
   return { routing, cpuTimeClock: busyClock, methods };

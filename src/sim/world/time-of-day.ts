@@ -18,7 +18,7 @@ const CLOCK_BASE_TIMES_MS = CLOCK_JUMP_TARGETS_MS.flatMap((wrongMs) => [
  * - Server 0 is sometimes years ahead, provided that there are enough other voters to overrule its time.
  * - Sometimes all clocks jump together, years ahead or back to 1970.
  */
-export function timeOfDayAt(id: MemberId, clock: Clock, isDrifting: boolean, voters: number): number {
+export function serverTimeOfDayMs(id: MemberId, clock: Clock, isDrifting: boolean, voters: number): number {
   const nowMs = clock.nowMs();
   if (!isDrifting) return START_WALL_TIME_MS + nowMs;
   const phase = Math.floor(nowMs / CLOCK_JUMP_INTERVAL_MS) + id;

@@ -1,7 +1,7 @@
 /** An action that is due at a virtual time. Actions with the same time run in the order in which they were scheduled. */
 interface ScheduledAction {
   readonly atUs: number;
-  readonly order: number;
+  readonly sequenceNumber: number;
   readonly action: () => void;
 }
 
@@ -20,14 +20,14 @@ export class Timeline {
     this.#lastSequenceNumber += 1;
     const due = {
       atUs: this.#nowUs + Math.max(0, Math.ceil(delayUs)),
-      order: this.#lastSequenceNumber,
+      sequenceNumber: this.#lastSequenceNumber,
       action,
     };
     this.#siftUp(due, this.#heap.length);
   }
 
   /** Advances the time to the next scheduled action and returns the action; null if there is none. */
-  next(): (() => void) | null {
+  advanceToNextAction(): (() => void) | null {
     const first = this.#heap[0];
     const last = this.#heap.pop();
     if (first === undefined || last === undefined) return null;
@@ -72,5 +72,5 @@ export class Timeline {
 }
 
 function isBefore(a: ScheduledAction, b: ScheduledAction): boolean {
-  return a.atUs < b.atUs || (a.atUs === b.atUs && a.order < b.order);
+  return a.atUs < b.atUs || (a.atUs === b.atUs && a.sequenceNumber < b.sequenceNumber);
 }

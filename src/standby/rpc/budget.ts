@@ -16,24 +16,24 @@ type LeakyBucketName = (typeof LEAKY_BUCKET_NAMES)[number];
 type UsageCounters = Record<(typeof USAGE_COUNTER_NAMES)[number], number>;
 
 const CALL_COST_MS = 1;
-const CALL_BURST = 1000;
+const MAX_BURST_CALLS = 1000;
 const LOG_ENTRY_COST_MS = 1000;
-const LOG_ENTRY_BURST = 30;
+const MAX_BURST_LOG_ENTRIES = 30;
 const MIN_SNAPSHOT_COST_MS = 5000;
-const SNAPSHOT_BYTES_PER_MS = 1024;
+const SNAPSHOT_BUDGET_BYTES_PER_MS = 1024;
 /**
  * The maximum burst of snapshot downloads, depending on whether the snapshot is needed to copy users or keys. Both
  * share one bucket, so the lower limit for users reserves one download for keys.
  */
-const SNAPSHOT_BURST = { users: 3, keys: 4 } as const;
+const MAX_BURST_SNAPSHOTS = { users: 3, keys: 4 } as const;
 /** The rate-limit cost of a snapshot download is multiplied by this factor for each preceding download that went unused. */
-const UNUSED_SNAPSHOT_PENALTY = 4;
+const UNUSED_SNAPSHOT_COST_FACTOR = 4;
 const CONNECTIONS_BEFORE_BACKOFF = 3;
 const RECONNECT_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
 /** The fraction of a RaftKV source's rate limits that the agent may use. */
 const SOURCE_RATE_LIMIT_FRACTION = 0.1;
 
-export type SnapshotPurpose = keyof typeof SNAPSHOT_BURST;
+export type SnapshotPurpose = keyof typeof MAX_BURST_SNAPSHOTS;
 
 export interface EtcdRangeBounds {
   readonly key: Buffer;
@@ -58,32 +58,32 @@ export class SourceRateLimiter {
    * True in an agent, where all calls to the source are rate-limited. False in an operator's command, where only key
    * comparisons are rate-limited.
    */
-  isThrottled = false;
+  throttlesAllCalls = false;
   /** The rate limits of a RaftKV source that may apply to the agent's user. */
-  limits: readonly Limit[] = [];
+  sourceRateLimits: readonly Limit[] = [];
   readonly #clock: Clock;
   readonly #totals: UsageCounters = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
   #savedTotals: UsageCounters = { ...this.#totals };
   readonly #bucketEmptyAtMs = new Map<LeakyBucketName, number>();
-  #unusedSnapshots = 0;
-  #failedConnections = 0;
+  #unusedSnapshotCount = 0;
+  #failedConnectionCount = 0;
 
   constructor(clock: Clock, allowance: SourceLoadLimits) {
     this.#clock = clock;
     this.loadLimits = allowance;
   }
 
-  /** Restores the state that `save` returned `ageMs` ago, possibly in another process. */
+  /** Restores the state that `saveState` returned `ageMs` ago, possibly in another process. */
   restoreState(saved: SourceCost, ageMs: number): void {
     for (const name of USAGE_COUNTER_NAMES) this.#totals[name] += saved[name] - this.#savedTotals[name];
     for (const name of LEAKY_BUCKET_NAMES)
       this.#bucketEmptyAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
     this.#savedTotals = saved;
-    this.#unusedSnapshots = saved.unusedSnapshots;
-    this.#failedConnections = saved.failedSessions;
+    this.#unusedSnapshotCount = saved.unusedSnapshots;
+    this.#failedConnectionCount = saved.failedSessions;
   }
 
-  save(): SourceCost {
+  saveState(): SourceCost {
     this.#savedTotals = { ...this.#totals };
     const debts = Object.fromEntries(
       LEAKY_BUCKET_NAMES.map((name) => [name, this.#bucketLevelMs(name)]),
@@ -91,8 +91,8 @@ export class SourceRateLimiter {
     return {
       ...this.#totals,
       ...debts,
-      unusedSnapshots: this.#unusedSnapshots,
-      failedSessions: this.#failedConnections,
+      unusedSnapshots: this.#unusedSnapshotCount,
+      failedSessions: this.#failedConnectionCount,
     };
   }
 
@@ -102,27 +102,27 @@ export class SourceRateLimiter {
    */
   chargeCall(isLogged: boolean): number {
     this.#totals.calls += 1;
-    const waitMs = this.#chargeIfThrottled("callsMs", CALL_COST_MS) - CALL_BURST * CALL_COST_MS;
+    const waitMs = this.#chargeIfThrottled("callsMs", CALL_COST_MS) - MAX_BURST_CALLS * CALL_COST_MS;
     if (!isLogged) return waitMs;
     this.#totals.logEntries += 1;
     return Math.max(
       waitMs,
-      this.#chargeIfThrottled("logEntriesMs", LOG_ENTRY_COST_MS) - LOG_ENTRY_BURST * LOG_ENTRY_COST_MS,
+      this.#chargeIfThrottled("logEntriesMs", LOG_ENTRY_COST_MS) - MAX_BURST_LOG_ENTRIES * LOG_ENTRY_COST_MS,
     );
   }
 
   /** The number of calls that can be made now without waiting. */
   get availableCallCount(): number {
-    return Math.max(0, CALL_BURST - this.#bucketLevelMs("callsMs") / CALL_COST_MS);
+    return Math.max(0, MAX_BURST_CALLS - this.#bucketLevelMs("callsMs") / CALL_COST_MS);
   }
 
-  countReceivedBytes(bytes: number): void {
+  recordReceivedBytes(bytes: number): void {
     this.#totals.bytes += bytes;
   }
 
   /** Returns the reads and bytes per second that a comparison may use in this key range. */
   allowedReadRates(span: EtcdRangeBounds): { readonly reads: number; readonly bytes: number } {
-    const limits = this.limits.filter(({ prefix }) => rangeOverlapsPrefix(span, prefix));
+    const limits = this.sourceRateLimits.filter(({ prefix }) => rangeOverlapsPrefix(span, prefix));
     const shareOf = (rate: "readsPerSecond" | "readBytesPerSecond"): number =>
       SOURCE_RATE_LIMIT_FRACTION * Math.min(...limits.map((limit) => limit[rate] ?? Infinity));
     return {
@@ -143,22 +143,22 @@ export class SourceRateLimiter {
 
   /** Returns how long a snapshot of this size must wait. */
   snapshotWaitMs(bytes: number, use: SnapshotPurpose): number {
-    const credit = this.#unusedSnapshots > 1 ? 0 : SNAPSHOT_BURST[use] - 1;
-    return this.isThrottled
+    const credit = this.#unusedSnapshotCount > 1 ? 0 : MAX_BURST_SNAPSHOTS[use] - 1;
+    return this.throttlesAllCalls
       ? this.#bucketLevelMs("snapshotsMs") - credit * this.#snapshotCostMs(bytes, 0)
       : 0;
   }
 
   chargeSnapshot(bytes: number): void {
     this.#totals.snapshots += 1;
-    if (this.isThrottled)
-      this.#addToBucket("snapshotsMs", this.#snapshotCostMs(bytes, this.#unusedSnapshots++));
+    if (this.throttlesAllCalls)
+      this.#addToBucket("snapshotsMs", this.#snapshotCostMs(bytes, this.#unusedSnapshotCount++));
   }
 
   /** Refunds the cost of the bytes that the source did not send, after a download has failed. */
   refundUnsentBytes(bytes: number, receivedBytes: number): void {
-    const unused = this.#unusedSnapshots - 1;
-    if (this.isThrottled)
+    const unused = this.#unusedSnapshotCount - 1;
+    if (this.throttlesAllCalls)
       this.#addToBucket(
         "snapshotsMs",
         this.#snapshotCostMs(receivedBytes, unused) - this.#snapshotCostMs(bytes, unused),
@@ -166,7 +166,7 @@ export class SourceRateLimiter {
   }
 
   recordSnapshotUsed(): void {
-    this.#unusedSnapshots = 0;
+    this.#unusedSnapshotCount = 0;
   }
 
   get reconnectWaitMs(): number {
@@ -180,25 +180,26 @@ export class SourceRateLimiter {
   recordConnection(): void {
     const restMs = backoffMs(
       RECONNECT_BACKOFF,
-      Math.max(0, ++this.#failedConnections - CONNECTIONS_BEFORE_BACKOFF),
+      Math.max(0, ++this.#failedConnectionCount - CONNECTIONS_BEFORE_BACKOFF),
     );
     this.#addToBucket("sessionsMs", Math.min(restMs, this.loadLimits.maxThrottleDelayMs));
   }
 
   resetReconnectBackoff(): void {
-    this.#failedConnections = 0;
+    this.#failedConnectionCount = 0;
     this.#bucketEmptyAtMs.delete("sessionsMs");
   }
 
   #snapshotCostMs(bytes: number, unused: number): number {
     const ms =
-      Math.max(MIN_SNAPSHOT_COST_MS, bytes / SNAPSHOT_BYTES_PER_MS) * UNUSED_SNAPSHOT_PENALTY ** unused;
+      Math.max(MIN_SNAPSHOT_COST_MS, bytes / SNAPSHOT_BUDGET_BYTES_PER_MS) *
+      UNUSED_SNAPSHOT_COST_FACTOR ** unused;
     return Math.min(ms, this.loadLimits.maxThrottleDelayMs);
   }
 
   /** Adds `ms` to one leaky bucket, and returns how long the bucket now takes to drain. Returns 0 if calls are not throttled. */
   #chargeIfThrottled(name: LeakyBucketName, ms: number): number {
-    if (!this.isThrottled) return 0;
+    if (!this.throttlesAllCalls) return 0;
     this.#addToBucket(name, ms);
     return this.#bucketLevelMs(name);
   }

@@ -7,7 +7,7 @@ import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
 export type RpcTarget = Pick<ClusterLink, "call">;
 
-export const STATUS_CALL = typedRpc("etcdserverpb.Maintenance", "Status");
+export const STATUS_RPC = typedRpc("etcdserverpb.Maintenance", "Status");
 
 /** Only root may call UserList, so calling it forces a login. etcd writes the call to its log. */
 export const USER_LIST_RPC = typedRpc("etcdserverpb.Auth", "UserList");

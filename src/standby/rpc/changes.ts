@@ -6,14 +6,14 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 import { encodeVersionItem } from "../../engine/kv/standby/items.ts";
 import {
   EVENT,
-  HEADER,
+  HEADER_FIELD,
   KEY_VALUE,
   RESPONSE_HEADER,
   WATCH_RESPONSE,
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { findProtoField, protoIdField, protoIntegerField } from "../../etcd-files/items.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
-import { ALL_KEYS_REQUEST, STATUS_CALL, parseEtcdVersion } from "./calls.ts";
+import { ALL_KEYS_REQUEST, STATUS_RPC, parseEtcdVersion } from "./calls.ts";
 import type { ClusterLink } from "./link.ts";
 
 /** All changes of one revision, in their order. */
@@ -22,7 +22,7 @@ export interface RevisionChanges {
   readonly items: Buffer[];
 }
 
-export function revisionSize({ items }: RevisionChanges): number {
+export function revisionByteLength({ items }: RevisionChanges): number {
   return items.reduce((sum, { length }) => sum + length, 0);
 }
 
@@ -42,15 +42,15 @@ export async function* changesAfter(
   last: Revision,
   inFragments: boolean,
 ): AsyncGenerator<RevisionChanges, never> {
-  const isLossy = losesCompactedDeletions((await link.call(STATUS_CALL, {})).version);
+  const isLossy = losesCompactedDeletions((await link.call(STATUS_RPC, {})).version);
   const request = {
     create_request: { ...ALL_KEYS_REQUEST, start_revision: last + 1, fragment: inFragments },
   };
   let open = null as RevisionChanges | null;
   for await (const response of link.stream(RPCS.watch, request)) {
     const latest = watchResponseRevision(link, response);
-    for (const cursor = new MessageCursor(response); cursor.find(bytesTag(WATCH_RESPONSE.events));) {
-      const version = findProtoField(cursor.view(), bytesTag(EVENT.kv))?.view() ?? Buffer.alloc(0);
+    for (const cursor = new MessageCursor(response); cursor.seekToTag(bytesTag(WATCH_RESPONSE.events));) {
+      const version = findProtoField(cursor.readBytes(), bytesTag(EVENT.kv))?.readBytes() ?? Buffer.alloc(0);
       const revision = protoIntegerField(version, KEY_VALUE.mod_revision);
       if (open === null && isLossy && (revision === last + 1 || revision < latest))
         await requireUncompacted(link, revision);
@@ -67,7 +67,7 @@ export async function* changesAfter(
 
 /** Returns the revision in the header. Throws if the response ends the watch. */
 function watchResponseRevision(link: ClusterLink, response: Buffer): Revision {
-  const header = findProtoField(response, bytesTag(HEADER))?.view() ?? Buffer.alloc(0);
+  const header = findProtoField(response, bytesTag(HEADER_FIELD))?.readBytes() ?? Buffer.alloc(0);
   link.requireSameCluster(BigInt(`0x${protoIdField(header, RESPONSE_HEADER.cluster_id)}`));
   if (protoIntegerField(response, WATCH_RESPONSE.canceled) === 0)
     return protoIntegerField(header, RESPONSE_HEADER.revision);

@@ -6,7 +6,7 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
 import { hasErrorName } from "../../client-core/classify.ts";
 import { typedRpc, RPCS } from "../../client-core/rpcs.ts";
-import { latestRevision, STATUS_CALL, type RpcTarget } from "./calls.ts";
+import { latestRevision, STATUS_RPC, type RpcTarget } from "./calls.ts";
 
 const ALARM_RPC = typedRpc("etcdserverpb.Maintenance", "Alarm");
 /** The ASCII bytes "RAFT". In the upper half of an alarm's member id, they mark the alarm as a fence. */
@@ -28,9 +28,9 @@ export function isFenceAlarmId(memberId: bigint): boolean {
 }
 
 /** Resolves to the member ids of the CORRUPT alarms. It parses Status, because etcd writes each Alarm call to its log. */
-export async function corruptAlarmIds(source: RpcTarget): Promise<readonly bigint[]> {
+export async function corruptAlarmMemberIds(source: RpcTarget): Promise<readonly bigint[]> {
   await latestRevision(source);
-  const { errors } = await source.call(STATUS_CALL, {});
+  const { errors } = await source.call(STATUS_RPC, {});
   return errors
     .filter((text) => text.includes("CORRUPT"))
     .map((text) => BigInt(/memberID:\s*(\d+)/.exec(text)?.[1] ?? 0));
@@ -40,8 +40,8 @@ export async function corruptAlarmIds(source: RpcTarget): Promise<readonly bigin
  * Resolves to whether the source has a CORRUPT alarm for the member id `fence`. Rejects with RaftKvError if it has one
  * for any other member id.
  */
-export async function checkFenceAlarm(source: RpcTarget, fence: bigint): Promise<boolean> {
-  const alarms = await corruptAlarmIds(source);
+export async function isFenceAlarmRaised(source: RpcTarget, fence: bigint): Promise<boolean> {
+  const alarms = await corruptAlarmMemberIds(source);
   const other = alarms.find((id) => id !== fence);
   if (other === undefined) return alarms.length > 0;
   const why = isFenceAlarmId(other)

@@ -28,12 +28,12 @@ const STREAM_WINDOW_BYTES = 4 * 1024 * 1024;
 const IDLE_CONNECTION_TIMEOUT_MS = 5000;
 
 /** The fixed overhead charged for reading one key from the source, in addition to its size. */
-const KEY_COST_BYTES = 256;
+const KEY_READ_OVERHEAD_BYTES = 256;
 /**
  * Matches the gRPC paths of the agent's calls that etcd writes to its Raft log. `#addsLogEntry` handles two exceptions:
  * etcd does not log an empty login, and RaftKV logs none of the agent's Auth calls.
  */
-const RAFT_LOGGED_CALLS = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
+const RAFT_LOGGED_PATH_PATTERN = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
 /** Maps the class of a gRPC error to the code of a ClusterCallError. Unlisted classes become "failedPrecondition". */
 const ERROR_CODE_BY_CLASS: Partial<Record<ErrorClass["code"], ErrorCode>> = {
@@ -56,7 +56,7 @@ export interface ClusterAccess {
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
   /** Resolves to the accounts to log in with, one after another, when a call is denied. */
-  readonly logins: () => Promise<readonly Account[]>;
+  readonly loadAccounts: () => Promise<readonly Account[]>;
   /** Limits the load on the cluster. This field and the fields below are set only for the source. */
   readonly budget?: SourceRateLimiter;
   /** The common name of the client certificate. The server uses it as the user name for calls that carry no token. */
@@ -69,8 +69,8 @@ export interface ClusterAccess {
 
 type KeyValue = ReturnType<typeof RPCS.range.responseDeserialize>["kvs"][number];
 
-export function keyReadCost({ key, value }: KeyValue): number {
-  return KEY_COST_BYTES + key.length + value.length;
+export function keyReadCostBytes({ key, value }: KeyValue): number {
+  return KEY_READ_OVERHEAD_BYTES + key.length + value.length;
 }
 
 /** A failed call to the source or the standby. The code is "unavailable" if a retry or another member may succeed. */
@@ -105,12 +105,12 @@ export class ClusterLink implements Disposable {
   clusterId = "";
   isRaftKv = false;
   /** Whether the last call of `fetchMetric` has found a value. */
-  hasMetrics = false;
+  didLastMetricFetchSucceed = false;
   /** True if every member runs at least the connected member's minor version of etcd. Null until first checked. */
-  hasNoOlderPeer: boolean | null = null;
-  readonly budget: SourceRateLimiter | null;
+  hasClustersLowestMinorVersion: boolean | null = null;
+  readonly rateLimiter: SourceRateLimiter | null;
   readonly #access: ClusterAccess;
-  readonly #throttleWait: ConditionVariable;
+  readonly #throttleCondition: ConditionVariable;
   readonly #transport: DirectTransport;
   readonly #login: Login;
   #connectionCount = 0;
@@ -118,9 +118,9 @@ export class ClusterLink implements Disposable {
   constructor(cluster: ClusterAccess, address: string) {
     this.#access = cluster;
     this.address = address;
-    this.budget = cluster.budget ?? null;
-    this.#throttleWait = new ConditionVariable(cluster.dialer.network.clock);
-    this.#login = new Login(cluster.logins, cluster.dialer.network.clock);
+    this.rateLimiter = cluster.budget ?? null;
+    this.#throttleCondition = new ConditionVariable(cluster.dialer.network.clock);
+    this.#login = new Login(cluster.loadAccounts, cluster.dialer.network.clock);
     const client = cluster.dialer.newClient(address, {
       maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
       streamWindowBytes: STREAM_WINDOW_BYTES,
@@ -132,7 +132,7 @@ export class ClusterLink implements Disposable {
     });
     this.#transport = new DirectTransport(client, {
       toCallerError: (status) => new ClusterCallError(cluster, address, status),
-      onBytesReceived: (bytes) => this.budget?.countReceivedBytes(bytes),
+      onBytesReceived: (bytes) => this.rateLimiter?.recordReceivedBytes(bytes),
     });
   }
 
@@ -160,23 +160,23 @@ export class ClusterLink implements Disposable {
   async readRangeThrottled(
     request: EtcdRangeBounds & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {
-    await this.#wait(this.budget?.readWaitMs);
+    await this.#waitForRateLimit(this.rateLimiter?.readWaitMs);
     const { kvs } = await this.call(RPCS.range, { ...request, serializable: true }, LONG_CALL_TIMEOUT_MS);
-    this.budget?.chargeRead(
+    this.rateLimiter?.chargeRead(
       request,
-      kvs.reduce((sum, each) => sum + keyReadCost(each), 0),
+      kvs.reduce((sum, each) => sum + keyReadCostBytes(each), 0),
     );
     return kvs;
   }
 
   /** Resolves to a value from the server's /metrics, or to null if the server does not expose it. */
   async fetchMetric(name: string): Promise<number | null> {
-    await this.#wait(this.budget?.chargeCall(false));
+    await this.#waitForRateLimit(this.rateLimiter?.chargeCall(false));
     const text = (await this.#access.metrics?.(this.address)) ?? "";
-    this.budget?.countReceivedBytes(text.length);
+    this.rateLimiter?.recordReceivedBytes(text.length);
     const line = text.split("\n").find((each) => each.startsWith(`${name} `));
     const value = Number.parseFloat(line?.slice(name.length) ?? "");
-    this.hasMetrics = !Number.isNaN(value);
+    this.didLastMetricFetchSucceed = !Number.isNaN(value);
     return Number.isNaN(value) ? null : value;
   }
 
@@ -185,8 +185,8 @@ export class ClusterLink implements Disposable {
     rpc: Rpc<Request, unknown>,
     request: NoInfer<Request>,
   ): AsyncGenerator<Buffer, void> {
-    await this.#wait(this.budget?.chargeCall(false));
-    for await (const message of this.#transport.stream(rpc, request, this.#metadata(rpc.path))) {
+    await this.#waitForRateLimit(this.rateLimiter?.chargeCall(false));
+    for await (const message of this.#transport.stream(rpc, request, this.#authMetadataFor(rpc.path))) {
       this.#throwIfReconnected();
       yield message;
     }
@@ -205,7 +205,7 @@ export class ClusterLink implements Disposable {
 
   [Symbol.dispose](): void {
     this.#connectionCount = Infinity;
-    this.#throttleWait.end();
+    this.#throttleCondition.end();
     this.#transport[Symbol.dispose]();
   }
 
@@ -215,10 +215,10 @@ export class ClusterLink implements Disposable {
     request: Request,
     timeoutMs: number = LINK_CALL_TIMEOUT_MS,
   ): Promise<Response> {
-    await this.#wait(this.budget?.chargeCall(this.#addsLogEntry(rpc, request)));
+    await this.#waitForRateLimit(this.rateLimiter?.chargeCall(this.#addsLogEntry(rpc, request)));
     const response = await this.#transport.send(rpc, request, {
       timeoutMs,
-      metadata: this.#metadata(rpc.path),
+      metadata: this.#authMetadataFor(rpc.path),
     });
     this.#throwIfReconnected();
     this.requireSameCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);
@@ -228,13 +228,13 @@ export class ClusterLink implements Disposable {
   #addsLogEntry<Request>({ path, requestSerialize }: Rpc<Request, unknown>, request: Request): boolean {
     if (this.isRaftKv && path.includes(".Auth/")) return false;
     return (
-      RAFT_LOGGED_CALLS.test(path) &&
+      RAFT_LOGGED_PATH_PATTERN.test(path) &&
       (path !== RPCS.authenticate.path || requestSerialize(request).length > 0)
     );
   }
 
-  async #wait(ms: number = 0): Promise<void> {
-    if (ms > 0) await this.#throttleWait.pause(ms);
+  async #waitForRateLimit(ms: number = 0): Promise<void> {
+    if (ms > 0) await this.#throttleCondition.pause(ms);
     this.#throwIfReconnected();
   }
 
@@ -242,7 +242,7 @@ export class ClusterLink implements Disposable {
     if (this.#connectionCount > 1) throw this.unavailableError("the connection has ended");
   }
 
-  #metadata(path: string): Metadata {
+  #authMetadataFor(path: string): Metadata {
     // etcd refuses a login that comes with an invalid token.
     const token = path === RPCS.authenticate.path ? null : this.#login.token;
     return token === null ? this.#access.dialer.credentials(this.address) : [["token", token]];

@@ -3,11 +3,11 @@
  * estimate of how many bytes were written between them.
  */
 import type { SourcePosition } from "../../net/wire/wire.ts";
-import { latestRevision, STATUS_CALL } from "./calls.ts";
+import { latestRevision, STATUS_RPC } from "./calls.ts";
 import { LINK_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
 /** The minimum size assumed for a revision when estimating how many bytes a watch must catch up on. */
-const MIN_REVISION_BYTES = 1024;
+const MIN_ASSUMED_REVISION_BYTES = 1024;
 /**
  * The size of missed revisions is estimated from their count, and checked against the growth of the source's database.
  * If the growth is unknown, the estimate is multiplied by this factor instead.
@@ -27,7 +27,7 @@ export async function readSourcePosition(source: ClusterLink): Promise<SourcePos
 
 /** Resolves to the connected member's own term, applied index, database size and revision, which may be behind its leader's. */
 export async function readMemberPosition(source: ClusterLink, timeoutMs: number): Promise<SourcePosition> {
-  const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_CALL, {}, timeoutMs);
+  const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_RPC, {}, timeoutMs);
   return {
     member: header?.member_id.toString(16) ?? "",
     term: Number(raftTerm),
@@ -45,7 +45,7 @@ export function estimateBacklogBytes(
   revisionBytes: number,
 ): number {
   if (revisions <= 0) return 0;
-  const expected = revisions * Math.max(revisionBytes, MIN_REVISION_BYTES);
+  const expected = revisions * Math.max(revisionBytes, MIN_ASSUMED_REVISION_BYTES);
   // Database sizes cannot be compared between members, or across a compaction.
   if (former?.member !== now.member || now.bytes < former.bytes)
     return BACKLOG_ESTIMATE_SAFETY_FACTOR * expected;

@@ -5,13 +5,13 @@
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { SourcePosition } from "../../net/wire/wire.ts";
-import { revisionSize, type RevisionChanges } from "./changes.ts";
+import { revisionByteLength, type RevisionChanges } from "./changes.ts";
 import { estimateBacklogBytes } from "./position.ts";
 
 /** The time that the watch has to deliver a revision that the source has reported. */
 const DELIVERY_TIMEOUT_MS = 1000;
 /** If a timer fires this much too late, the process was suspended, and the watch's backlog is unknown. */
-const MAX_TIMER_DELAY_MS = 2000;
+const MAX_TIMER_LATENESS_MS = 2000;
 /** The moving average of the revision size spans about this many revisions. */
 const MOVING_AVERAGE_REVISIONS = 64;
 
@@ -21,7 +21,7 @@ export class WatchLagMonitor {
   readonly #clock: Clock;
   readonly #maxBacklogBytes: number;
   #minExpectedRevision: Revision = 0;
-  #timerDeadlineMs = Infinity;
+  #assumeSuspendedAfterMs = Infinity;
 
   constructor(clock: Clock, maxBacklogBytes: number) {
     this.#clock = clock;
@@ -39,25 +39,26 @@ export class WatchLagMonitor {
       const added = Math.max(1, now.revision - former.revision);
       const bytesEach = estimateBacklogBytes(former, now, added, this.meanRevisionBytes) / added;
       const due = Math.max(this.#minExpectedRevision, now.revision - this.#maxBacklogBytes / bytesEach);
-      if (this.#wasSuspended()) this.#minExpectedRevision = due;
-      this.#timerDeadlineMs = this.#clock.nowMs() + DELIVERY_TIMEOUT_MS + MAX_TIMER_DELAY_MS;
+      if (this.#wasProcessSuspended()) this.#minExpectedRevision = due;
+      this.#assumeSuspendedAfterMs = this.#clock.nowMs() + DELIVERY_TIMEOUT_MS + MAX_TIMER_LATENESS_MS;
       await pause(DELIVERY_TIMEOUT_MS);
       this.#minExpectedRevision = due;
-      if (!this.#wasSuspended()) this.#timerDeadlineMs = Infinity;
+      if (!this.#wasProcessSuspended()) this.#assumeSuspendedAfterMs = Infinity;
       former = now;
     }
   }
 
   /** Counts a revision that has arrived. Returns why the watch must end; null if it may go on. */
   recordDelivery(changes: RevisionChanges): string | null {
-    this.meanRevisionBytes += (revisionSize(changes) - this.meanRevisionBytes) / MOVING_AVERAGE_REVISIONS;
-    if (this.#wasSuspended()) return "its watch was not read while this process stood still";
+    this.meanRevisionBytes +=
+      (revisionByteLength(changes) - this.meanRevisionBytes) / MOVING_AVERAGE_REVISIONS;
+    if (this.#wasProcessSuspended()) return "its watch was not read while this process stood still";
     return changes.revision < this.#minExpectedRevision
       ? "it writes faster than its changes arrive here"
       : null;
   }
 
-  #wasSuspended(): boolean {
-    return this.#clock.nowMs() > this.#timerDeadlineMs;
+  #wasProcessSuspended(): boolean {
+    return this.#clock.nowMs() > this.#assumeSuspendedAfterMs;
   }
 }

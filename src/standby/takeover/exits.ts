@@ -4,17 +4,17 @@
  */
 import { hasStaleUsers } from "../../auth/stale-users.ts";
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
-import { expectedError, RaftKvError } from "../../base/errors.ts";
-import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
+import { UNKNOWN_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { pause } from "../../base/clock.ts";
-import { followPreconditionError, STATUS_CALL } from "../rpc/calls.ts";
+import { followPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
 import { StandbyWriter, type FollowContext } from "../claim.ts";
 import { readStandbyNotes } from "../notes.ts";
-import { corruptAlarmIds, fenceAlarmMemberId, setFence } from "../rpc/fence.ts";
+import { corruptAlarmMemberIds, fenceAlarmMemberId, setFence } from "../rpc/fence.ts";
 import { IDENTIFY_TIMEOUT_MS, identifyServerAt } from "../members.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
-import { connectSource, requireSource, sourceAccessOptions } from "../source.ts";
+import { connectSource, requireRecordedSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { returnToFollowing, fenceDisablesPermissionChecks } from "../users.ts";
 import {
@@ -28,14 +28,14 @@ import {
  * A takeover from a lost source raises the revision by this much, so that it does not reuse revisions that the standby
  * never received. This is more revisions than a source creates in a day.
  */
-const REVISION_BUMP = 1_000_000_000;
-/** How long to wait for the agent to advance `progress.currentMs`, which shows that it still reaches the source. */
+const LOST_SOURCE_REVISION_BUMP = 1_000_000_000;
+/** How long to wait for the agent to advance `progress.upToDateAsOfMs`, which shows that it still reaches the source. */
 const AGENT_REPORT_WAIT_MS = 1500;
 
 /** Lifts the fence, and resolves to a message for the operator. Rejects with RaftKvError. */
 export async function abortTakeover(parts: FollowDependencies, standby: StandbyClient): Promise<string> {
   const state = await standby.requireState().catch((error: unknown) => {
-    const { code, message } = expectedError(error);
+    const { code, message } = raftKvErrorOrRethrow(error);
     throw new RaftKvError(
       code,
       `${message}. If the standby is gone, and has not taken over, use "raftkv follow fence SOURCE --abort"`,
@@ -46,10 +46,10 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
       "the standby has taken over, and may have writes that the source lacks: the fence stays",
     );
   using source = await connectSource(sourceAccessOptions(parts, state, true), parts.clock);
-  await requireSource(parts, source, state, "elsewhere");
+  await requireRecordedSource(parts, source, state, "elsewhere");
   const fence = fenceAlarmMemberId(standby.clusterId);
-  const alarms = await corruptAlarmIds(source);
-  const isFull = (await source.call(STATUS_CALL, {})).errors.some((text) => text.includes("NOSPACE"));
+  const alarms = await corruptAlarmMemberIds(source);
+  const isFull = (await source.call(STATUS_RPC, {})).errors.some((text) => text.includes("NOSPACE"));
   let warning = "";
   if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
     using writer = await StandbyWriter.acquireWithRetries(parts, standby);
@@ -58,8 +58,8 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     // the source again.
     await writer.saveNotes({}, { kind: "changed" });
     await setFence(source, fence, false);
-    await returnToFollowing({ parts, source, writer });
-    warning = await usersWarning({ parts, source, writer });
+    await returnToFollowing({ dependencies: parts, source, writer });
+    warning = await unsafeFenceWarning({ dependencies: parts, source, writer });
     await writer.release({ source: { members: [] } });
   }
   if (alarms.some((id) => id !== fence))
@@ -72,7 +72,7 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     : `The fence is lifted: the source takes writes again.${warning}`;
 }
 
-async function usersWarning(context: FollowContext): Promise<string> {
+async function unsafeFenceWarning(context: FollowContext): Promise<string> {
   const { writer } = context;
   if (!(await fenceDisablesPermissionChecks(context, writer.standby))) return "";
   return writer.notes.users.isCopyingDisabled
@@ -81,7 +81,7 @@ async function usersWarning(context: FollowContext): Promise<string> {
 }
 
 /** Plans a takeover with --source-is-lost. Rejects with RaftKvError if there is any sign that the source still runs. */
-export async function planWithLostSource(
+export async function planTakeoverOfLostSource(
   parts: FollowDependencies,
   standby: StandbyClient,
 ): Promise<TakeoverPlan> {
@@ -97,7 +97,7 @@ export async function planWithLostSource(
   const requireSilence = async (): Promise<void> => {
     const found = await Promise.all([
       respondingAddresses(parts, standby, addresses),
-      addressesClosingConnections(parts, advertisedAddresses.filter(isForeign)),
+      addressesThatHangUp(parts, advertisedAddresses.filter(isForeign)),
     ]);
     const alive = [...new Set(found.flat())];
     if (alive.length > 0)
@@ -107,26 +107,27 @@ export async function planWithLostSource(
   };
   await Promise.all([requireSilence(), pause(parts.clock, AGENT_REPORT_WAIT_MS)]);
   const state = await standby.requireState();
-  const { progress, load, comparison } = readStandbyNotes(state);
-  const { currentMs, sourceRevision } = progress;
-  const { differentRevision, lastMatchAtMs } = comparison;
+  const { progress, snapshotLoad, comparison } = readStandbyNotes(state);
+  const { upToDateAsOfMs, sourceRevision } = progress;
+  const { mismatchRevision, lastMatchAtMs } = comparison;
   const reached = followPreconditionError('the source is not lost: "raftkv follow run" still reaches it');
-  if (currentMs > before.timeMs) throw reached;
+  if (upToDateAsOfMs > before.timeMs) throw reached;
   if (state.revision > before.revision && state.revision < sourceRevision)
     throw followPreconditionError(
       '"raftkv follow run" is still copying revisions that it has received: repeat the command',
     );
   const ports = await Promise.all(addresses.map(parts.probePort));
   const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
-  const revision = Math.max(state.revision, sourceRevision, load.revisionBeforeLoad) + REVISION_BUMP;
+  const revision =
+    Math.max(state.revision, sourceRevision, snapshotLoad.revisionBeforeLoad) + LOST_SOURCE_REVISION_BUMP;
   const lines = [
-    `The standby has revision ${state.revision}, with every write up to ${isoTimeText(currentMs)}. Later writes may be missing.`,
+    `The standby has revision ${state.revision}, with every write up to ${isoTimeText(upToDateAsOfMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&
       `The revisions ${state.revision + 1} to ${sourceRevision} are known to be missing.`,
-    `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${PLACEHOLDER_TTL_SECONDS} s.`,
+    `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${UNKNOWN_LEASE_TTL_SECONDS} s.`,
     hasStaleUsers(state.notes) &&
       'The users and roles may be older than the keys. Once the standby opens, users that the source has deleted and rights that it has revoked work again. "raftkv check" warns until you have checked them.',
-    differentRevision > 0 && `The standby differed from the source at revision ${differentRevision}.`,
+    mismatchRevision > 0 && `The standby differed from the source at revision ${mismatchRevision}.`,
     lastMatchAtMs === 0 && "The standby was never proven equal to the source.",
     doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,
     NOT_COPIED_NOTICE,
@@ -136,15 +137,16 @@ export async function planWithLostSource(
   const run = async (): Promise<string> => {
     await requireSilence();
     using writer = await StandbyWriter.acquireWithRetries(parts, standby);
-    if (writer.notes.progress.currentMs > before.timeMs || writer.state.loads !== state.loads) throw reached;
+    if (writer.notes.progress.upToDateAsOfMs > before.timeMs || writer.state.loads !== state.loads)
+      throw reached;
     await writer.write(
       { action: "open", revision },
-      { agent: { fault: "" } },
+      { agent: { notFollowingReason: "" } },
       { kind: "opened", isSourceLost: true },
     );
     return `The standby has taken over at revision ${revision}. Never start the source again.`;
   };
-  return { lines: lines.filter((line) => line !== false), run };
+  return { confirmationLines: lines.filter((line) => line !== false), run };
 }
 
 /** Resolves to the addresses at which a server other than the standby responds, even if with an error. */
@@ -164,7 +166,7 @@ export async function respondingAddresses(
  * Resolves to the addresses at which a process accepts a connection and closes it at once, as a server does if the
  * client lacks a certificate.
  */
-async function addressesClosingConnections(
+async function addressesThatHangUp(
   { source, clock, probePort }: FollowDependencies,
   addresses: readonly string[],
 ): Promise<readonly string[]> {

@@ -3,19 +3,19 @@
  * the standby is down.
  */
 import type { ConditionVariable } from "../../backup/agent/condition.ts";
-import { nullIfExpected } from "../../base/errors.ts";
+import { nullIfRaftKvError } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { corruptAlarmIds } from "../rpc/fence.ts";
+import { corruptAlarmMemberIds } from "../rpc/fence.ts";
 import { readStandbyNotes } from "../notes.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
 import { connectSource, sourceAccessOptions } from "../source.ts";
 
-const POLL_MS = 250;
+const FENCE_POLL_MS = 250;
 
 export class FenceWatch {
   /** The standby's state as the agent last read it. */
-  state: StandbyState | null = null;
+  standbyState: StandbyState | null = null;
   /**
    * Set when the source's fence is found lifted although a takeover had finished copying (phase "sealed"). The agent
    * clears the flag.
@@ -27,13 +27,13 @@ export class FenceWatch {
    * source to stop. Resolves after `until.end()` is called.
    */
   async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
-    for (; !until.hasEnded(); await until.pause(POLL_MS))
-      if (this.state && this.#shouldPollFence())
-        await this.#pollFence(parts, this.state, fence, until).catch(nullIfExpected);
+    for (; !until.hasEnded(); await until.pause(FENCE_POLL_MS))
+      if (this.standbyState && this.#shouldPollFence())
+        await this.#pollFence(parts, this.standbyState, fence, until).catch(nullIfRaftKvError);
   }
 
   #shouldPollFence(): boolean {
-    return !this.isFenceLifted && this.state !== null && phaseOf(this.state).name === "sealed";
+    return !this.isFenceLifted && this.standbyState !== null && phaseOf(this.standbyState).name === "sealed";
   }
 
   async #pollFence(
@@ -43,10 +43,10 @@ export class FenceWatch {
     until: ConditionVariable,
   ): Promise<void> {
     using source = await connectSource(sourceAccessOptions(parts, state), parts.clock, until);
-    for (; this.#shouldPollFence() && !until.hasEnded(); await until.pause(POLL_MS)) {
+    for (; this.#shouldPollFence() && !until.hasEnded(); await until.pause(FENCE_POLL_MS)) {
       if (
         source.clusterId !== readStandbyNotes(state).source.clusterId ||
-        (await corruptAlarmIds(source)).includes(fence)
+        (await corruptAlarmMemberIds(source)).includes(fence)
       )
         continue;
       parts.log.warn("the fence is lifted, so the takeover has ended: do not stop the source");

@@ -1,24 +1,29 @@
 /** Checks the preconditions of a takeover, and describes it to the operator, before any data changes or the source is fenced. */
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
-import { expectedError, RaftKvError } from "../../base/errors.ts";
+import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { latestRevision, followPreconditionError, STATUS_CALL } from "../rpc/calls.ts";
+import { latestRevision, followPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
 import { StandbyWriter, type ReadOnlyFollowContext } from "../claim.ts";
 import { readStandbyNotes } from "../notes.ts";
-import { corruptAlarmIds, fenceAlarmMemberId, checkFenceAlarm } from "../rpc/fence.ts";
+import { corruptAlarmMemberIds, fenceAlarmMemberId, isFenceAlarmRaised } from "../rpc/fence.ts";
 import type { ClusterLink } from "../rpc/link.ts";
 import { advertisedMembers } from "../members.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
-import { connectSource, requireSource, checkFormerSource, sourceAccessOptions } from "../source.ts";
+import {
+  connectSource,
+  requireRecordedSource,
+  fetchFormerSourceWarning,
+  sourceAccessOptions,
+} from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { fenceDisablesPermissionChecks, FROZEN_USERS_MESSAGE, hasUncopiedUserChanges } from "../users.ts";
-import { RESTART_WAIT_MS, probeSourceMembers, type SourceShutdownCheck } from "./stop-check.ts";
+import { fenceDisablesPermissionChecks, USERS_NOT_COPIED_MESSAGE, hasUncopiedUserChanges } from "../users.ts";
+import { MIN_REQUIRED_DOWNTIME_MS, probeSourceMembers, type SourceShutdownCheck } from "./stop-check.ts";
 
 /** A takeover is refused if the standby needs longer than this to reach the source's current revision. */
 export const STANDBY_CATCH_UP_TIMEOUT_MS = 3000;
-export const POLL_MS = 100;
+export const TAKEOVER_POLL_INTERVAL_MS = 100;
 
 export const NOT_COPIED_NOTICE =
   "Not copied: the cluster id, members, alarms, limits, compactions, the times and authors of revisions, logins, and settings such as the quota.";
@@ -29,12 +34,12 @@ const TAKEOVER_STEP_TEXTS = [
   '1. Fence the source. From then on it refuses writes, with the error "corrupt cluster", and fails /health.',
   "2. Copy its last revisions, leases and users. Change no users or members from now on.",
   "3. Wait until you have stopped all its members. Until then, --abort lifts the fence.",
-  `4. Open the standby when you confirm the stop, or else after ${RESTART_WAIT_MS / 1000} s. That cannot be undone.`,
+  `4. Open the standby when you confirm the stop, or else after ${MIN_REQUIRED_DOWNTIME_MS / 1000} s. That cannot be undone.`,
 ];
 
 export interface TakeoverPlan {
   /** The text that the operator must confirm. It is empty if no confirmation is needed. */
-  readonly lines: readonly string[];
+  readonly confirmationLines: readonly string[];
   /**
    * Executes the plan, and resolves to its final message. `tell` prints progress. `ask` puts a yes-or-no question to
    * the operator, and is absent if nobody can answer. Rejects with RaftKvError.
@@ -43,9 +48,9 @@ export interface TakeoverPlan {
 }
 
 export interface TakeoverContext {
-  readonly parts: FollowDependencies;
+  readonly dependencies: FollowDependencies;
   readonly standby: StandbyClient;
-  readonly stopCheck: SourceShutdownCheck;
+  readonly shutdownCheck: SourceShutdownCheck;
 }
 
 /** Returns an empty plan for a standby that has already taken over. Rejects with RaftKvError if the source runs again. */
@@ -53,9 +58,9 @@ export async function planAfterCompletedTakeover(
   parts: FollowDependencies,
   state: StandbyState,
 ): Promise<TakeoverPlan> {
-  const problem = await checkFormerSource(parts.source, state);
+  const problem = await fetchFormerSourceWarning(parts.source, state);
   if (problem !== null) throw followPreconditionError(`the standby has already taken over, but ${problem}`);
-  return { lines: [], run: async () => "The standby has already taken over." };
+  return { confirmationLines: [], run: async () => "The standby has already taken over." };
 }
 
 /**
@@ -66,11 +71,13 @@ export async function planTakeover(
   planner: TakeoverContext,
   state: StandbyState,
 ): Promise<{ readonly lines: readonly string[]; readonly hasSource: boolean }> {
-  const { parts, standby } = planner;
+  const { dependencies, standby } = planner;
   requireConsistentStandby(state);
-  const alarm = (await standby.call(STATUS_CALL, {})).errors.find((text) => text.includes("alarm"));
+  const alarm = (await standby.call(STATUS_RPC, {})).errors.find((text) => text.includes("alarm"));
   if (alarm !== undefined) throw followPreconditionError(`the standby would refuse writes: ${alarm}`);
-  const found = await connectSource(sourceAccessOptions(parts, state), parts.clock).catch(expectedError);
+  const found = await connectSource(sourceAccessOptions(dependencies, state), dependencies.clock).catch(
+    raftKvErrorOrRethrow,
+  );
   if (found instanceof RaftKvError)
     return { lines: await planTextForUnreachableSource(planner, state, found), hasSource: false };
   using source = found;
@@ -82,52 +89,52 @@ async function planTextForReachableSource(
   state: StandbyState,
   source: ClusterLink,
 ): Promise<readonly string[]> {
-  const { parts, standby, stopCheck } = planner;
+  const { dependencies, standby, shutdownCheck } = planner;
   const notes = readStandbyNotes(state);
   const { lastMatchAtMs } = notes.comparison;
-  await requireSource(parts, source, state);
+  await requireRecordedSource(dependencies, source, state);
   const fence = fenceAlarmMemberId(standby.clusterId);
   const [isFenced, revision] = [
-    (await corruptAlarmIds(source)).includes(fence),
+    (await corruptAlarmMemberIds(source)).includes(fence),
     await latestRevision(source),
   ];
   // If the fence was lifted or the source has changed, mark the standby's copy as incomplete now. The source may be
   // stopped before the next takeover attempt, which then could not detect the problem.
   if (phaseOf(state).name === "sealed") {
     const writer = { state, notes };
-    if (!isFenced || (await hasSourceChanged({ parts, source, writer })))
+    if (!isFenced || (await hasSourceChanged({ dependencies, source, writer })))
       await (
-        await StandbyWriter.acquireWithRetries(parts, standby)
+        await StandbyWriter.acquireWithRetries(dependencies, standby)
       ).release({ progress: { sourceRevision: Math.max(revision, state.revision) } }, { kind: "changed" });
   }
-  await checkFenceAlarm(source, fence);
+  await isFenceAlarmRaised(source, fence);
   if (revision < state.revision)
     throw followPreconditionError(`the standby differs: the source has gone back to revision ${revision}`);
   if (notes.users.isCopyingDisabled && !isFenced)
     throw followPreconditionError(
-      `${FROZEN_USERS_MESSAGE}. Check those of the source, and then run "raftkv follow run --reload"`,
+      `${USERS_NOT_COPIED_MESSAGE}. Check those of the source, and then run "raftkv follow run --reload"`,
     );
   // If the source is already fenced, the standby may be behind: the takeover itself copies the remaining revisions.
   if (!isFenced) await waitForStandbyRevision(planner, revision);
-  const members = await probeSourceMembers(parts, source, notes.source.members);
+  const members = await probeSourceMembers(dependencies, source, notes.source.members);
   const lines = [
     `The source has revision ${revision}${isFenced ? ", and is fenced already" : ", and so has the standby"}.`,
     lastMatchAtMs > 0
       ? `They were last proven equal at ${isoTimeText(lastMatchAtMs)}.`
       : "They will be compared first.",
     ...TAKEOVER_STEP_TEXTS,
-    ...stopCheck.describe(members),
+    ...shutdownCheck.describeStopCriteria(members),
     members.every(({ clientAddresses }) => clientAddresses.length === 0) &&
       'No member answers at its own address. If SOURCE is a load balancer, the fence will fail its health check: then only "raftkv follow fence MEMBER --abort" lifts it, on a machine that reaches a member.',
     NOT_COPIED_NOTICE,
-    (await fenceDisablesPermissionChecks({ parts, source }, standby)) &&
+    (await fenceDisablesPermissionChecks({ dependencies, source }, standby)) &&
       `${UNSAFE_FENCE_WARNING} No such change is copied, but after --abort the source keeps it.`,
   ];
   return lines.filter((line) => line !== false);
 }
 
 async function planTextForUnreachableSource(
-  { parts, stopCheck }: TakeoverContext,
+  { dependencies, shutdownCheck }: TakeoverContext,
   state: StandbyState,
   error: RaftKvError,
 ): Promise<readonly string[]> {
@@ -135,7 +142,7 @@ async function planTextForUnreachableSource(
   const phase = phaseOf(state);
   if (error.code !== "unavailable") throw error;
   if (phase.name !== "sealed") {
-    const isListening = (await Promise.all(advertisedAddresses.map(parts.probePort))).includes("open");
+    const isListening = (await Promise.all(advertisedAddresses.map(dependencies.probePort))).includes("open");
     const advice = isListening
       ? `Its members are at ${advertisedAddresses.join(",")}`
       : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
@@ -143,7 +150,7 @@ async function planTextForUnreachableSource(
   }
   // A majority that still runs could be accepting writes that this command cannot see.
   if (
-    2 * (await stopCheck.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
+    2 * (await shutdownCheck.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
     members.length
   )
     throw error;
@@ -151,16 +158,20 @@ async function planTextForUnreachableSource(
     `The source does not answer. At ${isoTimeText(phase.atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
     "If somebody has lifted the fence since, writes may be missing: then start the source again first.",
     "The standby opens when all members of the source are known to be stopped. That cannot be undone.",
-    ...stopCheck.describe(members),
+    ...shutdownCheck.describeStopCriteria(members),
     NOT_COPIED_NOTICE,
   ];
 }
 
 async function waitForStandbyRevision(
-  { parts: { clock }, standby }: TakeoverContext,
+  { dependencies: { clock }, standby }: TakeoverContext,
   wanted: number,
 ): Promise<void> {
-  for (const endMs = clock.nowMs() + STANDBY_CATCH_UP_TIMEOUT_MS; ; await pause(clock, POLL_MS)) {
+  for (
+    const endMs = clock.nowMs() + STANDBY_CATCH_UP_TIMEOUT_MS;
+    ;
+    await pause(clock, TAKEOVER_POLL_INTERVAL_MS)
+  ) {
     const { revision } = await standby.requireState();
     if (revision >= wanted) return;
     if (clock.nowMs() > endMs) throw standbyBehindError(revision, wanted);
@@ -174,21 +185,21 @@ async function waitForStandbyRevision(
 export async function hasSourceChanged(seen: ReadOnlyFollowContext): Promise<boolean> {
   const { source, writer } = seen;
   if ((await latestRevision(source)) !== writer.state.revision) return true;
-  return (await hasUncopiedUserChanges(seen)) || hasNewMember(seen);
+  return (await hasUncopiedUserChanges(seen)) || sourceHasNewMember(seen);
 }
 
-export async function hasNewMember({ source, writer }: ReadOnlyFollowContext): Promise<boolean> {
+export async function sourceHasNewMember({ source, writer }: ReadOnlyFollowContext): Promise<boolean> {
   return (await advertisedMembers(source)).some(
     ({ id }) => !writer.notes.source.members.some((each) => each.id === id),
   );
 }
 
 export function requireConsistentStandby(state: StandbyState): void {
-  const { differentRevision } = readStandbyNotes(state).comparison;
+  const { mismatchRevision } = readStandbyNotes(state).comparison;
   if (phaseOf(state).name === "loading")
     throw followPreconditionError("the standby is behind: it has not finished loading a snapshot");
-  if (differentRevision > 0)
-    throw followPreconditionError(`the standby differs from the source at revision ${differentRevision}`);
+  if (mismatchRevision > 0)
+    throw followPreconditionError(`the standby differs from the source at revision ${mismatchRevision}`);
 }
 
 export function standbyBehindError(own: number, source: number): RaftKvError {

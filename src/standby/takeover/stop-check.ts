@@ -22,7 +22,7 @@ const SHUTDOWN_DRAIN_MS = 15_000;
  * How long a member must stay down to count as stopped: longer than systemd, Docker and the kubelet wait before a first
  * restart.
  */
-export const RESTART_WAIT_MS = 30_000;
+export const MIN_REQUIRED_DOWNTIME_MS = 30_000;
 /**
  * If a stopped member comes back, the downtime required of all members grows to this multiple of the time that it was
  * down. The factor exceeds 2 because the kubelet doubles its restart delay each time.
@@ -64,7 +64,7 @@ async function withReachableAddresses(
   ]);
   return {
     ...member,
-    clientAddresses: member.clientAddresses.filter((_, at) => answers[at]?.id === member.id),
+    clientAddresses: member.clientAddresses.filter((_, at) => answers[at]?.memberId === member.id),
     peerAddresses: member.peerAddresses.filter((_, at) => ports[at] === "open"),
   };
 }
@@ -92,32 +92,32 @@ export class SourceShutdownCheck {
   /** Prints a message for the operator. */
   printProgress: (line: string) => void = () => {};
   readonly #dependencies: FollowDependencies;
-  readonly #declaredStopped: readonly string[];
+  readonly #membersDeclaredStopped: readonly string[];
   /** The time since which each member has been down, by member id. */
-  readonly #closedSinceMs = new Map<string, number>();
+  readonly #downSinceMsByMember = new Map<string, number>();
   /** The ids of the members that were seen running after the operator's last confirmation. */
-  readonly #seenRunning = new Set<string>();
+  readonly #memberIdsSeenRunning = new Set<string>();
   #isConfirmedByOperator = false;
-  #requiredDowntimeMs = RESTART_WAIT_MS;
+  #requiredDowntimeMs = MIN_REQUIRED_DOWNTIME_MS;
 
   /** `declaredStopped`: the names or ids of the members that the operator knows to be stopped. */
   constructor(parts: FollowDependencies, declaredStopped: readonly string[]) {
     this.#dependencies = parts;
-    this.#declaredStopped = declaredStopped;
+    this.#membersDeclaredStopped = declaredStopped;
   }
 
   /** Records the operator's confirmation that the members that are down now will stay down. */
   recordOperatorConfirmation(): void {
     this.#isConfirmedByOperator = true;
-    this.#seenRunning.clear();
+    this.#memberIdsSeenRunning.clear();
   }
 
   /**
    * Returns a line for each member that explains when it counts as stopped. Throws RaftKvError if --stopped names an
    * unknown member.
    */
-  describe(members: readonly SourceMember[]): readonly string[] {
-    const unknown = this.#declaredStopped.find(
+  describeStopCriteria(members: readonly SourceMember[]): readonly string[] {
+    const unknown = this.#membersDeclaredStopped.find(
       (each) => !members.some(({ id, name }) => each === id || each === name),
     );
     if (unknown !== undefined) {
@@ -144,7 +144,7 @@ export class SourceShutdownCheck {
   }
 
   #isDeclaredStopped({ id, name }: SourceMember): boolean {
-    return this.#declaredStopped.includes(id) || this.#declaredStopped.includes(name);
+    return this.#membersDeclaredStopped.includes(id) || this.#membersDeclaredStopped.includes(name);
   }
 
   async #notStoppedReason(member: SourceMember, addresses: readonly string[]): Promise<NotStoppedReason> {
@@ -153,11 +153,14 @@ export class SourceShutdownCheck {
     if (ports.includes("open")) return this.#recordOpenPort(member, ports.includes("refused"));
     // A member whose ports neither accept nor refuse connections counts as down only if --stopped names it.
     if (!areAllPortsClosed(ports) && !this.#isDeclaredStopped(member)) {
-      this.#closedSinceMs.delete(member.id);
+      this.#downSinceMsByMember.delete(member.id);
       return "unseen";
     }
-    const closedMs = clock.nowMs() - this.#closedSinceMs.getOrInsert(member.id, clock.nowMs());
-    if (!(this.#isConfirmedByOperator || this.#isDeclaredStopped(member)) || this.#seenRunning.has(member.id))
+    const closedMs = clock.nowMs() - this.#downSinceMsByMember.getOrInsert(member.id, clock.nowMs());
+    if (
+      !(this.#isConfirmedByOperator || this.#isDeclaredStopped(member)) ||
+      this.#memberIdsSeenRunning.has(member.id)
+    )
       return closedMs < this.#requiredDowntimeMs ? "recent" : null;
     const hasEnded =
       areAllPortsClosed(ports) && areAllPortsClosed(await Promise.all(member.peerAddresses.map(probePort)));
@@ -165,7 +168,7 @@ export class SourceShutdownCheck {
   }
 
   #recordOpenPort({ id, name }: SourceMember, isPartlyClosed: boolean): NotStoppedReason {
-    const closedSinceMs = this.#closedSinceMs.get(id);
+    const closedSinceMs = this.#downSinceMsByMember.get(id);
     if (closedSinceMs === undefined && isPartlyClosed) return "draining";
     if (closedSinceMs !== undefined) {
       const downMs = this.#dependencies.clock.nowMs() - closedSinceMs;
@@ -174,8 +177,8 @@ export class SourceShutdownCheck {
         `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,
       );
     }
-    this.#closedSinceMs.delete(id);
-    this.#seenRunning.add(id);
+    this.#downSinceMsByMember.delete(id);
+    this.#memberIdsSeenRunning.add(id);
     return "runs";
   }
 
@@ -187,7 +190,7 @@ export class SourceShutdownCheck {
     const port = await this.#dependencies.probePort(address);
     if (port !== "open" || !clientAddresses.includes(address)) return port;
     const answerer = await identifyServerAt(this.#dependencies.source, address, "callOnce");
-    return (answerer?.id || id) === id ? "open" : "unknown";
+    return (answerer?.memberId || id) === id ? "open" : "unknown";
   }
 }
 

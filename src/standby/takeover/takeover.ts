@@ -8,7 +8,7 @@
  * 4. Open the standby for writes. This fails if --abort has run, because --abort becomes the standby's writer.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
-import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
+import { raftKvErrorOrRethrow, RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { countKeysAtRevision, latestRevision, followPreconditionError } from "../rpc/calls.ts";
@@ -17,7 +17,7 @@ import { KeyspaceComparison } from "../comparison.ts";
 import { compareHistories } from "../continuation.ts";
 import {
   fenceAlarmMemberId,
-  checkFenceAlarm,
+  isFenceAlarmRaised,
   setFence,
   refusesWrites,
   FENCE_INEFFECTIVE_MESSAGE,
@@ -27,13 +27,13 @@ import { isTransientFailure, type ClusterLink } from "../rpc/link.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { FollowSession } from "../session.ts";
-import { connectSource, requireSource, sourceAccessOptions } from "../source.ts";
+import { connectSource, requireRecordedSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compareAllKeys } from "../maintenance.ts";
 import {
   invalidateAuthVersion,
   returnToFollowing,
-  FROZEN_USERS_MESSAGE,
+  USERS_NOT_COPIED_MESSAGE,
   hasUncopiedUserChanges,
 } from "../users.ts";
 import { respondingAddresses } from "./exits.ts";
@@ -41,14 +41,19 @@ import {
   standbyBehindError,
   STANDBY_CATCH_UP_TIMEOUT_MS,
   hasSourceChanged,
-  hasNewMember,
+  sourceHasNewMember,
   planTakeover,
   planAfterCompletedTakeover,
-  POLL_MS,
+  TAKEOVER_POLL_INTERVAL_MS,
   requireConsistentStandby,
   type TakeoverPlan,
 } from "./plan.ts";
-import { NOT_STOPPED_TEXTS, RESTART_WAIT_MS, SourceShutdownCheck, probeSourceMembers } from "./stop-check.ts";
+import {
+  NOT_STOPPED_TEXTS,
+  MIN_REQUIRED_DOWNTIME_MS,
+  SourceShutdownCheck,
+  probeSourceMembers,
+} from "./stop-check.ts";
 
 /** If the source is unreachable, the takeover first waits this long, so that the agent can report a lifted fence. */
 const AGENT_REPORT_WAIT_MS = 1500;
@@ -57,15 +62,15 @@ const AGENT_REPORT_WAIT_MS = 1500;
  * the fence may have been lifted unnoticed. The limit allows for an election or a restart. There is no such allowance
  * if a majority may be running but no member can be reached.
  */
-const MAX_FENCE_UNCHECKED_MS = 15_000;
+const MAX_UPTIME_SINCE_FENCE_CHECK_MS = 15_000;
 
 type ConfirmationPrompt = Parameters<TakeoverPlan["run"]>[1];
 
 export class Takeover implements Disposable {
   readonly #dependencies: FollowDependencies;
   readonly #standby: StandbyClient;
-  readonly #stopCheck: SourceShutdownCheck;
-  readonly #condition: ConditionVariable;
+  readonly #shutdownCheck: SourceShutdownCheck;
+  readonly #interruptCondition: ConditionVariable;
   #source: ClusterLink | null = null;
   #printProgress: (line: string) => void = () => {};
   /** Whether this command has raised the fence, or seen it at the source. */
@@ -73,14 +78,14 @@ export class Takeover implements Disposable {
   /** Whether the operator has been told to stop the source. */
   #hasRequestedSourceStop = false;
   /** How long a majority of the source may have been running since this command last verified that the source refuses writes. */
-  #fenceUncheckedMs = 0;
+  #sourceUptimeSinceFenceCheckMs = 0;
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
   constructor(parts: FollowDependencies, standby: StandbyClient, stopped: readonly string[]) {
     this.#dependencies = parts;
     this.#standby = standby;
-    this.#stopCheck = new SourceShutdownCheck(parts, stopped);
-    this.#condition = new ConditionVariable(parts.clock);
+    this.#shutdownCheck = new SourceShutdownCheck(parts, stopped);
+    this.#interruptCondition = new ConditionVariable(parts.clock);
   }
 
   /** Resolves to the plan for the operator to confirm. Rejects with RaftKvError if the standby must not take over. */
@@ -88,17 +93,20 @@ export class Takeover implements Disposable {
     const [parts, standby] = [this.#dependencies, this.#standby];
     const state = await standby.requireState();
     if (state.isOpen) return planAfterCompletedTakeover(parts, state);
-    const { lines, hasSource } = await planTakeover({ parts, standby, stopCheck: this.#stopCheck }, state);
-    return { lines, run: (tell, ask) => this.#run(tell, ask, hasSource) };
+    const { lines, hasSource } = await planTakeover(
+      { dependencies: parts, standby, shutdownCheck: this.#shutdownCheck },
+      state,
+    );
+    return { confirmationLines: lines, run: (tell, ask) => this.#run(tell, ask, hasSource) };
   }
 
   [Symbol.dispose](): void {
-    this.#condition.end();
+    this.#interruptCondition.end();
     this.#source?.[Symbol.dispose]();
   }
 
   async #run(tell: (line: string) => void, ask: ConfirmationPrompt, hasSource: boolean): Promise<string> {
-    this.#printProgress = this.#stopCheck.printProgress = tell;
+    this.#printProgress = this.#shutdownCheck.printProgress = tell;
     if (!hasSource) await this.#pause(AGENT_REPORT_WAIT_MS);
     const state = await this.#standby.requireState();
     if (state.isOpen) return (await planAfterCompletedTakeover(this.#dependencies, state)).run(tell);
@@ -115,17 +123,17 @@ export class Takeover implements Disposable {
       await Promise.allSettled(tasks);
       if (writer.phase.name !== "sealed")
         throw followPreconditionError("the source has changed just before it stopped: start it again");
-      if (this.#fenceUncheckedMs > MAX_FENCE_UNCHECKED_MS)
+      if (this.#sourceUptimeSinceFenceCheckMs > MAX_UPTIME_SINCE_FENCE_CHECK_MS)
         throw followPreconditionError(
           "the source was out of sight before it stopped, so somebody may have lifted its fence",
         );
       await writer.write(
         { action: "open", revision: writer.state.revision },
-        { agent: { fault: "" } },
+        { agent: { notFollowingReason: "" } },
         { kind: "opened", isSourceLost: false },
       );
     } catch (error) {
-      await this.#throwUnlessTakenOver(writer, expectedError(error));
+      await this.#throwUnlessTakenOver(writer, raftKvErrorOrRethrow(error));
     }
     return `The standby has taken over at revision ${writer.state.revision}. Never start the source again.`;
   }
@@ -134,15 +142,15 @@ export class Takeover implements Disposable {
     await writer.release();
     if (writer.failure?.code === "failedPrecondition") {
       const { clock } = this.#dependencies;
-      const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfExpected);
+      const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfRaftKvError);
       let now = await read();
       // A second takeover command, run with --stopped, may have replaced this one as the standby's writer. Wait for its
       // result. It may still be waiting for the source's members to finish shutting down.
       for (
-        const endMs = clock.nowMs() + RESTART_WAIT_MS;
+        const endMs = clock.nowMs() + MIN_REQUIRED_DOWNTIME_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
       )
-        now = await pause(clock, POLL_MS).then(read);
+        now = await pause(clock, TAKEOVER_POLL_INTERVAL_MS).then(read);
       if (now?.isOpen === true) return;
       if (now !== null && now.agent !== writer.agentId)
         throw followPreconditionError(
@@ -163,10 +171,10 @@ export class Takeover implements Disposable {
         using source = (this.#source = await connectSource(
           sourceAccessOptions(parts, writer.state),
           clock,
-          this.#condition,
+          this.#interruptCondition,
         ));
         await this.#requireSameHistory(source, writer);
-        const running = new FollowSession({ parts, source, writer }).run(
+        const running = new FollowSession({ dependencies: parts, source, writer }).run(
           async () => {},
           (session) => this.#fenceAndCopy(session),
         );
@@ -179,7 +187,7 @@ export class Takeover implements Disposable {
   }
 
   async #requireSameHistory(source: ClusterLink, writer: StandbyWriter): Promise<void> {
-    await requireSource(this.#dependencies, source, writer.state);
+    await requireRecordedSource(this.#dependencies, source, writer.state);
     if ((await latestRevision(source)) !== writer.state.revision) await this.#markCopyIncomplete(writer);
     if (writer.phase.name === "sealed" && this.#wasFenced) return;
     const verdict = await compareHistories(source, writer);
@@ -195,7 +203,7 @@ export class Takeover implements Disposable {
     const fence = fenceAlarmMemberId(this.#standby.clusterId);
     for (let isFirst = !this.#wasFenced; ; isFirst = false) {
       const atMs = writer.standbyTimeMs;
-      if (!(await checkFenceAlarm(source, fence))) {
+      if (!(await isFenceAlarmRaised(source, fence))) {
         await this.#markCopyIncomplete(writer);
         await this.#raiseFence(session, fence);
         continue;
@@ -210,15 +218,15 @@ export class Takeover implements Disposable {
       // been lifted temporarily between the two commands.
       if (isFirst || writer.phase.name !== "sealed") await this.#copyRemainingData(session, fence);
       else writer.applyPhaseEvent({ kind: "copied", atMs });
-      this.#fenceUncheckedMs = 0;
+      this.#sourceUptimeSinceFenceCheckMs = 0;
       if (writer.phase.name === "sealed") this.#askOperatorToStopSource(writer);
-      await session.pause(POLL_MS);
+      await session.pause(TAKEOVER_POLL_INTERVAL_MS);
     }
   }
 
   /** Fences the source. All slow work is done first, because clients cannot write once the source is fenced. */
   async #raiseFence(session: FollowSession, fence: bigint): Promise<void> {
-    const { parts, source, writer } = session;
+    const { dependencies, source, writer } = session;
     await returnToFollowing(session);
     if (this.#wasFenced)
       throw followPreconditionError(
@@ -228,8 +236,8 @@ export class Takeover implements Disposable {
     requireConsistentStandby(writer.state);
     invalidateAuthVersion(session);
     await session.copyUsers("final");
-    const members = await probeSourceMembers(parts, source, []);
-    const revision = await session.sourceRevision();
+    const members = await probeSourceMembers(dependencies, source, []);
+    const revision = await session.refreshSourceRevision();
     if (!(await session.waitForRevision(revision, STANDBY_CATCH_UP_TIMEOUT_MS)))
       throw standbyBehindError(writer.state.revision, revision);
     // Copy any last change of users now. A fenced etcd before 3.6 skips permission checks, so changes that are found
@@ -242,27 +250,27 @@ export class Takeover implements Disposable {
   }
 
   async #copyRemainingData(session: FollowSession, fence: bigint): Promise<void> {
-    const { parts, source, writer } = session;
+    const { dependencies, source, writer } = session;
     writer.applyPhaseEvent({ kind: "fencing" });
-    const revision = await session.sourceRevision();
+    const revision = await session.refreshSourceRevision();
     await session.waitForRevision(revision);
     const leases = await fetchSourceLeases(source, new Map());
     const hasLeases =
       (await reconcileLeases(source, writer, leases)) || (await reconcileLeases(source, writer, leases));
     await session.copyUsers("final");
-    if (await hasNewMember(session))
+    if (await sourceHasNewMember(session))
       writer.updateNotes({
-        source: { members: await probeSourceMembers(parts, source, writer.notes.source.members) },
+        source: { members: await probeSourceMembers(dependencies, source, writer.notes.source.members) },
       });
     const isEqual =
       hasLeases &&
       (await countKeysAtRevision(source, revision)) ===
         (await countKeysAtRevision(this.#standby, revision)) &&
       (await new KeyspaceComparison(source, this.#standby).isEqual(revision, "first"));
-    const isUnchanged = (await checkFenceAlarm(source, fence)) && !(await hasSourceChanged(session));
+    const isUnchanged = (await isFenceAlarmRaised(source, fence)) && !(await hasSourceChanged(session));
     if (!isUnchanged || session.receivedRevision > revision) return this.#markCopyIncomplete(writer);
     if (isEqual) await writer.saveNotes({}, { kind: "copied", atMs: writer.standbyTimeMs });
-    else await writer.saveNotes({ comparison: { differentRevision: revision } }, { kind: "changed" });
+    else await writer.saveNotes({ comparison: { mismatchRevision: revision } }, { kind: "changed" });
     requireConsistentStandby(writer.state);
   }
 
@@ -276,7 +284,7 @@ export class Takeover implements Disposable {
   #askOperatorToStopSource({ state, notes }: StandbyWriter): void {
     if (this.#hasRequestedSourceStop) return;
     this.#hasRequestedSourceStop = true;
-    if (notes.users.isCopyingDisabled) this.#printProgress(`Not copied: ${FROZEN_USERS_MESSAGE}.`);
+    if (notes.users.isCopyingDisabled) this.#printProgress(`Not copied: ${USERS_NOT_COPIED_MESSAGE}.`);
     this.#printProgress(
       `The standby has everything, up to revision ${state.revision}. Stop every member of the source now, so that it stays stopped.`,
     );
@@ -290,10 +298,10 @@ export class Takeover implements Disposable {
       if (writer.failure !== null) throw writer.failure;
       if (!this.#hasRequestedSourceStop) continue;
       const { members } = writer.notes.source;
-      const doubts = await this.#stopCheck.notStoppedReasons(members);
+      const doubts = await this.#shutdownCheck.notStoppedReasons(members);
       const mayServe = doubts.filter((doubt) => doubt === "runs" || doubt === "unseen");
       if (2 * mayServe.length > members.length)
-        this.#fenceUncheckedMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
+        this.#sourceUptimeSinceFenceCheckMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
       let texts = doubts.flatMap((doubt, at) =>
         doubt === null ? [] : `${members[at]?.name} ${NOT_STOPPED_TEXTS[doubt]}`,
       );
@@ -306,23 +314,24 @@ export class Takeover implements Disposable {
       if (hasOffered || !doubts.includes("recent") || doubts.some((doubt) => doubt && doubt !== "recent"))
         continue;
       hasOffered = true;
-      void this.#offerConfirmation(writer, ask);
+      void this.#askToConfirmSourceStopped(writer, ask);
     }
   }
 
-  async #offerConfirmation({ notes }: StandbyWriter, ask: ConfirmationPrompt): Promise<void> {
-    const wait = `The standby opens when the source has been down for ${RESTART_WAIT_MS / 1000} s.`;
+  async #askToConfirmSourceStopped({ notes }: StandbyWriter, ask: ConfirmationPrompt): Promise<void> {
+    const wait = `The standby opens when the source has been down for ${MIN_REQUIRED_DOWNTIME_MS / 1000} s.`;
     const names = notes.source.members.map(({ name }) => name).join();
     if (ask === undefined)
       this.#printProgress(
         `${wait} If nothing can restart it, a second command with --stopped ${names} opens it now.`,
       );
     else if (await ask(`${wait} Open it now, because nothing can restart the source?`))
-      this.#stopCheck.recordOperatorConfirmation();
+      this.#shutdownCheck.recordOperatorConfirmation();
   }
 
-  async #pause(ms: number = POLL_MS): Promise<void> {
-    await this.#condition.pause(ms);
-    if (this.#condition.hasEnded()) throw new RaftKvError("unavailable", "the takeover was interrupted");
+  async #pause(ms: number = TAKEOVER_POLL_INTERVAL_MS): Promise<void> {
+    await this.#interruptCondition.pause(ms);
+    if (this.#interruptCondition.hasEnded())
+      throw new RaftKvError("unavailable", "the takeover was interrupted");
   }
 }

@@ -5,21 +5,21 @@ import { useAction } from "./hooks.ts";
 
 interface AccountProps {
   readonly rights: ViewerRights;
-  readonly onChange: () => void;
+  readonly onLoginChanged: () => void;
 }
 
 /**
  * Shows the current user, with a button to log in or out. A user who is identified by a client certificate can still
  * log in as a different user.
  */
-export function AccountMenu({ rights: { user, authEnabled }, onChange }: AccountProps) {
+export function AccountMenu({ rights: { user, authEnabled }, onLoginChanged }: AccountProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   const { isRunning, error, run } = useAction();
   const isLoggedIn = user !== "" && hasToken();
 
   const toggle = (): void => {
     logOut();
-    if (isLoggedIn) onChange();
+    if (isLoggedIn) onLoginChanged();
     else dialog.current?.showModal();
   };
 
@@ -28,7 +28,7 @@ export function AccountMenu({ rights: { user, authEnabled }, onChange }: Account
     await logIn(String(fields.get("user")), String(fields.get("password")));
     form.reset();
     dialog.current?.close();
-    onChange();
+    onLoginChanged();
   };
 
   return (

@@ -2,7 +2,7 @@ import { createContext } from "preact";
 import { useContext } from "preact/hooks";
 
 /** Why the cluster cannot serve calls; null if it can. The top of the page shows it. */
-export const OutageContext = createContext<string | null>(null);
+export const OutageReasonContext = createContext<string | null>(null);
 
 interface AlertProps {
   readonly error: string | null;
@@ -10,7 +10,7 @@ interface AlertProps {
 
 /** Shows a failure, and the outage that may have caused it. */
 export function Alert({ error }: AlertProps) {
-  const outage = useContext(OutageContext);
+  const outage = useContext(OutageReasonContext);
   return error === null ? null : (
     <p class="notice bad" role="alert">
       {error}
@@ -24,5 +24,5 @@ export function Alert({ error }: AlertProps) {
  * distract from the outage notice.
  */
 export function BackgroundErrorAlert({ error }: AlertProps) {
-  return useContext(OutageContext) === null ? <Alert error={error} /> : null;
+  return useContext(OutageReasonContext) === null ? <Alert error={error} /> : null;
 }

@@ -12,7 +12,7 @@ import { capitalizedMessage } from "./format.ts";
  */
 const TOKEN_STORAGE_KEY = "raftkv-token";
 
-const TIMEOUT_MS = 40_000;
+const CALL_TIMEOUT_MS = 40_000;
 
 interface ErrorJson {
   readonly code?: number;
@@ -49,7 +49,7 @@ export async function post(path: string, request: object, signal: AbortSignal): 
 export async function call<Answer>(
   path: string,
   request: object = {},
-  timeoutMs = TIMEOUT_MS,
+  timeoutMs = CALL_TIMEOUT_MS,
 ): Promise<Answer> {
   return (await post(path, request, AbortSignal.timeout(timeoutMs))).json();
 }

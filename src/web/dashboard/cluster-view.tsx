@@ -54,7 +54,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
           <ServerCard
             key={member.id}
             member={member}
-            isStopped={cleanStopTimeMs(events, member.id) !== null}
+            hasStoppedCleanly={cleanStopTimeMs(events, member.id) !== null}
             {...cluster}
           />
         ))}
@@ -78,11 +78,13 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
       )}
       <div class="stack past">
         <EventsCard {...journal} />
-        <Charts names={members} period={period} events={events}>
-          {period.atMs === null ? (
+        <Charts fallbackMemberNames={members} period={period} events={events}>
+          {period.selectedMinuteMs === null ? (
             <span class="grow muted small">Select a time in a chart to see who caused the load.</span>
           ) : (
-            <a href={`#load${periodToUrlQuery(period)}`}>The load at {formatMinute(period.atMs)}</a>
+            <a href={`#load${periodToUrlQuery(period)}`}>
+              The load at {formatMinute(period.selectedMinuteMs)}
+            </a>
           )}
         </Charts>
       </div>

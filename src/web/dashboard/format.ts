@@ -3,11 +3,15 @@ import type { ByteString } from "../../base/byte-string.ts";
 export const formatCount = new Intl.NumberFormat("en").format;
 
 /** Formats a number with three significant digits, such as "12.3K". */
-export const formatRounded = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 })
-  .format;
+export const formatCompactNumber = new Intl.NumberFormat("en", {
+  notation: "compact",
+  maximumSignificantDigits: 3,
+}).format;
 
 export function formatRate(perSecond: number): string {
-  return perSecond > 0 && perSecond < 0.01 ? "<0.01/s" : `${formatRounded(Number(perSecond.toFixed(2)))}/s`;
+  return perSecond > 0 && perSecond < 0.01
+    ? "<0.01/s"
+    : `${formatCompactNumber(Number(perSecond.toFixed(2)))}/s`;
 }
 
 const TIME_UNITS = [
@@ -20,7 +24,7 @@ const TIME_UNITS = [
 /** Formats a duration with at most three digits in the largest unit that fits, such as "4.92 s". */
 export function formatDuration(ms: number): string {
   const [unit, size] = TIME_UNITS.find(([, each]) => Number(ms.toPrecision(3)) >= each) ?? ["ms", 1];
-  return `${formatRounded(Number((ms / size).toFixed(2)))} ${unit}`;
+  return `${formatCompactNumber(Number((ms / size).toFixed(2)))} ${unit}`;
 }
 
 export const formatTimeOfDay = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" })
@@ -41,7 +45,7 @@ export function formatKeyCount(count: number): string {
 }
 
 /** Converts a decimal lease id to hexadecimal, as etcdctl prints it. */
-export function formatLease(id: string): string {
+export function formatLeaseId(id: string): string {
   return BigInt(id).toString(16);
 }
 

@@ -4,7 +4,7 @@ import { clusterProblems } from "../../health/problems.ts";
 import type { ClusterStatus } from "../../net/wire/wire.ts";
 import { Header } from "../shared/header.tsx";
 import { AccountMenu } from "./account.tsx";
-import { Alert, OutageContext } from "./alert.tsx";
+import { Alert, OutageReasonContext } from "./alert.tsx";
 import { call, fetchRights } from "./api.ts";
 import { periodFromUrlHash } from "./charts/period.ts";
 import { ClusterView } from "./cluster-view.tsx";
@@ -18,12 +18,12 @@ import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 
 const VIEWS = ["Keys", "Load"] as const;
 
-const POLL_MS = 2000;
+const STATUS_POLL_MS = 2000;
 const RIGHTS_POLL_MS = 15_000;
 const STATUS_TIMEOUT_MS = 10_000;
 
 /** After the user has changed the cluster, the page polls fast enough to show an election. */
-const FAST_POLL_MS = 150;
+const FAST_STATUS_POLL_MS = 150;
 const FAST_POLL_DURATION_MS = 3000;
 
 function Dashboard() {
@@ -32,7 +32,7 @@ function Dashboard() {
   const [recentChanges, setRecentChanges] = useState(0);
   const { value: status, error } = usePolling(
     () => call<ClusterStatus>("raftkv/Status", {}, STATUS_TIMEOUT_MS),
-    recentChanges > 0 ? FAST_POLL_MS : POLL_MS,
+    recentChanges > 0 ? FAST_STATUS_POLL_MS : STATUS_POLL_MS,
   );
   const {
     value: rights,
@@ -56,7 +56,7 @@ function Dashboard() {
 
   const content = () => {
     if (status === null || rights === null) return error === null && <p class="muted">Connecting…</p>;
-    const control = { mayManage: rights.mayManage && error === null, onChange };
+    const control = { mayManage: rights.mayManage && error === null, onClusterChanged: onChange };
     if (status.clusterId === "") return <NoCluster status={status} {...control} />;
     // This key resets the views when the user or cluster changes, so that none keeps another user's data.
     const key = `${status.clusterId} ${rights.user}`;
@@ -67,9 +67,9 @@ function Dashboard() {
   };
 
   return (
-    <OutageContext.Provider value={error ?? leaderless?.text ?? null}>
-      <Header current={view}>
-        {rights !== null && <AccountMenu rights={rights} onChange={refreshRights} />}
+    <OutageReasonContext.Provider value={error ?? leaderless?.text ?? null}>
+      <Header currentPage={view}>
+        {rights !== null && <AccountMenu rights={rights} onLoginChanged={refreshRights} />}
       </Header>
       <main class={error === null ? "" : "stale"}>
         <Alert error={error ?? (rights === null ? rightsError : null)} />
@@ -78,7 +78,7 @@ function Dashboard() {
         )}
         {content()}
       </main>
-    </OutageContext.Provider>
+    </OutageReasonContext.Provider>
   );
 }
 

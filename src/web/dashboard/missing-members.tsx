@@ -9,7 +9,7 @@ interface ReportingMember {
 }
 
 /** Shows a warning for each member whose data is missing or incomplete in a cluster-wide report. */
-export function MissingMembers({
+export function MissingMemberDataWarnings({
   what,
   members,
 }: {

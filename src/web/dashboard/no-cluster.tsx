@@ -4,7 +4,7 @@ import { call, manageCluster } from "./api.ts";
 import { useAction } from "./hooks.ts";
 import type { ClusterProps } from "./server-card.tsx";
 
-export function NoCluster({ status, mayManage, onChange }: ClusterProps) {
+export function NoCluster({ status, mayManage, onClusterChanged }: ClusterProps) {
   const { isRunning, error, run } = useAction();
   const isStarting = isRunning || status.code !== "NO_CLUSTER";
 
@@ -12,7 +12,7 @@ export function NoCluster({ status, mayManage, onChange }: ClusterProps) {
     // The status is checked again, because NewCluster would replace a cluster that was created since the last poll.
     const { code } = await call<ClusterStatus>("raftkv/Status");
     if (code === "NO_CLUSTER") await manageCluster("NewCluster", { arg: servers });
-    onChange();
+    onClusterChanged();
   };
 
   return (

@@ -13,13 +13,13 @@ export interface ClusterProps {
   readonly status: ClusterStatus;
   readonly mayManage: boolean;
   /** Called when the user has changed the cluster. */
-  readonly onChange: () => void;
+  readonly onClusterChanged: () => void;
 }
 
 interface ServerProps extends ClusterProps {
   readonly member: MemberStatus;
   /** Whether the member's latest lifecycle event is a clean stop. */
-  readonly isStopped: boolean;
+  readonly hasStoppedCleanly: boolean;
 }
 
 const STAT_FORMATTERS: Readonly<
@@ -44,11 +44,11 @@ const STAT_FORMATTERS: Readonly<
 };
 
 export function ServerCard(props: ServerProps) {
-  const { status, member, mayManage, isStopped } = props;
+  const { status, member, mayManage, hasStoppedCleanly } = props;
   const { id, address, voter, server, name, etcdId } = member;
   const title = memberName(status.members, id);
   const isLeader = leaderOf(status) === id;
-  const [tone, role] = roleBadge(server, isLeader, isStopped);
+  const [tone, role] = roleBadge(server, isLeader, hasStoppedCleanly);
   const leader = status.members.find((each) => each.id === leaderOf(status))?.server ?? null;
   const committed = Math.max(...status.members.map((each) => each.server?.commitIndex ?? 0));
   const behind = committed - (server?.lastApplied ?? 0);
@@ -85,7 +85,7 @@ export function ServerCard(props: ServerProps) {
           </div>
         ))}
       </dl>
-      {mayManage && <Controls {...props} />}
+      {mayManage && <MemberControls {...props} />}
     </section>
   );
 }
@@ -100,7 +100,7 @@ function roleBadge(
   return server.role === "follower" ? ["muted", "Follower"] : ["warning", "Candidate"];
 }
 
-function Controls({ status, member, onChange }: ServerProps) {
+function MemberControls({ status, member, onClusterChanged }: ServerProps) {
   const { id, supervised, reachable } = member;
   const { isRunning, error, run } = useAction();
   const leaderId = leaderOf(status);
@@ -123,7 +123,7 @@ function Controls({ status, member, onChange }: ServerProps) {
       class={style}
       title={title}
       aria-disabled={isRunning}
-      onClick={() => run(() => work().finally(onChange))}
+      onClick={() => run(() => work().finally(onClusterChanged))}
     >
       {label}
     </button>

@@ -12,16 +12,16 @@ import { ROLE_NAMES, termClass } from "./names.ts";
 /** The space around the circle, for the servers and their labels. */
 const MARGIN = 75;
 const SERVER_RADIUS = 27;
-const TIMER_RADIUS = 33;
+const ELECTION_TIMER_RADIUS = 33;
 /** Messages start and end this far from the centre of a server. */
 const MESSAGE_DISTANCE_FROM_SERVER = 44;
 /** Messages keep to the right of their link, so that the two directions do not overlap. */
-const MESSAGE_SIDE_OFFSET = 8;
+const MESSAGE_OFFSET_FROM_LINK = 8;
 /** The most messages that are drawn. A simulated run can have hundreds in flight. */
 const MAX_DRAWN_MESSAGES = 120;
 
 export interface DiagramActions {
-  readonly selected: MemberId;
+  readonly selectedServerId: MemberId;
   readonly onSelect: (id: MemberId) => void;
   readonly onLinkToggle: (a: MemberId, b: MemberId, works: boolean) => void;
 }
@@ -40,7 +40,7 @@ interface Point {
 
 export function Diagram(props: DiagramProps) {
   const { servers } = props.frame;
-  const half = circleRadius(props.serverSlotCount) + MARGIN;
+  const half = serverRingRadius(props.serverSlotCount) + MARGIN;
   const points = Array.from({ length: props.serverSlotCount }, (_, id) =>
     serverPosition(id, props.serverSlotCount),
   );
@@ -56,18 +56,18 @@ export function Diagram(props: DiagramProps) {
         <circle key={`place ${id}`} class="place" cx={x} cy={y} r={SERVER_RADIUS - 1} />
       ))}
       {servers.flatMap(({ id: a }, i) =>
-        servers.slice(i + 1).map(({ id: b }) => <Link key={`${a} ${b}`} {...props} a={a} b={b} />),
+        servers.slice(i + 1).map(({ id: b }) => <NetworkLink key={`${a} ${b}`} {...props} a={a} b={b} />),
       )}
       {servers.map((server) => (
         <Server key={server.id} {...props} server={server} />
       ))}
-      <Messages {...props} />
+      <MessagesInFlight {...props} />
     </svg>
   );
 }
 
 /** Returns the radius of the circle of servers. It grows with the cluster, so that messages have a visible distance to travel. */
-function circleRadius(serverSlotCount: number): number {
+function serverRingRadius(serverSlotCount: number): number {
   return Math.max(158, 26 * serverSlotCount);
 }
 
@@ -79,8 +79,8 @@ function serverPosition(id: MemberId, serverSlotCount: number): Point {
   if (id < 0) return { x: 0, y: 0 };
   const angle = (2 * Math.PI * id) / serverSlotCount;
   return {
-    x: circleRadius(serverSlotCount) * Math.sin(angle),
-    y: -circleRadius(serverSlotCount) * Math.cos(angle),
+    x: serverRingRadius(serverSlotCount) * Math.sin(angle),
+    y: -serverRingRadius(serverSlotCount) * Math.cos(angle),
   };
 }
 
@@ -95,7 +95,7 @@ function linkGeometry(from: MemberId, to: MemberId, serverSlotCount: number) {
   };
 }
 
-function Link({
+function NetworkLink({
   frame,
   serverSlotCount,
   actions,
@@ -111,7 +111,7 @@ function Link({
   return (
     <g class={works ? "link" : "link cut"} transform={transform} role="img" aria-hidden={works}>
       <title>{`${name} ${works ? "works" : "is cut"}`}</title>
-      <line x1={TIMER_RADIUS} x2={length - TIMER_RADIUS} />
+      <line x1={ELECTION_TIMER_RADIUS} x2={length - ELECTION_TIMER_RADIUS} />
       {!works && (
         <path
           transform={`translate(${length / 2} 0)`}
@@ -143,7 +143,7 @@ function Server({
   const isAbove = y < -1;
   const button = actions && {
     tabindex: 0,
-    "aria-pressed": actions.selected === id,
+    "aria-pressed": actions.selectedServerId === id,
     onClick: () => actions.onSelect(id),
     onKeyDown: (event: KeyboardEvent) => {
       if (event.key !== "Enter" && event.key !== " ") return;
@@ -159,12 +159,12 @@ function Server({
       aria-label={`S${id}, ${ROLE_NAMES[role]}, term ${term}${detail === null ? "" : `, ${detail}`}`}
       {...button}
     >
-      <circle class="halo" r={TIMER_RADIUS + 7} />
-      <circle class="body" r={role === "leader" ? TIMER_RADIUS : SERVER_RADIUS} />
+      <circle class="halo" r={ELECTION_TIMER_RADIUS + 7} />
+      <circle class="body" r={role === "leader" ? ELECTION_TIMER_RADIUS : SERVER_RADIUS} />
       {timer !== null && (
         <circle
           class="timer"
-          r={TIMER_RADIUS}
+          r={ELECTION_TIMER_RADIUS}
           pathLength={1}
           stroke-dasharray={`${timer} 1`}
           transform="rotate(-90)"
@@ -201,7 +201,7 @@ function voteText(
   return role === "follower" && leaderId === null && votedFor !== null ? `voted for S${votedFor}` : null;
 }
 
-function Messages({ frame, serverSlotCount }: DiagramProps) {
+function MessagesInFlight({ frame, serverSlotCount }: DiagramProps) {
   const together = Map.groupBy(
     frame.messages.slice(0, MAX_DRAWN_MESSAGES),
     ({ from, to, sentAt }) => `${from} ${to} ${sentAt}`,
@@ -209,8 +209,8 @@ function Messages({ frame, serverSlotCount }: DiagramProps) {
   const draw = (message: RecordedMessage, nth: number) => {
     const { from, to, sentAt, endsAt, isLost, text } = message;
     const { length, degrees, transform } = linkGeometry(from, to, serverSlotCount);
-    const share = ((frame.at - sentAt) / (endsAt - sentAt)) * (isLost ? 0.5 : 1);
-    const place = `translate(${MESSAGE_DISTANCE_FROM_SERVER + share * (length - 2 * MESSAGE_DISTANCE_FROM_SERVER)} ${MESSAGE_SIDE_OFFSET * (1 + 1.5 * Math.min(nth, 3))})`;
+    const share = ((frame.atMs - sentAt) / (endsAt - sentAt)) * (isLost ? 0.5 : 1);
+    const place = `translate(${MESSAGE_DISTANCE_FROM_SERVER + share * (length - 2 * MESSAGE_DISTANCE_FROM_SERVER)} ${MESSAGE_OFFSET_FROM_LINK * (1 + 1.5 * Math.min(nth, 3))})`;
     return (
       <g transform={`${transform} ${place}`}>
         <title>{text}</title>

@@ -11,7 +11,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { Board } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { ROLE_NAMES, playbackTimeText } from "./names.ts";
-import { REDUCED_MOTION, usePlayback } from "./use-playback.ts";
+import { REDUCED_MOTION_QUERY, usePlayback } from "./use-playback.ts";
 
 /** With this seed the first election comes soon and has a single candidate. */
 const FIRST_SEED = 26;
@@ -26,7 +26,7 @@ interface ControlProps {
 function startLiveCluster(seed: number) {
   const live = new LiveCluster(seed);
   const player = new Player(live.recording, live);
-  if (!REDUCED_MOTION.matches) player.play();
+  if (!REDUCED_MOTION_QUERY.matches) player.play();
   return { seed, live, player };
 }
 
@@ -40,7 +40,7 @@ export function LiveView() {
       player.jumpToEnd();
       action();
     });
-  const onLink = (a: MemberId, b: MemberId, works: boolean): void => act(() => live.setLink(a, b, works));
+  const onLink = (a: MemberId, b: MemberId, works: boolean): void => act(() => live.setLinkUp(a, b, works));
   const controls = { liveCluster: live, frame: frame, runAction: act };
   const leader = leaderInFrame(frame);
   const minority = [0, 1].map((i) => ((leader?.id ?? 0) + i) % frame.servers.length);
@@ -66,8 +66,8 @@ export function LiveView() {
   return (
     <Board
       playback={playback}
-      positionLabel={playbackTimeText(frame.at)}
-      actions={{ selected, onSelect, onLinkToggle: onLink }}
+      positionLabel={playbackTimeText(frame.atMs)}
+      actions={{ selectedServerId: selected, onSelect, onLinkToggle: onLink }}
       panel={panel}
     >
       <Events events={live.recording.events} player={player} />
@@ -199,7 +199,7 @@ function ServerControls({
                   aria-label={`Link to S${peer.id}`}
                   checked={!isLinkCut(frame, id, peer.id)}
                   onChange={({ currentTarget }) =>
-                    runAction(() => liveCluster.setLink(id, peer.id, currentTarget.checked))
+                    runAction(() => liveCluster.setLinkUp(id, peer.id, currentTarget.checked))
                   }
                 />
                 S{peer.id}

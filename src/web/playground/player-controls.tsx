@@ -8,8 +8,8 @@ const SLIDER_STEPS = 500;
  * CSS selectors for elements that handle the arrow keys or the space bar themselves. The playback shortcut for such a
  * key is ignored while the element has the focus.
  */
-const ARROW_KEY_ELEMENTS_SELECTOR = "input, select, .scroll";
-const SPACE_KEY_ELEMENTS_SELECTOR = `${ARROW_KEY_ELEMENTS_SELECTOR}, button, [role=button]`;
+const HANDLES_ARROW_KEYS_SELECTOR = "input, select, .scroll";
+const HANDLES_SPACE_KEY_SELECTOR = `${HANDLES_ARROW_KEYS_SELECTOR}, button, [role=button]`;
 
 export function PlayerControls({
   playback,
@@ -31,7 +31,7 @@ export function PlayerControls({
       if (action === undefined || altKey || ctrlKey || metaKey || shiftKey) return;
       if (
         target instanceof Element &&
-        target.matches(key === " " ? SPACE_KEY_ELEMENTS_SELECTOR : ARROW_KEY_ELEMENTS_SELECTOR)
+        target.matches(key === " " ? HANDLES_SPACE_KEY_SELECTOR : HANDLES_ARROW_KEYS_SELECTOR)
       )
         return;
       event.preventDefault();
@@ -64,10 +64,12 @@ export function PlayerControls({
       <select
         aria-label="Speed"
 
-        onInput={({ currentTarget }) => updateAndRedraw(() => (player.speed = Number(currentTarget.value)))}
+        onInput={({ currentTarget }) =>
+          updateAndRedraw(() => (player.speedMultiplier = Number(currentTarget.value)))
+        }
       >
         {SPEEDS.map((speed) => (
-          <option key={speed} value={`${speed}`} selected={speed === player.speed}>
+          <option key={speed} value={`${speed}`} selected={speed === player.speedMultiplier}>
             {speed}×
           </option>
         ))}

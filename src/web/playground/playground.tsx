@@ -10,13 +10,13 @@ import { SimulationView } from "./simulation-view.tsx";
 const SCENARIOS = new Map(scenarioFiles().map(({ name, text }) => [name, parseScenario(text)]));
 
 /** Whether the page is served by `raftkv simulate --open`, instead of by a frontend. */
-const HAS_SIMULATION = new URLSearchParams(location.search).has("simulation");
+const IS_SERVED_BY_SIMULATOR = new URLSearchParams(location.search).has("simulation");
 
 /** Returns the view that the URL selects: "live", "simulation", or the name of a scenario. */
 function selectedView(): string {
   const name = location.hash.slice(1);
   if (SCENARIOS.has(name) || name === "live") return name;
-  return HAS_SIMULATION ? "simulation" : "live";
+  return IS_SERVED_BY_SIMULATOR ? "simulation" : "live";
 }
 
 export function Playground() {
@@ -30,7 +30,7 @@ export function Playground() {
   const scenario = SCENARIOS.get(view);
   return (
     <>
-      <Header current="Playground" isStandalonePage={HAS_SIMULATION} />
+      <Header currentPage="Playground" isStandalonePage={IS_SERVED_BY_SIMULATOR} />
       <main>
         <div class="row spread">
           <div>
@@ -42,7 +42,7 @@ export function Playground() {
           <label class="picker">
             Show
             <select value={view} onChange={({ currentTarget }) => (location.hash = currentTarget.value)}>
-              {HAS_SIMULATION && <option value="simulation">Simulated run</option>}
+              {IS_SERVED_BY_SIMULATOR && <option value="simulation">Simulated run</option>}
               <option value="live">Live: five servers to play with</option>
               <optgroup label="Scenarios">
                 {Array.from(SCENARIOS.keys(), (name) => (

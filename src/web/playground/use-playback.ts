@@ -8,7 +8,7 @@ import { frameAt, type PlaybackFrame } from "../../sim/playback/recording.ts";
  */
 const MAX_FRAME_SECONDS = 0.25;
 
-export const REDUCED_MOTION = matchMedia("(prefers-reduced-motion: reduce)");
+export const REDUCED_MOTION_QUERY = matchMedia("(prefers-reduced-motion: reduce)");
 
 export interface Playback {
   readonly player: Player;
@@ -22,7 +22,7 @@ export function usePlayback(player: Player): Playback {
   const [, redraw] = useState({});
   const update = (change: () => void): void => {
     change();
-    if (REDUCED_MOTION.matches) player.finishStep();
+    if (REDUCED_MOTION_QUERY.matches) player.finishStep();
     redraw({});
   };
   useLayoutEffect(() => {

@@ -3,7 +3,7 @@ import type { ComponentChildren } from "preact";
 const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Load: "/#load", Playground: "/playground" };
 
 interface HeaderProps {
-  readonly current: keyof typeof LINKS;
+  readonly currentPage: keyof typeof LINKS;
   /** Whether the page is served without a cluster, so that the other pages do not exist. */
   readonly isStandalonePage?: boolean;
   /** Content for the right end of the header. */
@@ -11,14 +11,14 @@ interface HeaderProps {
 }
 
 /** The top of every page. */
-export function Header({ current, isStandalonePage = false, children }: HeaderProps) {
-  const links = Object.entries(LINKS).filter(([name]) => !isStandalonePage || name === current);
+export function Header({ currentPage, isStandalonePage = false, children }: HeaderProps) {
+  const links = Object.entries(LINKS).filter(([name]) => !isStandalonePage || name === currentPage);
   return (
     <header class="site-header">
       <span class="brand">RaftKV</span>
       <nav aria-label="Pages">
         {links.map(([name, href]) => (
-          <a key={name} href={href} aria-current={name === current ? "page" : undefined}>
+          <a key={name} href={href} aria-current={name === currentPage ? "page" : undefined}>
             {name}
           </a>
         ))}

@@ -8,7 +8,7 @@ test("a member names the other members also to an agent that knows the cluster a
     await site.sleep(2000);
     const [first, ...others] = site.machines;
     const client = new RpcClient("Backup", first.address, site.authenticator.privilegedDialer);
-    for (const clusterId of ["", site.clusterId]) {
+    for (const clusterId of ["", site.expectedClusterId]) {
       const { clientUrls } = await client.call("ReadLog", { clusterId }, 1000);
       expect(clientUrls).toEqual(others.map(({ address }) => `http://${address}`));
     }

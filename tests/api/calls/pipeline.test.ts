@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { anonymousCall } from "../call-context.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
-import { NO_AUTHENTICATOR, identityOf } from "../../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR, cachedIdentityOf } from "../../../src/auth/identity.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
 import { withEarlierDeadline } from "../../../src/api/native/native-write.ts";
@@ -11,12 +11,12 @@ import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { plainPutOperation } from "../../../src/net/requests/request-format.ts";
-import { declareRpc, service } from "../../../src/net/declaration.ts";
+import { declareRpc, declareService } from "../../../src/net/declaration.ts";
 import { Dialer } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { serveUnary } from "../../../src/api/calls/pipeline.ts";
 
-const authorize: StoreAccess["authorize"] = async (_, keys, handle) => {
+const authorize: StoreAccess["authorizeThenRun"] = async (_, keys, handle) => {
   if (Bun.inspect(keys).includes("denied")) throw etcdError("permission denied");
   return handle();
 };
@@ -27,13 +27,13 @@ test("a new method with keys is decoded once, and its handler runs only with the
     decode: (bytes: Buffer) => (steps.push("decode"), bytes.toString()),
     keys: (key: string) => ({ operation: plainPutOperation(key, "") }),
   };
-  const { Lock } = service("v3lockpb.Lock", {
+  const { Lock } = declareService("v3lockpb.Lock", {
     Lock: declareRpc("keys", format, null, []),
     Unlock: declareRpc("keys", format, null, []),
   });
   const server = new RpcServer();
   const method = serveUnary(
-    { queue: server.queue, access: { authorize } },
+    { queue: server.queue, access: { authorizeThenRun: authorize } },
     Lock,
     async (key, call, bytes) => {
       steps.push(`handle ${cachingRequestDecoder(Lock)(call, bytes)}`);
@@ -65,9 +65,12 @@ test("a new method with keys is decoded once, and its handler runs only with the
 test("a call of the original API notes its times and its user where the log reads them", () => {
   const call = { ...anonymousCall(), header: (name: string) => (name === "token" ? "t" : null) };
   const copy = withEarlierDeadline(call, 1000);
-  copy.record.waitBeganMs = 5;
-  NO_AUTHENTICATOR.identify(copy, () => "alice");
-  expect([call.record.waitBeganMs, identityOf(call)]).toEqual([5, { kind: "user", name: "alice" }]);
+  copy.record.raftWaitBeganAtMs = 5;
+  PLAIN_AUTHENTICATOR.identify(copy, () => "alice");
+  expect([call.record.raftWaitBeganAtMs, cachedIdentityOf(call)]).toEqual([
+    5,
+    { kind: "user", name: "alice" },
+  ]);
 });
 
 test("each multiplexed call is admitted anew, so an open stream keeps no right that was lost", async () => {
@@ -78,7 +81,7 @@ test("each multiplexed call is admitted anew, so an open stream keeps no right t
   const server = new RpcServer({ guard: { check } });
   const callers = new Set();
   const ReadIndex = async (_: unknown, call: unknown) => (callers.add(call), { index: 7 });
-  server.add("KeyValueStore", { ReadIndex } as unknown as Handlers<"KeyValueStore">);
+  server.addService("KeyValueStore", { ReadIndex } as unknown as Handlers<"KeyValueStore">);
   const connection = createMemorySocketPair({});
   server.serve(connection.server);
   const dialer = Object.assign(new Dialer(null), {

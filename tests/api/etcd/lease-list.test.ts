@@ -16,7 +16,7 @@ async function checkedBy(isApplying: boolean, isEnabled: boolean): Promise<strin
     clock,
     queue: new TurnQueue(clock),
     machine: { isApplying },
-    rights: { isEnabled },
+    rights: { isAuthEnabled: isEnabled },
     access: {
       registerLeaderHandler: () => {},
       waitForRestartCatchUp: async () => {},

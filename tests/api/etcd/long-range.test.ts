@@ -5,7 +5,7 @@ import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import { WorkBudget } from "../../../src/engine/kv/steps.ts";
 import { readRange } from "../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
-import { encodeResult, encodeShortResult } from "../../../src/engine/kv/txn/result-codec.ts";
+import { encodeResult, encodeResultIfFits } from "../../../src/engine/kv/txn/result-codec.ts";
 import type { OperationResult, RangeResult } from "../../../src/engine/kv/txn/transaction.ts";
 import { runStepsWithMemoryBudget } from "../../../src/api/etcd/long-range.ts";
 import { buildResponseInSteps } from "../../../src/api/etcd/long-result.ts";
@@ -48,8 +48,8 @@ const SHORT_RESULTS = Array.from({ length: 150 }, (_, n) => shortResult(n));
 test("a result is short up to exactly the size of its encoding", () => {
   for (const result of SHORT_RESULTS) {
     const encoded = encodeResult(result).toString("latin1");
-    expect(encodeShortResult(result, encoded.length)).toBe(encoded);
-    expect(encodeShortResult(result, encoded.length - 1)).toBeNull();
+    expect(encodeResultIfFits(result, encoded.length)).toBe(encoded);
+    expect(encodeResultIfFits(result, encoded.length - 1)).toBeNull();
   }
 });
 

@@ -8,7 +8,7 @@ import { watchMethod } from "../../../src/api/etcd/watch/watch-service.ts";
 import type { EtcdContext } from "../../../src/api/etcd/context.ts";
 import { jsonGateway } from "../../../src/api/http/json-gateway.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
-import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
@@ -17,7 +17,7 @@ import { WatchHub } from "../../../src/engine/watch/watch-hub.ts";
 import { etcdRoutes } from "../../../src/frontend/etcd-routes.ts";
 import { Router } from "../../../src/frontend/router.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
-import { frameMessage, PREFIX_BYTES } from "../../../src/net/grpc/message.ts";
+import { frameMessage, LENGTH_PREFIX_BYTES } from "../../../src/net/grpc/message.ts";
 import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
 import { STATUS, type GrpcError } from "../../../src/net/grpc/status.ts";
 import { RPC } from "../../../src/net/methods.ts";
@@ -54,10 +54,10 @@ function damagedMachine(): KvStateMachine {
       read(target, at, length, ...rest);
     };
   }
-  segments.damaged.onDamageFound = () =>
+  segments.damagedValues.onDamageFound = () =>
     setImmediate(() => {
-      for (const damaged of segments.damaged.unrepaired.values()) {
-        damaged.searchState = "lost";
+      for (const damaged of segments.damagedValues.unrepaired.values()) {
+        damaged.copySearchState = "lost";
         damaged.notifyWaiters();
       }
     });
@@ -107,7 +107,7 @@ async function startMember(): Promise<FakeCluster> {
 }
 
 async function startFrontend({ cluster }: FakeCluster): Promise<string> {
-  const current = new CurrentCluster(NO_AUTHENTICATOR);
+  const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
   current.set(cluster);
   cleanup.defer(() => void current.set(null));
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1_000_000 };
@@ -140,16 +140,16 @@ async function callAsGo(path: string, request: Buffer): Promise<string> {
         chunks.push(bytes);
         call.replenishWindow();
       },
-      ended: ({ error }) => end.resolve(error),
-      message() {},
-      drained() {},
+      onCallEnded: ({ error }) => end.resolve(error),
+      onMessage() {},
+      onDrained() {},
     },
   );
   call.send(frameMessage(request), true);
   const error = await end.promise;
   const received = Buffer.concat(chunks);
   let at = 0;
-  while (at < received.length) at += PREFIX_BYTES + received.readUInt32BE(at + 1);
+  while (at < received.length) at += LENGTH_PREFIX_BYTES + received.readUInt32BE(at + 1);
   return at > received.length && error?.status === STATUS.dataLoss
     ? "13 unexpected EOF"
     : `${error?.status} ${error?.message}`;

@@ -16,7 +16,7 @@ async function questionsOf(sentAtMs: readonly number[], lone = -1): Promise<stri
       await pause(clock, 2);
       return ids.map((id) => 60 + Number(id));
     },
-    mayShareRequest: (id) => id !== BigInt(lone),
+    mayBatchRenewal: (id) => id !== BigInt(lone),
   });
   const times: number[] = [];
   for (const [id, atMs] of sentAtMs.entries())

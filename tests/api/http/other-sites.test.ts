@@ -46,12 +46,12 @@ test.each([
   async (origins, hosts, host, origin, status, allowed) => {
     const handle = httpService({
       version: "",
-      hosts: ["127.0.0.1"],
+      listenHosts: ["127.0.0.1"],
       isEncrypted: false,
       sites: { origins, hosts },
       problems: () => [],
       metrics: () => [],
-      serve() {},
+      serveGrpc() {},
     });
     const { server: connection } = createMemorySocketPair({});
     const header = (name: string): string | null => (name === "host" ? host : origin);
@@ -63,7 +63,7 @@ test.each([
         body: Buffer.alloc(0),
         connection,
         exchange: connection,
-        hold() {},
+        chargeMemory() {},
       });
       expect([response.status, response.headers.get("access-control-allow-origin")]).toEqual([
         status,

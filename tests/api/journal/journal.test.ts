@@ -24,7 +24,13 @@ afterEach(() => rmSync(directory, { recursive: true }));
 
 async function run(act: (journal: Journal) => void = () => {}) {
   const log = { info() {}, warn() {} };
-  const journal = new Journal({ id: 0, processId: crypto.randomUUID(), clock, timeOfDay: () => 1000, log });
+  const journal = new Journal({
+    memberId: 0,
+    processId: crypto.randomUUID(),
+    clock,
+    timeOfDay: () => 1000,
+    log,
+  });
   journal.open(new OsFileSystem(), path, () => {});
   act(journal);
   await journal.close();

@@ -31,7 +31,7 @@ async function start(replies: Readonly<Record<string, OldLeaderReply[]>> = {}) {
     call: async (_caller, [path, request]) => Buffer.from(`${path} ${request}`),
     close() {},
   }));
-  const writer = { deadlineMs: clock.nowMs() + 7000, isAllowed: () => true, caller };
+  const writer = { deadlineMs: clock.nowMs() + 7000, hasPermission: () => true, caller };
   const put = (key: string): Promise<unknown> => {
     const command: Command = { kind: "put", key, value: "v", request: null, routed: null };
     return routing.writes.write(command, writer).then(

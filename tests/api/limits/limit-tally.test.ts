@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
-import { QUOTAS, RATES, type Limit } from "../../../src/engine/kv/limits.ts";
+import { QUOTA_MEASURES, RATE_MEASURES, type Limit } from "../../../src/engine/kv/limits.ts";
 
 const LIMIT: Limit = { scope: "prefix", name: "/a/", keys: 1, writesPerSecond: 1, isDryRun: false };
 
@@ -14,21 +14,24 @@ function reached(limit: Limit) {
 
 test("a quota counts as refusing for a minute after its last refusal", () => {
   const { now, tally } = reached(LIMIT);
-  expect([tally.wasRecentlyEnforced(QUOTAS), tally.wasRecentlyEnforced(RATES)]).toEqual([true, false]);
+  expect([tally.wasRecentlyEnforced(QUOTA_MEASURES), tally.wasRecentlyEnforced(RATE_MEASURES)]).toEqual([
+    true,
+    false,
+  ]);
   now.ms = 1000;
   tally.recordHit(LIMIT, "keys");
   now.ms = 60_999;
-  expect(tally.wasRecentlyEnforced(QUOTAS)).toBe(true);
+  expect(tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(true);
   now.ms = 61_000;
-  expect(tally.wasRecentlyEnforced(QUOTAS)).toBe(false);
+  expect(tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(false);
 });
 
 test("a dry run, a raised quota and a removed one refuse nothing", () => {
-  expect(reached({ ...LIMIT, isDryRun: true }).tally.wasRecentlyEnforced(QUOTAS)).toBe(false);
+  expect(reached({ ...LIMIT, isDryRun: true }).tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(false);
   for (const limits of [[{ ...LIMIT, keys: 2 }], []]) {
     const { now, tally } = reached(LIMIT);
     now.limits = limits;
-    expect(tally.wasRecentlyEnforced(QUOTAS)).toBe(false);
+    expect(tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(false);
   }
 });
 

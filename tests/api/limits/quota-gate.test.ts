@@ -5,7 +5,7 @@ import { QuotaUsage } from "../../../src/api/limits/quota-usage.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import type { Command, CommandContent } from "../../../src/engine/kv/commands/command.ts";
-import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
 import type { TxnComparison, KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
@@ -50,7 +50,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
     return { machine, usage, tally, forwardHandler, writes: new WriteRouting(parts, forwardHandler) };
   });
   const write = (...contents: readonly (CommandContent | Command)[]): Promise<string[]> => {
-    const writer = { deadlineMs: clock.nowMs() + 5000, isAllowed: () => true };
+    const writer = { deadlineMs: clock.nowMs() + 5000, hasPermission: () => true };
     const outcomes = contents.map(async (content, n) => {
       const outcome = await defined(members[n % 3], "a member").writes.write(
         { request: null, routed: null, ...content } as Command,
@@ -103,7 +103,7 @@ function many<T>(make: (n: number) => T): T[] {
 test("Q2: 300 concurrent writers at three members fill a quota exactly, and other prefixes go on", async () => {
   const { write, machine, tally } = await limited({ name: "a/", keys: 10 }, { name: "b/", bytes: 100 });
   const outcomes = await write(...many((n) => put(`${"aabbc"[n % 5]}/${1000 + n}`, "1234")));
-  expect(["a/", "b/", "c/"].map((prefix) => machine.store.count(keysWithPrefix(prefix)))).toEqual([
+  expect(["a/", "b/", "c/"].map((prefix) => machine.store.count(prefixKeyRange(prefix)))).toEqual([
     10, 10, 60,
   ]);
   expect(outcomes.filter((each) => each === "done")).toHaveLength(80);
@@ -141,7 +141,7 @@ longTest(
       new Set(["done"]),
     );
     await write(...many((n) => txn([], [remove("a/x"), put(`a/${n}`)])));
-    expect(machine.size).toBe(1);
+    expect(machine.keyCount).toBe(1);
   },
 );
 
@@ -232,7 +232,7 @@ test("Q2: a put gets no credit for a key that a running deletion has already tak
   const { write, cluster, machine, tally } = await limited({ name: "a/", bytes: 10 });
   await write(put("a/1", "1234"));
   const { store, clusterInfo } = machine;
-  const deleting = { store, clusterInfo, isApplying: true, isRepetition: () => false };
+  const deleting = { store, clusterInfo, isApplying: true, isDuplicate: () => false };
   const gate = new QuotaGate({
     node: cluster.node(0),
     machine: deleting,
@@ -249,7 +249,7 @@ test("Q2: a put does not take back what a running deletion has freed for another
     const { write, cluster, machine, tally } = await limited({ name: "a/", ...quota });
     await write(put("a/1"));
     const { store, clusterInfo } = machine;
-    const deleting = { store, clusterInfo, isApplying: true, isRepetition: () => false };
+    const deleting = { store, clusterInfo, isApplying: true, isDuplicate: () => false };
     const gate = new QuotaGate({
       node: cluster.node(0),
       machine: deleting,
@@ -268,7 +268,7 @@ test("Q2: an overwrite waits for the entries of earlier terms, but not for every
   const node = cluster.node(0);
   const elected = { status: () => node.status(), appliedIndex: 0, termAt: () => 0 };
   const { store, clusterInfo } = machine;
-  const applying = { store, clusterInfo, isApplying: true, isRepetition: () => false };
+  const applying = { store, clusterInfo, isApplying: true, isDuplicate: () => false };
   const behind = new QuotaGate({ node: elected, machine, usage, tally });
   const busy = new QuotaGate({ node, machine: applying, usage, tally });
   expect(behind.isActive && busy.isActive).toBe(true);

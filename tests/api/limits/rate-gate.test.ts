@@ -34,19 +34,19 @@ async function gated() {
   const warnings: string[] = [];
   const log = { ...createLogger("test"), warn: (text: string) => void warnings.push(text) };
   const rates = new MemberRateLimiter({
-    id: 0,
+    memberId: 0,
     clock,
     tally: new LimitTally(() => [], log, clock),
     broadcastUsage: () => {},
   });
   rates.setLimits([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
   const gate = new RateGate({
-    rates,
+    rateLimiter: rates,
     machine: {} as StateReader,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     rights: {
       mayAccessKeys: (_, { operation }) => operation?.kind !== "put" || !operation.key.includes("denied"),
-      historyVisibilityOf: () => ({ ranges: null, showsClientAddresses: false }),
+      historyVisibilityOf: () => ({ readableRanges: null, showsClientAddresses: false }),
       userOf: () => "",
     },
     clock,

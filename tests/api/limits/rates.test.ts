@@ -2,14 +2,14 @@
 import { expect, test } from "bun:test";
 import type { ChargedAccess } from "../../../src/api/limits/request-cost.ts";
 import { MemberRateLimiter } from "../../../src/api/limits/rates.ts";
-import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey } from "../../../src/engine/kv/key-range.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const PUT: ChargedAccess = { isWrite: true, range: singleKey("/a/k"), bytes: 100 };
-const DELETE: ChargedAccess = { isWrite: true, range: keysWithPrefix("/a/"), bytes: 3 };
+const DELETE: ChargedAccess = { isWrite: true, range: prefixKeyRange("/a/"), bytes: 3 };
 const SWEEP: ChargedAccess = { ...DELETE };
-const LIST: ChargedAccess = { isWrite: false, range: keysWithPrefix("/"), bytes: null };
+const LIST: ChargedAccess = { isWrite: false, range: prefixKeyRange("/"), bytes: null };
 
 function clusterWith(numbers: Partial<Limit>) {
   const clock = new VirtualClock();
@@ -18,7 +18,7 @@ function clusterWith(numbers: Partial<Limit>) {
   const members: MemberRateLimiter[] = [0, 1, 2].map(
     (id) =>
       new MemberRateLimiter({
-        id,
+        memberId: id,
         clock,
         tally,
         broadcastUsage: (uses) => {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { tokensForRequest, requestCostOf } from "../../../src/api/limits/request-cost.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
-import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
 import { decodeRange } from "../../../src/engine/kv/txn/transaction-codec.ts";
 import { decodeWithinLimits } from "../../../src/net/requests/request-cursor.ts";
@@ -23,6 +23,6 @@ test.each([
     { operation: decodeWithinLimits(request, decodeRange) },
     store as unknown as StateReader["store"],
   );
-  expect(tokensForRequest(requestCost, "readsPerSecond", keysWithPrefix(""))).toBe(reads);
+  expect(tokensForRequest(requestCost, "readsPerSecond", prefixKeyRange(""))).toBe(reads);
   expect(tokensForRequest(requestCost, "readsPerSecond", null)).toBe(reads);
 });

@@ -4,7 +4,7 @@ import {
   netGrowth,
   effectOfAllBranches,
 } from "../../../src/api/limits/write-effect.ts";
-import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import { Stamped } from "../../engine/kv/history/stamped.ts";
@@ -24,7 +24,7 @@ test.each([
     for (let n = 0; n < keys; n++) machine.put(`compared/${n}`, "v", 1);
     const operation: KvOperation = {
       kind: "transaction",
-      compare: [{ range: keysWithPrefix("compared/"), field: "version", relation: "equal", operand: 1 }],
+      compare: [{ range: prefixKeyRange("compared/"), field: "version", relation: "equal", operand: 1 }],
       success: [put("a/1", "")],
       failure: [put("a/2", "x".repeat(50))],
     };

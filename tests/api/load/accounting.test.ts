@@ -1,16 +1,16 @@
 import { expect, test } from "bun:test";
-import { Accounting } from "../../../src/api/load/accounting.ts";
-import { FinishedCalls } from "../../../src/api/load/finished-calls.ts";
-import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { LoadAccounting } from "../../../src/api/load/accounting.ts";
+import { FinishedCallPublisher } from "../../../src/api/load/finished-calls.ts";
+import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 
 function member() {
-  const calls = new FinishedCalls({ authenticator: NO_AUTHENTICATOR });
+  const calls = new FinishedCallPublisher({ authenticator: PLAIN_AUTHENTICATOR });
   const time = { nowMs: 1_000_000, endSecond: (): void => {} };
   let draws = 0;
-  const accounting = new Accounting({
-    calls,
+  const accounting = new LoadAccounting({
+    finishedCalls: calls,
     clock: { setTimer: (_, action) => ((time.endSecond = action), { cancel: () => {} }) },
     timeOfDay: () => time.nowMs,
     randomInt: (min, max) => min + (Number(Bun.hash.crc32(String(draws++))) % (max - min + 1)),
@@ -30,7 +30,7 @@ function member() {
     time.nowMs += 1000 * seconds;
     time.endSecond();
   };
-  return { call, pass, top: () => accounting.read(5).tables.topRowsForDisplay(20) };
+  return { call, pass, top: () => accounting.recentLoad(5).tables.topRowsForDisplay(20) };
 }
 
 test("a few large lists rank above many clients that wait long, and a sample is called an estimate", () => {

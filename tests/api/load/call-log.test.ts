@@ -48,14 +48,14 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
 test("a slow call is logged with its client, range, sizes and times", () => {
   const who = { client: "[::1]:5", user: "batch", method: RANGE, key: "/a/", rangeEnd: { base64: "/w==" } };
   const times = { tookMs: 400, queueMs: 10, raftMs: 340, storeMs: 50 };
-  expect(ended(RANGE, 400, { waitBeganMs: 9610, waitEndedMs: 9950 }).lines).toEqual([
+  expect(ended(RANGE, 400, { raftWaitBeganAtMs: 9610, raftWaitEndedAtMs: 9950 }).lines).toEqual([
     ["slow call", { ...who, status: "OK", bytesIn: 20, bytesOut: 9000, ...times }],
   ]);
 });
 
 test.each<[string, string, number, object, boolean]>([
-  ["", RANGE, 299, { waitBeganMs: 9800, waitEndedMs: 9999 }, false],
-  ["slow call", RANGE, 150, { waitBeganMs: 9860, waitEndedMs: 9870 }, false],
+  ["", RANGE, 299, { raftWaitBeganAtMs: 9800, raftWaitEndedAtMs: 9999 }, false],
+  ["slow call", RANGE, 150, { raftWaitBeganAtMs: 9860, raftWaitEndedAtMs: 9870 }, false],
   ["", RANGE, 9000, { isDelayed: true }, false],
   ["", "/v3lockpb.Lock/Lock", 9000, {}, false],
   ["", "/etcdserverpb.Watch/Watch", 9000, { isUnary: false }, false],

@@ -7,9 +7,9 @@ test("one slow fsync is logged, and several make the disk slow until it recovers
   const lines: unknown[] = [];
   let nowMs = 0;
   const watch = new FsyncMonitor({ warn: (_, fields) => void lines.push(fields) }, { nowMs: () => nowMs });
-  const meter = watch.wrapMeter(`/data/${FILE}`, { appended() {}, synced() {} });
+  const meter = watch.wrapMeter(`/data/${FILE}`, { recordAppend() {}, recordSync() {} });
   const after = (count: number, durationMs: number): number | null => {
-    for (let done = 0; done < count; done++) meter.synced(durationMs);
+    for (let done = 0; done < count; done++) meter.recordSync(durationMs);
     return watch.maxFsyncMsIfDiskSlow;
   };
   expect([after(1, 200), after(1, 1200)]).toEqual([null, null]);

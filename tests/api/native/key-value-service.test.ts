@@ -29,7 +29,7 @@ test("I4: a large value is read from the store only when its client has room", a
   const valueLength = (): number => ((asked += 1), value.length);
   const context = { node: { get }, valueLength, rights: { check() {} }, limits: { maxKeyBytes: 1 } };
   const server = new RpcServer();
-  server.add("KeyValueStore", keyValueService(context as unknown as ServiceContext));
+  server.addService("KeyValueStore", keyValueService(context as unknown as ServiceContext));
   const port = await freePorts(1);
   await server.listen(["127.0.0.1"], port);
   const client = new GrpcClient(`127.0.0.1:${port}`, {
@@ -42,9 +42,9 @@ test("I4: a large value is read from the store only when its client has room", a
       { timeoutMs: Infinity },
       {
         bytes: () => (isReading ? call.replenishWindow() : undefined),
-        ended: ({ error }) => void (answered += Number(error === null)),
-        message() {},
-        drained() {},
+        onCallEnded: ({ error }) => void (answered += Number(error === null)),
+        onMessage() {},
+        onDrained() {},
       },
     );
     call.send(frameMessage(encodeMessage([[1, "k"]])), true);

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { loadService } from "../../../src/api/load/load-service.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
-import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
 import type { ClusterStatus, SeriesReply } from "../../../src/net/wire/wire.ts";
 import { failureLine, runCommand } from "../../cli/command-answer.ts";
@@ -12,7 +12,7 @@ import { longTest } from "../../long-test.ts";
 
 async function serve(handlers: Handlers<"Load">): Promise<AsyncDisposable & { readonly address: string }> {
   const [server, port] = [new RpcServer(), await freePort()];
-  server.add("Load", handlers);
+  server.addService("Load", handlers);
   await server.listen(["127.0.0.1"], port);
   return { address: `127.0.0.1:${port}`, [Symbol.asyncDispose]: () => server.close() };
 }
@@ -22,7 +22,7 @@ test("the present of a release that ignores the time is not shown as the past", 
     Top: async () => ({ windowMs: 5000, ...new LoadTables().toMergeableWire(), members: [] }),
     Series: async () => ({}),
   });
-  const current = new CurrentCluster(NO_AUTHENTICATOR);
+  const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
   current.set({ clusterId: "a", members: [{ id: 0, address: old.address, voter: true }] });
   using cleanup = new DisposableStack();
   cleanup.defer(() => current.set(null));

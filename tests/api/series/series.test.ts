@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { Accounting } from "../../../src/api/load/accounting.ts";
-import { FinishedCalls } from "../../../src/api/load/finished-calls.ts";
+import { LoadAccounting } from "../../../src/api/load/accounting.ts";
+import { FinishedCallPublisher } from "../../../src/api/load/finished-calls.ts";
 import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { CallMetrics } from "../../../src/api/metrics/call-metrics.ts";
 import { SERIES_RETENTION_MS, FULL_RESOLUTION_RETENTION_MS } from "../../../src/api/series/points.ts";
 import { SeriesRecorder } from "../../../src/api/series/series-recorder.ts";
-import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { Histogram } from "../../../src/base/observability/metrics.ts";
 import { MINUTE_MS } from "../../../src/base/time.ts";
@@ -30,7 +30,7 @@ const settled = (): Promise<void> => new Promise((resolve) => void setImmediate(
 async function member(disk: MemoryDisk, startMs = START_MS) {
   const [clock, time, warnings] = [new VirtualClock(), { startMs }, [] as string[]];
   const timeOfDay = (): number => time.startMs + clock.nowMs();
-  const calls = new FinishedCalls({ authenticator: NO_AUTHENTICATOR });
+  const calls = new FinishedCallPublisher({ authenticator: PLAIN_AUTHENTICATOR });
   const metrics = Object.assign(new CallMetrics(undefined, () => clock.nowMs()), {
     finishedCallListener: calls,
   });
@@ -40,10 +40,10 @@ async function member(disk: MemoryDisk, startMs = START_MS) {
     clock,
     timeOfDay,
     log: { warn: (what) => void warnings.push(what) },
-    accounting: new Accounting({ calls, clock, timeOfDay, randomInt: (min) => min }),
+    accounting: new LoadAccounting({ finishedCalls: calls, clock, timeOfDay, randomInt: (min) => min }),
     readCounters: () => ({
       ...metrics.totals(),
-      fsyncs: new Histogram(),
+      fsyncDurations: new Histogram(),
       cpuUs: 0,
       memoryBytes: 1,
       storeBytes: 2,
@@ -99,10 +99,10 @@ test("a crash keeps the begun minute, a stop keeps everything, and the time betw
   await pass(6000);
   expect(seconds(FULL_RESOLUTION_RETENTION_MS)).toEqual([0, 5, 40, 120]);
   expect(seconds(HOUR_MS)).toEqual([0, 120]);
-  expect(series.minuteRecords.loadAt(START_MS)?.tables.topRowsForDisplay(5).clients).toMatchObject([
-    { port: 7, load: { calls: 11 } },
-  ]);
-  expect(series.minuteRecords.loadAt(START_MS + MINUTE_MS)).toBeNull();
+  expect(
+    series.minuteRecords.recordedLoadOfMinute(START_MS)?.tables.topRowsForDisplay(5).clients,
+  ).toMatchObject([{ port: 7, load: { calls: 11 } }]);
+  expect(series.minuteRecords.recordedLoadOfMinute(START_MS + MINUTE_MS)).toBeNull();
 });
 
 test("the steps from before a restart count each call once, and last as long as those of other members", async () => {
@@ -161,7 +161,7 @@ test("records of another format and a full disk are warnings", async () => {
   await pass(70_000);
   expect(seconds(HOUR_MS)).toEqual([0, 60]);
   expect(warnings).toEqual(["some minutes of the series are lost", "the series are not saved"]);
-  expect(series.minuteRecords.warning).not.toBe("");
+  expect(series.minuteRecords.fileWarning).not.toBe("");
 });
 
 function noise(seed: string, encoding: "binary" | "base64"): string {
@@ -201,7 +201,7 @@ longTest(
     const { minuteRecords } = (await member(disk, endMs)).series;
     expect(minuteRecords.points()).toHaveLength(1441);
     const { clients, prefixes } = defined(
-      minuteRecords.loadAt(endMs - SERIES_RETENTION_MS),
+      minuteRecords.recordedLoadOfMinute(endMs - SERIES_RETENTION_MS),
       "no record",
     ).tables.toMergeableWire();
     expect(clients[0]?.port).toBe(1);

@@ -1,6 +1,6 @@
 import { expect, test, spyOn } from "bun:test";
-import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
-import { MissingKey } from "../../../src/backup/objects/encryption.ts";
+import { listArchivedHistories } from "../../../src/backup/archive/archive-objects.ts";
+import { MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { longTest } from "../../long-test.ts";
@@ -22,17 +22,17 @@ async function worstLagMs(cluster: BackedCluster, durationMs: number): Promise<n
   for (let ms = 0; ms < durationMs; ms += 20) {
     await cluster.write(20);
     const { spans } = await cluster.catalogue();
-    worstMs = Math.max(worstMs, cluster.member().machine.timeMs - (spans.at(-1)?.last.timeMs ?? 0));
+    worstMs = Math.max(worstMs, cluster.member().machine.clusterTimeMs - (spans.at(-1)?.last.timeMs ?? 0));
   }
   return worstMs;
 }
 
 async function expectComplete(cluster: BackedCluster): Promise<void> {
   const { spans, gaps } = await cluster.catalogue();
-  const { revision, timeMs } = cluster.member().machine;
+  const { revision, clusterTimeMs } = cluster.member().machine;
   expect({ gaps, last: spans.map(({ last }) => last) }).toMatchObject({
     gaps: [],
-    last: [{ revision, timeMs }],
+    last: [{ revision, timeMs: clusterTimeMs }],
   });
 }
 
@@ -80,7 +80,7 @@ longTest(
     expect(
       cluster.store.callLog.filter((call) => call.startsWith("put") && !call.includes("/quiet/")),
     ).toEqual([]);
-    expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).toEqual([0, 0, 0]);
+    expect(IDS.map((id) => cluster.member(id).node.logFeed.archiveProgress.lagMs)).toEqual([0, 0, 0]);
   },
 );
 
@@ -91,7 +91,8 @@ longTest(
     agent.kill();
     await cluster.pass(1000);
     await cluster.write(2000);
-    for (const id of IDS) expect(cluster.member(id).node.feed.archive.lagMs).toBeWithin(1900, 2001);
+    for (const id of IDS)
+      expect(cluster.member(id).node.logFeed.archiveProgress.lagMs).toBeWithin(1900, 2001);
     cluster.kill(0);
     await cluster.write(2000);
     expect(cluster.member().storage.replacedFiles?.isEmpty).toBe(false);
@@ -191,7 +192,7 @@ longTest(
     await cluster.pass(2000);
     cluster.store.isFull = false;
     await cluster.pass(4000);
-    const folders = await readCatalogue(cluster.store);
+    const folders = await listArchivedHistories(cluster.store);
     expect(folders.map(({ clusterId, spans }) => [clusterId, spans.at(-1)?.last.revision])).toEqual([
       ["first", revision],
       ["second", 2],
@@ -214,7 +215,7 @@ test("a quiet cluster whose objects were deleted is stored again", async () => {
 test("an agent that lacks the key of the archive ends, and adds nothing", async () => {
   const [cluster, first] = await archived();
   first.kill();
-  const refusal = new MissingKey("the base is encrypted");
+  const refusal = new MissingArchiveKeyError("the base is encrypted");
   const store = Object.assign(cluster.store, { hasOtherKeys: () => Promise.reject(refusal) });
   await cluster.write(200);
   const names = [...cluster.store.objects.keys()];

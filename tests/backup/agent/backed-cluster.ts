@@ -4,13 +4,13 @@ import { backupService } from "../../../src/api/backup/backup-service.ts";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
 import type { CallContext } from "../../../src/api/rpc-server.ts";
 import { BackupAgent } from "../../../src/backup/agent/agent.ts";
-import type { Source } from "../../../src/backup/agent/sources.ts";
-import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
-import type { HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
+import type { MemberSource } from "../../../src/backup/agent/sources.ts";
+import { listArchivedHistories } from "../../../src/backup/archive/archive-objects.ts";
+import type { ArchivedHistory } from "../../../src/backup/archive/catalogue.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { Clock } from "../../../src/base/clock.ts";
@@ -93,7 +93,7 @@ export class BackedCluster {
     this.disks = IDS.map(() => new MemoryDisk());
     const members = initialConfiguration(IDS);
     for (const serverId of IDS) {
-      const identity = { clusterId, serverId, members, firstVersion: SUPPORTED_VERSION };
+      const identity = { clusterId, serverId, members, firstVersion: MAX_SUPPORTED_VERSION };
       await createServerStorage(this.#disk(serverId).mount(), "state", identity);
       await this.start(serverId);
     }
@@ -192,14 +192,17 @@ export class BackedCluster {
       log,
       agentId,
       minLogBytes,
-      keepMs,
+      retentionMs: keepMs,
       archiveName: "archive",
       wallMs: () => 1e12 + clock.nowMs(),
-      intervalMs: 400,
+      uploadIntervalMs: 400,
       listingIntervalMs: 3000,
-      proveEveryMs: 1e9,
+      testRestoreIntervalMs: 1e9,
       runTestRestore: (base) => {
-        const proof = testRestoreArchive({ store: parts.store ?? this.store, directory: tmpdir() }, base);
+        const proof = testRestoreArchive(
+          { store: parts.store ?? this.store, scratchDirectory: tmpdir() },
+          base,
+        );
         this.#proofs = Promise.allSettled([this.#proofs, proof]);
         return proof.finally(() => new Promise<void>((resolve) => clock.setTimer(10, resolve)));
       },
@@ -255,11 +258,13 @@ export class BackedCluster {
   /** Resolves when all running members report that the archive has every write. */
   async untilArchived(): Promise<void> {
     await this.pass(100);
-    await this.until(() => this.members.values().every(({ node }) => node.feed.archive.lagMs === 0));
+    await this.until(() =>
+      this.members.values().every(({ node }) => node.logFeed.archiveProgress.lagMs === 0),
+    );
   }
 
-  async catalogue(): Promise<HistoryCatalogue> {
-    const all = await readCatalogue(this.store);
+  async catalogue(): Promise<ArchivedHistory> {
+    const all = await listArchivedHistories(this.store);
     return defined(
       all.find(({ clusterId }) => clusterId === this.#clusterId),
       "the archive has the cluster",
@@ -296,7 +301,7 @@ export class BackedCluster {
   }
 
   /** Messages are encoded, as on the wire. A call to a member that is killed meanwhile gets no answer. */
-  sourceOf(id: number, clock: Clock): Source {
+  sourceOf(id: number, clock: Clock): MemberSource {
     const call = (method: string, request: object, timeoutMs: number): Promise<unknown> =>
       new Promise((resolve, reject) => {
         const rpc = defined(services.Backup[method], method);
@@ -318,7 +323,7 @@ export class BackedCluster {
           (error: unknown) => settle(() => reject(error)),
         );
       });
-    return { isConfigured: true, call: call as Source["call"] };
+    return { isConfigured: true, call: call as MemberSource["call"] };
   }
 
   /** Each call takes 20 ms. An agent that is killed meanwhile does not learn the outcome. */

@@ -1,7 +1,7 @@
 /** What a running agent stores and reports. */
 import { expect, spyOn, test } from "bun:test";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { MissingKey } from "../../../src/backup/objects/encryption.ts";
+import { MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/base/clock.ts";
 import { atWaypoint, hashName, logName } from "../archive/sample-names.ts";
@@ -85,7 +85,7 @@ test("the first write after a minute brings a hash", async () => {
 });
 
 test("K6: a proof waits for one hash of the latest state, which follows its entry into the archive", async () => {
-  const { backup, store, member } = await runningBackup({ proveEveryMs: 3000 });
+  const { backup, store, member } = await runningBackup({ testRestoreIntervalMs: 3000 });
   const seen: string[] = [];
   backup.verdict = async () => (seen.push(store.summary("a/hash")), null);
   store.beforeCall = (_, name) => (name.includes("/log/") ? pause(backup.clock, 50) : undefined);
@@ -99,7 +99,7 @@ test("K6: a proof waits for one hash of the latest state, which follows its entr
 });
 
 test("a member without a leader is not asked for a hash", async () => {
-  const { backup, store, member } = await runningBackup({ proveEveryMs: 2000 });
+  const { backup, store, member } = await runningBackup({ testRestoreIntervalMs: 2000 });
   member.reply = { isCurrent: false };
   await backup.pass(3000);
   expect(store.summary("a/hash")).toBe("hash 3");
@@ -108,7 +108,7 @@ test("a member without a leader is not asked for a hash", async () => {
 test.each(["ReadHash", "TakeBase"])(
   "K5: nothing is stored of an answer to %s from another history",
   async (asked) => {
-    const { backup, store, member } = await runningBackup({ proveEveryMs: 2000, minLogBytes: 1000 });
+    const { backup, store, member } = await runningBackup({ testRestoreIntervalMs: 2000, minLogBytes: 1000 });
     const other = new ScriptedMember(backup.clock, []);
     other.write(..."uvwxyz");
     const { call } = member;
@@ -254,7 +254,7 @@ test.each([
   ["no hash", false, /hash/, "base 3, hash 5, log 4-5"],
 ])("the next agent continues an archive with %s", async (_, hasOtherKeys, lost, stored) => {
   const { backup, store, agent } = await runningBackup();
-  agent.end();
+  agent.abort();
   store.lose(lost);
   Object.assign(store, { hasOtherKeys: async () => hasOtherKeys });
   backup.start();
@@ -271,10 +271,10 @@ test.each([
   ["an unrelated cluster", "b", "x", "pending"],
 ])("an agent of %s without the key of the archive", async (_, clusterId, firstValue, outcome) => {
   const { backup, store, member, agent } = await runningBackup();
-  agent.end();
+  agent.abort();
   member.entries = [writeAt(1, firstValue)];
   member.reply = { clusterId };
-  Object.assign(store, { hasOtherKeys: () => Promise.reject(new MissingKey("no key")) });
+  Object.assign(store, { hasOtherKeys: () => Promise.reject(new MissingArchiveKeyError("no key")) });
   expect(await backup.outcomeOf(backup.start().running, 500)).toBe(outcome);
 });
 
@@ -282,7 +282,7 @@ test.each([true, false])(
   "K5: other entries in the same term get a new history (the agent restarts: %p)",
   async (restarts) => {
     const { backup, store, member, agent } = await runningBackup();
-    if (restarts) agent.end();
+    if (restarts) agent.abort();
     member.entries.splice(4, 1, writeAt(5, "other"), writeAt(6));
     if (restarts) backup.start();
     await backup.pass(1000);
@@ -388,7 +388,7 @@ test.each([
 );
 
 test("K6: damage brings a base also while no hash can be read", async () => {
-  const { backup, store, member } = await runningBackup({ proveEveryMs: 2000 });
+  const { backup, store, member } = await runningBackup({ testRestoreIntervalMs: 2000 });
   backup.verdict = async () => {
     member.fail("");
     return "it is cut";
@@ -416,7 +416,7 @@ test("a long hash postpones the next one", async () => {
 
 test("K8: a new history after the load of a standby is no error", async () => {
   const { backup, store, member, agent } = await runningBackup();
-  agent.end();
+  agent.abort();
   member.write("6");
   member.reply = { waypoints: samplesSinceFullCopy(member.readLog().waypoints, 6) };
   backup.start();

@@ -4,7 +4,7 @@ import {
   findContinuation,
   recordClusterStillRunning,
 } from "../../../src/backup/agent/continuation.ts";
-import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
 import { sampleChecksumAt, samplesSinceFullCopy } from "../../../src/engine/kv/state/lineage.ts";
 import { VirtualTime } from "../../virtual-time.ts";
@@ -79,10 +79,10 @@ test("K5: a new history records what it shares with each other one", async () =>
     { branch: 2, parent: "a", index: 3, parentIndex: 9 },
     { branch: 2, parent: "c", index: 0, parentIndex: 20 },
   ];
-  expect(await find(names)).toMatchObject({ origins, followsLoad: false });
-  expect(await find([ownBase(5)], "a")).toMatchObject({ origins: [{ index: 4, parentIndex: 5 }] });
+  expect(await find(names)).toMatchObject({ originMarkers: origins, followsLoad: false });
+  expect(await find([ownBase(5)], "a")).toMatchObject({ originMarkers: [{ index: 4, parentIndex: 5 }] });
   member.reply = { waypoints: samplesSinceFullCopy(waypoints, 5) };
-  expect(await find([ownBase(3)])).toMatchObject({ origins: [{ index: 0 }], followsLoad: true });
+  expect(await find([ownBase(3)])).toMatchObject({ originMarkers: [{ index: 0 }], followsLoad: true });
   expect(await find([ownBase(9)])).toMatchObject({ followsLoad: false });
 });
 
@@ -102,10 +102,10 @@ test("K3: a cluster that runs beside a later one notes that once", async () => {
   for (const [at, isRunning] of [false, true, true].entries())
     await recordClusterStillRunning(
       { store, wallMs: () => at },
-      await readHistoryCatalogue(store, "a"),
+      await readArchivedHistory(store, "a"),
       async () => isRunning,
     );
-  expect((await readHistoryCatalogue(store, "a")).notes).toMatchObject([
+  expect((await readArchivedHistory(store, "a")).notes).toMatchObject([
     { parent: "b", parentIndex: 0, timeMs: 1 },
   ]);
 });

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { FolderWatch } from "../../../src/backup/agent/folder-watch.ts";
-import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { FolderMonitor } from "../../../src/backup/agent/folder-watch.ts";
+import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { MissingKey } from "../../../src/backup/objects/encryption.ts";
+import { MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { atWaypoint, baseName, hashName, logName } from "../archive/sample-names.ts";
 import { MountedStore } from "./scripted-backup.ts";
@@ -18,9 +18,9 @@ async function watching() {
     uploadedSize: (name: string) => (name === LOG ? 3 : undefined),
   });
   await store.put(BASE, Buffer.from("base"));
-  const watch = new FolderWatch(store);
+  const watch = new FolderMonitor(store);
   const findsHarm = async (): Promise<boolean> =>
-    watch.detectDamage((await readHistoryCatalogue(store, "a")).objects);
+    watch.detectDamage((await readArchivedHistory(store, "a")).objects);
   expect(await findsHarm()).toBe(false);
   return { store, watch, findsHarm };
 }
@@ -62,7 +62,7 @@ test("K7: an agent with another key counts for three listings", async () => {
   const { store, watch, findsHarm } = await watching();
   await store.put(LOG, Buffer.from("log"));
   store.beforeCall = (operation) =>
-    operation === "get" ? Promise.reject(new MissingKey("locked")) : undefined;
+    operation === "get" ? Promise.reject(new MissingArchiveKeyError("locked")) : undefined;
   for (const hasRival of [true, true, true, false]) {
     await findsHarm();
     expect(watch.hasKeyConflict).toBe(hasRival);
@@ -85,8 +85,8 @@ test("K6: a mounted volume is accepted only with the agent's base and history, a
 test("K6: an empty object of another agent is harm, also among more new objects than are opened", async () => {
   const { raw, store } = memoryArchive();
   const cluster = new SampleCluster(store);
-  const watch = new FolderWatch(new EnvelopeStore(raw));
-  const findsHarm = async () => watch.detectDamage((await readHistoryCatalogue(store, "one")).objects);
+  const watch = new FolderMonitor(new EnvelopeStore(raw));
+  const findsHarm = async () => watch.detectDamage((await readArchivedHistory(store, "one")).objects);
   const upload = (index: number) => cluster.write(put("k", "v")).log(index);
   expect(await findsHarm()).toBe(false);
   await upload(1);

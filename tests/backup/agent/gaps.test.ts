@@ -26,7 +26,7 @@ test("K2: from a gap on, no report is free of both a fault and the gap, also if 
   await loseEntries(backup);
   const reported = [`${GAP}This report ends at 2026-03-13T03:46:48.000Z, when --keep has passed`];
   expect(healthyReports(backup)).toEqual(reported);
-  agent.end();
+  agent.abort();
   member.reports.length = 0;
   backup.start();
   await backup.pass(3000);
@@ -62,7 +62,7 @@ test("K2: a gap without a base after it has no end yet", async () => {
 });
 
 test("K2: the report ends with the kept period by the clocks of agent and member, also if nothing can be deleted", async () => {
-  const { backup, store, member } = await runningBackup({ keepMs: 10_000 });
+  const { backup, store, member } = await runningBackup({ retentionMs: 10_000 });
   store.delete = async () => {};
   member.reply = { timeOfDayMs: secondMs(9) };
   await loseEntries(backup);
@@ -85,7 +85,7 @@ test("K2: a listing that misses the uploads beside it shows no gap", async () =>
   for (let round = 0; round < 4; round++) {
     const { agent } = backup.start({ agentId: `other${round}`, minLogBytes: 1 });
     for (let writes = 0; writes < 10; writes++) await backup.write("v");
-    agent.end();
+    agent.abort();
   }
   expect(member.reports.filter((report) => "gaps" in report)).toEqual([]);
 });

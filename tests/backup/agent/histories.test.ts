@@ -2,10 +2,14 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { dirname } from "node:path";
 import { generateIdentity } from "age-encryption";
-import type { Source } from "../../../src/backup/agent/sources.ts";
-import { readCatalogue, writeMarker, writeHash } from "../../../src/backup/archive/archive-objects.ts";
+import type { MemberSource } from "../../../src/backup/agent/sources.ts";
+import {
+  listArchivedHistories,
+  writeMarker,
+  writeHash,
+} from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import { ArchiveKey, MissingKey } from "../../../src/backup/objects/encryption.ts";
+import { ArchiveKey, MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { archiveWarnings } from "../../../src/health/archives.ts";
@@ -50,17 +54,18 @@ async function restored(
   id: string | null = null,
   point: ArchivePoint | null = null,
 ) {
-  await using state = await openArchivedState({ store, directory: tmpdir() }, id, point);
+  await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, id, point);
   return state.replay.machine.get("k0");
 }
 
 const problemsOf = (cluster: BackedCluster) =>
   cluster
     .member()
-    .node.feed.archive.statuses()
+    .node.logFeed.archiveProgress.statuses()
     .flatMap((each) => archiveWarnings(each).map(([kind]) => `${each.name} ${kind}`));
 
-const choiceOf = (cluster: BackedCluster) => cluster.member().node.feed.archive.statuses()[0]?.choice;
+const choiceOf = (cluster: BackedCluster) =>
+  cluster.member().node.logFeed.archiveProgress.statuses()[0]?.choice;
 
 longTest.each([
   ["running", 600],
@@ -186,7 +191,7 @@ test("K7: members that return with older disks take no report about the history 
   cluster.disks = older;
   for (const id of IDS) await cluster.start(id);
   await cluster.pass(3000);
-  expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).not.toContain(0);
+  expect(IDS.map((id) => cluster.member(id).node.logFeed.archiveProgress.lagMs)).not.toContain(0);
 });
 
 test("K7: an older copy of the archive that takes no writes is a problem", async () => {
@@ -232,7 +237,7 @@ test.each(["base", "log"])(
     cluster.startAgent();
     await cluster.pass(1500);
     expect(problemsOf(cluster)).toEqual(["archive backupFailing"]);
-    expect(cluster.member().node.feed.archive.lagMs).toBeGreaterThan(1500);
+    expect(cluster.member().node.logFeed.archiveProgress.lagMs).toBeGreaterThan(1500);
     cluster.store.isFull = false;
     await cluster.until(() => problemsOf(cluster).length === 0);
     expect(await restored(cluster)).toBe(cluster.member().machine.get("k0"));
@@ -287,7 +292,7 @@ longTest.each(["cut short", "overwritten with another key"])(
     await cluster.pass(2000);
     expect(problemsOf(cluster)).toEqual(harm === "cut short" ? [] : ["archive backupFailing"]);
     await cluster.until(() => problemsOf(cluster).length === 0);
-    await using state = await openArchivedState({ store, directory: tmpdir() }, null, null);
+    await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, null, null);
     expect(state.replay.machine.get("k0")).toBe(cluster.member().machine.get("k0"));
   },
 );
@@ -320,7 +325,7 @@ test.each(["unavailable", "diskFull"] as const)(
     await cluster.write(1000);
     cluster.store.beforeCall = () => {};
     await cluster.untilArchived();
-    expect((await readCatalogue(cluster.store)).map(({ gaps }) => gaps)).toEqual([[]]);
+    expect((await listArchivedHistories(cluster.store)).map(({ gaps }) => gaps)).toEqual([[]]);
   },
 );
 
@@ -342,7 +347,7 @@ test("an object tells whether the keys have changed since it was written", async
   expect(
     await Promise.all([a, b, `${a}\n${b}`].map(async (keys) => (await storeOf(keys)).hasOtherKeys("x"))),
   ).toEqual([false, true, true]);
-  await expect(new EnvelopeStore(raw).hasOtherKeys("x")).rejects.toBeInstanceOf(MissingKey);
+  await expect(new EnvelopeStore(raw).hasOtherKeys("x")).rejects.toBeInstanceOf(MissingArchiveKeyError);
 });
 
 longTest.each([
@@ -356,7 +361,7 @@ longTest.each([
     await cluster.create("c");
     await other.create("other");
     let isStale = false;
-    const named = IDS.map((id): Source => ({
+    const named = IDS.map((id): MemberSource => ({
       isConfigured: true,
       call: (...call) =>
         (isStale && stale.includes(id) ? other : cluster).sourceOf(id, cluster.clock).call(...call),

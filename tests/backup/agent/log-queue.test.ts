@@ -3,7 +3,7 @@ import { ConditionVariable } from "../../../src/backup/agent/condition.ts";
 import { drainQueue } from "../../../src/backup/agent/draining.ts";
 import { FailureLog } from "../../../src/backup/agent/failure-log.ts";
 import { LogQueue } from "../../../src/backup/agent/log-queue.ts";
-import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/base/clock.ts";
 import { entryByteLength, type Entry } from "../../../src/engine/raft/entry.ts";
@@ -18,9 +18,9 @@ function uploading() {
   const condition = new ConditionVariable(time.clock);
   const queue = new LogQueue(condition, 400);
   queue.continueAt(1);
-  void queue.upload(store, { clusterId: "a" }, new FailureLog(time.clock, time.log, "write"));
+  void queue.keepUploading(store, { clusterId: "a" }, new FailureLog(time.clock, time.log, "write"));
   const add = (entry: Entry, revision = entry.index): void =>
-    queue.add({ entries: [entry], revision, timeMs: secondMs(50) });
+    queue.add({ entries: [entry], endRevision: revision, endTimeMs: secondMs(50) });
   return { time, store, condition, queue, add };
 }
 
@@ -31,14 +31,14 @@ test("uploads begin one interval apart", async () => {
   await time.pass(50);
   add(writeAt(2));
   add(writeAt(3));
-  expect(queue).toMatchObject({ isUploading: true, nextUploadIndex: 1, writtenIndex: 0, nextIndex: 4 });
+  expect(queue).toMatchObject({ isUploading: true, nextUploadIndex: 1, uploadedIndex: 0, nextIndex: 4 });
   await time.pass(440);
   expect(store.summary()).toBe("log 1-1");
   await time.pass(20);
   expect(store.summary()).toBe("log 1-1, log 2-3");
   expect(queue).toMatchObject({
     isUploading: false,
-    writtenIndex: 3,
+    uploadedIndex: 3,
     uploadedBytes: 3 * entryByteLength(writeAt(1)),
   });
 });
@@ -47,11 +47,15 @@ test("entries that are no writes wait for a flush, or until they take 2 MiB", as
   const { time, store, queue, add } = uploading();
   add(noopAt(1));
   await time.pass(1000);
-  expect([store.summary(), queue.writtenIndex]).toEqual(["", 1]);
+  expect([store.summary(), queue.uploadedIndex]).toEqual(["", 1]);
   queue.flushThrough(1);
   await time.pass(1);
   expect(store.summary()).toBe("log 1-1");
-  queue.add({ entries: Array.from({ length: 11_000 }, (_, at) => noopAt(at + 2)), revision: 1, timeMs: 0 });
+  queue.add({
+    entries: Array.from({ length: 11_000 }, (_, at) => noopAt(at + 2)),
+    endRevision: 1,
+    endTimeMs: 0,
+  });
   await time.pass(500);
   expect(store.summary()).toBe("log 1-1, log 2-11001");
 });
@@ -73,7 +77,7 @@ test("an object ends at a known revision if it can, and otherwise has the time o
   add(writeAt(1));
   add(writeAt(2), 0);
   await time.pass(500);
-  expect((await readHistoryCatalogue(store, "a")).objects).toMatchObject([
+  expect((await readArchivedHistory(store, "a")).objects).toMatchObject([
     { index: 1, revision: 1, timeMs: secondMs(50) },
     { index: 2, revision: 0, timeMs: secondMs(2) },
   ]);
@@ -129,8 +133,8 @@ test("a drain uploads at once, but not for a base that never came", async () => 
   const checks = {
     log: time.log,
     checkIntervalMs: 1000,
-    hasBase: async () => true,
-    clusterHasEntries: async () => true,
+    volumeHasBase: async () => true,
+    clusterStillHasLog: async () => true,
   };
   add(writeAt(1));
   await time.pass(1);
@@ -146,8 +150,8 @@ test("a drain uploads at once, but not for a base that never came", async () => 
 });
 
 test.each([
-  ["hasBase", "log 1-1"],
-  ["clusterHasEntries", ""],
+  ["volumeHasBase", "log 1-1"],
+  ["clusterStillHasLog", ""],
 ] as const)(
   "K6: a drain without its volume says so once, and keeps the writes until %s",
   async (remedy, stored) => {
@@ -155,14 +159,14 @@ test.each([
     const checks = {
       log: time.log,
       checkIntervalMs: 1000,
-      hasBase: async () => false,
-      clusterHasEntries: async () => false,
+      volumeHasBase: async () => false,
+      clusterStillHasLog: async () => false,
     };
     queue.awaitsVolume = true;
     add(writeAt(1));
     const drained = drainQueue(queue, condition, checks);
     await time.pass(1500);
-    checks.hasBase = () => Promise.reject(new RaftKvError("io", "unreadable"));
+    checks.volumeHasBase = () => Promise.reject(new RaftKvError("io", "unreadable"));
     expect(await time.outcomeOf(drained, 2000)).toBe("pending");
     checks[remedy] = async () => true;
     expect(await time.outcomeOf(drained, 600)).toBeUndefined();

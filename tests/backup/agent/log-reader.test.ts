@@ -33,9 +33,9 @@ test.each([true, false])(
       Object.assign(first, { maxEntries: 1, reply: { isCurrent } }),
     );
     await time.pass(1.5);
-    expect([queue.nextIndex, reader.caughtUpMs]).toEqual([3, -Infinity]);
+    expect([queue.nextIndex, reader.caughtUpAtMs]).toEqual([3, -Infinity]);
     await time.pass(1);
-    expect([queue.nextIndex, reader.caughtUpMs]).toEqual([4, isCurrent ? 60_001 : -Infinity]);
+    expect([queue.nextIndex, reader.caughtUpAtMs]).toEqual([4, isCurrent ? 60_001 : -Infinity]);
   },
 );
 
@@ -44,9 +44,9 @@ test("a good follower is polled every 50 ms, and every 200 ms while no entry is 
   await time.pass(1000);
   expect([first.calls.splice(0).length, second.calls.length]).toEqual([20, 0]);
   reader.continueAt(0, 0);
-  const { caughtUpMs } = reader;
+  const { caughtUpAtMs } = reader;
   await time.pass(1000);
-  expect([first.calls.length, queue.nextIndex, reader.caughtUpMs]).toEqual([5, 0, caughtUpMs]);
+  expect([first.calls.length, queue.nextIndex, reader.caughtUpAtMs]).toEqual([5, 0, caughtUpAtMs]);
 });
 
 test.each<[string, (member: ScriptedMember) => unknown]>([
@@ -163,11 +163,15 @@ test.each([
 ])("K5: nothing is read from members with %s", async (_, entries, isCurrent, successor) => {
   const { time, all, reader, queue } = reading();
   await time.pass(10);
-  expect(await time.outcomeOf(reader.clusterHasEntries(), 10)).toBe(true);
+  expect(await time.outcomeOf(reader.clusterStillHasLog(), 10)).toBe(true);
   for (const member of all) Object.assign(member, { entries, reply: { isCurrent } });
   await time.pass(200);
-  expect(reader).toMatchObject({ successor, hasChecksumMismatch: false, lineage: { appliedIndex: 3 } });
-  expect([queue.nextIndex, await time.outcomeOf(reader.clusterHasEntries(), 10)]).toEqual([4, false]);
+  expect(reader).toMatchObject({
+    successor: successor,
+    hasChecksumMismatch: false,
+    lineage: { appliedIndex: 3 },
+  });
+  expect([queue.nextIndex, await time.outcomeOf(reader.clusterStillHasLog(), 10)]).toEqual([4, false]);
 });
 
 test("K5: the running checksum refutes other entries between two waypoints", async () => {
@@ -176,7 +180,7 @@ test("K5: the running checksum refutes other entries between two waypoints", asy
   first.entries.splice(2, 1, writeAt(3, "other"), writeAt(4));
   await time.pass(100);
   expect(reader).toMatchObject({ successor: "a", hasChecksumMismatch: true });
-  expect([queue.nextIndex, await time.outcomeOf(reader.clusterHasEntries(), 10)]).toEqual([4, false]);
+  expect([queue.nextIndex, await time.outcomeOf(reader.clusterStillHasLog(), 10)]).toEqual([4, false]);
 });
 
 test("K5: a batch has the checksum and the waypoint of its last entry, also if the member does not send that checksum", async () => {

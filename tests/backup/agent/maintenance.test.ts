@@ -3,7 +3,7 @@ import { ArchiveMaintenance } from "../../../src/backup/maintenance/archive-main
 import { runningBackup } from "./scripted-backup.ts";
 
 test("upkeep runs every four minutes, merges only after a write, and has what it finds damaged proven", async () => {
-  using run = spyOn(ArchiveMaintenance.prototype, "run");
+  using run = spyOn(ArchiveMaintenance.prototype, "runRound");
   const { backup, store, member, agent } = await runningBackup({ listingIntervalMs: 1e6 });
   member.delayMs = 300;
   await backup.pass(241_000);
@@ -13,7 +13,7 @@ test("upkeep runs every four minutes, merges only after a write, and has what it
   store.damage([...store.objects.keys()].findLast((name) => name.includes("/log/")) ?? "", "truncate");
   await backup.write("m");
   await backup.pass(2000);
-  agent.end();
+  agent.abort();
   await backup.pass(1);
   expect([run.mock.calls.slice(1), backup.proofs.length]).toEqual([[["a", true, 1]], 2]);
 });

@@ -1,5 +1,5 @@
 import { expect, mock, test } from "bun:test";
-import { readHistoryCatalogue, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { waitUntilArchiveCoversTime, knownIdleUntilMs } from "../../../src/backup/archive/quiet-time.ts";
 import { supersededIdleMarkers } from "../../../src/backup/maintenance/expiry.ts";
 import { defined } from "../../../src/base/assert.ts";
@@ -15,14 +15,18 @@ async function quietBackup() {
   const { store, member, clock } = backup;
   const wallMs = () => secondMs(1) + clock.nowMs();
   store.nowMs = wallMs;
-  const { agent } = backup.start({ intervalMs: 60_000 });
+  const { agent } = backup.start({ uploadIntervalMs: 60_000 });
   await backup.pass(300);
   await backup.write("4");
   await backup.pass(2000);
-  const coveredMs = async () => knownIdleUntilMs(await readHistoryCatalogue(store, "a"), wallMs());
+  const coveredMs = async () => knownIdleUntilMs(await readArchivedHistory(store, "a"), wallMs());
   const onWait = mock();
   const wait = (timeMs: number) =>
-    waitUntilArchiveCoversTime(store, timeMs, { wallMs, pause: (ms) => pause(clock, ms), onWait });
+    waitUntilArchiveCoversTime(store, timeMs, {
+      wallMs,
+      pause: (ms) => pause(clock, ms),
+      onWaitStarted: onWait,
+    });
   return { backup, store, member, agent, wallMs, coveredMs, wait, onWait };
 }
 
@@ -116,7 +120,7 @@ test("K3: a restore of the present waits for the next note, but not for an agent
   expect(await coveredMs()).toBeGreaterThanOrEqual(timeMs);
   expect(await backup.outcomeOf(wait(timeMs))).toBeUndefined();
   expect(onWait.mock.calls).toEqual([[16_000]]);
-  agent.end();
+  agent.abort();
   expect(await backup.outcomeOf(wait(wallMs()), 8100)).toBeUndefined();
   expect(await backup.outcomeOf(wait(wallMs()))).toBeUndefined();
 });

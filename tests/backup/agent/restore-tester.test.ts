@@ -18,9 +18,12 @@ function proving(durationMs: number) {
     proofs.push(second());
     return pause(time.clock, durationMs).then(verdict);
   };
-  const prover = new RestoreTester({ runTestRestore: prove, proveEveryMs: 60_000, log: time.log }, condition);
+  const prover = new RestoreTester(
+    { runTestRestore: prove, testRestoreIntervalMs: 60_000, log: time.log },
+    condition,
+  );
   void prover.run({
-    prepare: async () => (condition.hasEnded() ? null : "base"),
+    waitForTestableBase: async () => (condition.hasEnded() ? null : "base"),
     replaceBase: () => void bases.push(second()),
   });
   return { time, condition, prover, verdict, proofs, bases };
@@ -28,28 +31,30 @@ function proving(durationMs: number) {
 
 test("K6: an intact archive is proven periodically", async () => {
   const { time, prover, proofs, bases } = proving(1000);
-  expect(prover).toMatchObject({ hasResult: false, fault: "is not proven yet" });
+  expect(prover).toMatchObject({ hasResult: false, archiveFault: "is not proven yet" });
   await time.pass(130_000);
-  expect(prover).toMatchObject({ hasResult: true, fault: null });
+  expect(prover).toMatchObject({ hasResult: true, archiveFault: null });
   expect([proofs, bases, time.linesWith("is proven").length]).toEqual([[0, 61, 122], [], 3]);
 });
 
 test.each([
-  ["request", 11],
-  ["invalidate", 2],
+  ["requestTest", 11],
+  ["invalidateLastTest", 2],
 ] as const)("K6: after %s, the next proof begins at second %d", async (cause, second) => {
   const { time, prover, proofs } = proving(1000);
   await time.pass(2000);
   prover[cause]();
-  expect(prover.fault).toEqual(cause === "invalidate" ? expect.stringContaining("lost or altered") : null);
+  expect(prover.archiveFault).toEqual(
+    cause === "invalidateLastTest" ? expect.stringContaining("lost or altered") : null,
+  );
   await time.pass(30_000);
-  expect([proofs, prover.fault]).toEqual([[0, second], null]);
+  expect([proofs, prover.archiveFault]).toEqual([[0, second], null]);
 });
 
 test("K6: a proof does not cover a suspicion from after its start", async () => {
   const { time, prover } = proving(1000);
   await time.pass(500);
-  prover.invalidate();
+  prover.invalidateLastTest();
   await time.pass(1000);
   expect(prover.needsRetest).toBe(true);
 });
@@ -62,7 +67,7 @@ test("K6: lasting damage is logged once, and new bases become rarer", async () =
     [0, 1, 3, 6, 10, 15, 21, 28],
     [0, 1, 6, 28],
   ]);
-  expect([prover.passedAtMs, time.lines]).toEqual([
+  expect([prover.lastPassedAtMs, time.lines]).toEqual([
     null,
     [expect.stringContaining("cannot be restored: it is cut")],
   ]);
@@ -72,7 +77,7 @@ test("K6: a proof that cannot be made brings no base, and does not delay the one
   const { time, prover, verdict, bases } = proving(1);
   verdict.mockImplementation(() => Promise.reject(new RaftKvError("diskFull", "no space")));
   await time.pass(2000);
-  expect([prover.fault, prover.hasResult, bases]).toEqual(["could not be proven: no space", true, []]);
+  expect([prover.archiveFault, prover.hasResult, bases]).toEqual(["could not be proven: no space", true, []]);
   verdict.mockResolvedValue("it is cut");
   await time.pass(1500);
   expect(bases).toEqual([3]);
@@ -83,9 +88,9 @@ test("K7: a proof that hangs is overdue half an hour after its period and the re
   await time.pass(2000);
   verdict.mockReturnValue(new Promise(() => {}));
   await time.pass(1_867_000);
-  expect(prover.fault).toBeNull();
+  expect(prover.archiveFault).toBeNull();
   await time.pass(2000);
-  expect(prover.fault).toBe("is overdue for a proof");
+  expect(prover.archiveFault).toBe("is overdue for a proof");
 });
 
 test("a proof that fails because the agent ends is not logged", async () => {

@@ -1,7 +1,7 @@
 import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
 import { BackupAgent } from "../../../src/backup/agent/agent.ts";
 import { parseObjectName } from "../../../src/backup/archive/layout.ts";
-import { ReplacedArchive } from "../../../src/backup/objects/object-store.ts";
+import { ArchiveVolumeChangedError } from "../../../src/backup/objects/object-store.ts";
 import { pause } from "../../../src/base/clock.ts";
 import { FaultyStore, type StoredObjects } from "../../../src/sim/backup/faulty-store.ts";
 import { VirtualTime } from "../../virtual-time.ts";
@@ -25,11 +25,13 @@ export class MountedStore extends FaultyStore {
   }
 
   override list(prefix: string): ReturnType<FaultyStore["list"]> {
-    return this.#isAccepted || prefix === "" ? super.list(prefix) : Promise.reject(new ReplacedArchive(this));
+    return this.#isAccepted || prefix === ""
+      ? super.list(prefix)
+      : Promise.reject(new ArchiveVolumeChangedError(this));
   }
 
   override put(...args: Parameters<FaultyStore["put"]>): Promise<void> {
-    return this.#isAccepted ? super.put(...args) : Promise.reject(new ReplacedArchive(this));
+    return this.#isAccepted ? super.put(...args) : Promise.reject(new ArchiveVolumeChangedError(this));
   }
 
   /** Returns the objects of a folder, such as "base 3, hash 3, log 4-5". It leaves out the notes of a quiet cluster. */
@@ -78,10 +80,10 @@ export class ScriptedBackup extends VirtualTime {
       archiveName: "archive",
       agentId: "agent",
       wallMs: () => secondMs(1) + clock.nowMs(),
-      intervalMs: 400,
+      uploadIntervalMs: 400,
       listingIntervalMs: 2000,
-      keepMs: 1e9,
-      proveEveryMs: 1e9,
+      retentionMs: 1e9,
+      testRestoreIntervalMs: 1e9,
       runTestRestore: async (base) => {
         this.proofs.push(base);
         await pause(clock, 10);

@@ -1,5 +1,5 @@
 import { crc32 } from "node:zlib";
-import type { Source } from "../../../src/backup/agent/sources.ts";
+import type { MemberSource } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { LineageRecorder, type Lineage } from "../../../src/engine/kv/state/lineage.ts";
@@ -30,7 +30,7 @@ export function noopAt(index: number): Entry {
 }
 
 /** The service Backup of a member whose log and condition a test sets. Entry N has the revision N. */
-export class ScriptedMember implements Source {
+export class ScriptedMember implements MemberSource {
   isConfigured = true;
   /** Members of one cluster share this array. */
   entries: Entry[];
@@ -109,7 +109,7 @@ export class ScriptedMember implements Source {
       };
     this.reports.push(request);
     return {};
-  }) as Source["call"];
+  }) as MemberSource["call"];
 
   #stateAt(index: number) {
     const { checksum: runningChecksum, samples } = this.lineageAt(index);

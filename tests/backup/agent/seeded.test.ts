@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { tmpdir } from "node:os";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import { verifyCluster } from "../../../src/backup/archive/verification.ts";
+import { verifyArchivedHistory } from "../../../src/backup/archive/verification.ts";
 import { Random } from "../../../src/base/random.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
@@ -69,14 +69,14 @@ longTest.each(Array.from({ length: SEEDS }, (_, seed) => seed))("seed %d", async
   await cluster.write(200);
   await cluster.untilArchived();
 
-  const reading = { store: cluster.store, directory: tmpdir() };
+  const reading = { store: cluster.store, scratchDirectory: tmpdir() };
   const catalogue = await cluster.catalogue();
-  const { problems, matches, last } = await verifyCluster(reading, catalogue);
-  expect({ problems, revision: last?.revision }).toEqual({
+  const { problems, hashMatchCount, lastRestoredState } = await verifyArchivedHistory(reading, catalogue);
+  expect({ problems, revision: lastRestoredState?.revision }).toEqual({
     problems: [],
     revision: cluster.member().machine.revision,
   });
-  expect(matches).toBeGreaterThan(0);
+  expect(hashMatchCount).toBeGreaterThan(0);
   // Members forget the log that they keep when they are killed. Then the agent must have reported the gap.
   if (catalogue.spans.length > 1) expect(cluster.lines.join()).toContain("the archive has a gap");
   const covered = [...states.keys()].filter((revision) =>

@@ -1,5 +1,5 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
-import { RemoteSources, type AgentUser } from "../../../src/backup/agent/sources.ts";
+import { RemoteSources, type AgentLoginOptions } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { DirectTransport } from "../../../src/client-core/direct.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
@@ -64,7 +64,10 @@ test("another cluster at a former address does not lead the agent away", async (
 });
 
 /** `answer` stands in for all servers. */
-function scripted(answer: (method: string, address: string) => object, user: AgentUser | null = null) {
+function scripted(
+  answer: (method: string, address: string) => object,
+  user: AgentLoginOptions | null = null,
+) {
   const open = new Set<DirectTransport>();
   const call = spyOn(DirectTransport.prototype, "send").mockImplementation(async function (
     this: DirectTransport,
@@ -124,7 +127,10 @@ test.each([
   expect(open.size).toBe(1);
 });
 
-const ROOT: AgentUser = { accounts: async () => [{ name: "root", password: "p" }], timeoutMs: 1 };
+const ROOT: AgentLoginOptions = {
+  accounts: async () => [{ name: "root", password: "p" }],
+  loginTimeoutMs: 1,
+};
 const NEEDS_ROOT = errorOfStatus("a", new GrpcError(STATUS.permissionDenied, "needs the user root"), false);
 
 test("refused calls share one login, and are repeated with its token", async () => {

@@ -61,7 +61,7 @@ async function archivedStandby() {
 
 const open = ({ store }: BackedCluster, revision: number | null, id: string | null = null) =>
   openArchivedState(
-    { store, directory: tmpdir() },
+    { store, scratchDirectory: tmpdir() },
     id,
     revision === null ? null : { kind: "revision", revision },
   );
@@ -73,7 +73,7 @@ async function restored(...args: Parameters<typeof open>) {
 
 const historyOf = async (cluster: BackedCluster) =>
   new ArchiveHistorySource(
-    { store: cluster.store, directory: tmpdir() },
+    { store: cluster.store, scratchDirectory: tmpdir() },
     await cluster.catalogue(),
     () => {},
   );
@@ -135,8 +135,8 @@ test.each([
   expect(await restored(cluster, null, "c.2")).toBe(`b${revision + 1}`);
   await expect(restored(cluster, 4)).rejects.toThrow("--from-cluster");
   await expect(restored(cluster, 10)).rejects.toThrow("does not cover");
-  const { appliedIndex, feed } = cluster.member().node;
-  const running = { clusterId: "c", appliedIndex, waypoints: feed.lineageSamples };
+  const { appliedIndex, logFeed } = cluster.member().node;
+  const running = { clusterId: "c", appliedIndex, waypoints: logFeed.lineageSamples };
   expect([isHistoryOfCluster(former, running), lastCommonIndex(former, running)]).toEqual([false, 0]);
   expect(cluster.lines.filter((line) => line.startsWith("error"))).toEqual([]);
 });
@@ -149,8 +149,8 @@ test("K8: a standby has no backup before its first load", async () => {
   cluster.startAgent();
   await cluster.untilArchived();
   await step(cluster, { action: "claim" });
-  const { archive } = cluster.member().node.feed;
-  await cluster.until(() => archive.statuses().some(({ fault }) => fault.includes("has not loaded")));
+  const { archiveProgress } = cluster.member().node.logFeed;
+  await cluster.until(() => archiveProgress.statuses().some(({ fault }) => fault.includes("has not loaded")));
   await expect(restored(cluster, null)).rejects.toThrow("cannot be restored");
   await step(cluster, { action: "load", ...puts("a", 2), revision: 2 });
   await cluster.untilArchived();
@@ -178,7 +178,7 @@ longTest("an idle standby causes no upload and no lag", async () => {
   const { objects } = await cluster.catalogue();
   for (let count = 0; count < 50; count++) {
     await step(cluster, { notes: btoa(`${count}`) });
-    expect(cluster.member().node.feed.archive.lagMs).toBe(0);
+    expect(cluster.member().node.logFeed.archiveProgress.lagMs).toBe(0);
   }
   expect((await cluster.catalogue()).objects).toEqual(objects);
 });

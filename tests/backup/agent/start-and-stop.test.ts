@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { MissingKey } from "../../../src/backup/objects/encryption.ts";
+import { MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
 import { pause } from "../../../src/base/clock.ts";
 import { runningBackup, ScriptedBackup } from "./scripted-backup.ts";
 import { ScriptedMember } from "./scripted-member.ts";
@@ -37,7 +37,7 @@ test("a stop right after the start stores a base", async () => {
 });
 
 test("K3: a stop uploads at once, adds a hash and a note, reports, and leaves nothing running", async () => {
-  const { backup, store, member, agent, running } = await runningBackup({ intervalMs: 60_000 });
+  const { backup, store, member, agent, running } = await runningBackup({ uploadIntervalMs: 60_000 });
   await backup.write("6");
   member.write("7");
   expect(await backup.outcomeOf(Promise.all([agent.stop(), running]), 100)).toBeArray();
@@ -75,7 +75,7 @@ test("a stop waits for a slow member that still serves", async () => {
 });
 
 test("K3: a stop gives a silent cluster a second, uploads what it has read, and writes no note", async () => {
-  const { backup, store, member, agent } = await runningBackup({ intervalMs: 60_000 });
+  const { backup, store, member, agent } = await runningBackup({ uploadIntervalMs: 60_000 });
   await backup.write("6");
   member.fail();
   store.beforeCall = () => pause(backup.clock, 20);
@@ -105,7 +105,7 @@ test("K6: a stop replaces objects that were lost since the last listing", async 
 test("K7: objects of an agent with another key are reported, and fail the stop", async () => {
   const { backup, store, agent } = await runningBackup();
   store.beforeCall = (operation) =>
-    operation === "get" ? Promise.reject(new MissingKey("locked")) : undefined;
+    operation === "get" ? Promise.reject(new MissingArchiveKeyError("locked")) : undefined;
   await backup.pass(2000);
   expect(backup.report).toMatchObject({ fault: expect.stringContaining("give all agents the same keys") });
   expect(await backup.outcomeOf(agent.stop(), 11_000)).toContain("give all agents the same keys");
@@ -128,7 +128,7 @@ test("a stop after a change of clusters is about the new one", async () => {
 test("an agent that ends gives up the base that it downloads", async () => {
   const backup = new ScriptedBackup();
   const { agent } = backup.start();
-  backup.member.before = (method) => method === "ReadBase" && agent.end();
+  backup.member.before = (method) => method === "ReadBase" && agent.abort();
   await backup.pass(1000);
   expect([backup.store.summary(), backup.linesWith("warn")]).toEqual(["", []]);
 });
@@ -177,11 +177,11 @@ test("K6: a stop waits for the first proof, and for one of a suspect archive", a
 });
 
 test("an agent that ends stores no hash whose entry is not uploaded", async () => {
-  const { backup, store, member, agent } = await runningBackup({ proveEveryMs: 2000 });
+  const { backup, store, member, agent } = await runningBackup({ testRestoreIntervalMs: 2000 });
   member.before = (method) => {
     if (method !== "ReadHash") return;
     member.write("6");
-    agent.end();
+    agent.abort();
   };
   await backup.pass(3000);
   expect([store.summary("a/hash"), backup.proofs.length]).toEqual(["hash 3", 1]);

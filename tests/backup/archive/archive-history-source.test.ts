@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import type { HistoryChange, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
@@ -21,8 +21,8 @@ import { countedReading } from "./counted-reading.ts";
 
 async function open(store: ObjectStore, remarks: string[] = []): Promise<ArchiveHistorySource> {
   return new ArchiveHistorySource(
-    { store, directory: tmpdir() },
-    await readHistoryCatalogue(store, "one"),
+    { store, scratchDirectory: tmpdir() },
+    await readArchivedHistory(store, "one"),
     (text) => remarks.push(text),
   );
 }
@@ -91,7 +91,7 @@ test("a lease is known at the revisions at which it existed", async () => {
   await cluster.write({ kind: "grantLease", lease: 7n, ttlSeconds: 60, ...NO_IDS }).base();
   await cluster.write(put("k", "v", 7n), { kind: "revokeLease", lease: 7n, ...NO_IDS }).log(2);
   await using past = await open(store);
-  expect([await past.leaseTtl(7n, 3), await past.leaseTtl(7n, 2)]).toEqual([null, 60]);
+  expect([await past.grantedTtlSeconds(7n, 3), await past.grantedTtlSeconds(7n, 2)]).toEqual([null, 60]);
 });
 
 test("the history that a base brings fills the gap before it", async () => {
@@ -134,7 +134,7 @@ test("a question restores a state only if the last one cannot answer it, and hol
   await tenPuts(store);
   for (const { name } of await store.list("one/hash/")) await store.delete(name);
   using reading = countedReading(store);
-  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  await using past = new ArchiveHistorySource(reading, await readArchivedHistory(store, "one"), () => {});
   for (const [revision, restored] of [
     [1, 1],
     [1, 1],
@@ -157,7 +157,7 @@ test("keys come in pages, and their state outlasts another question between two 
   await cluster.write(put("a", "first")).base();
   await cluster.write(put("b", "x".repeat(2 ** 20 - 7)), put("c", "1"), put("d", "2")).base();
   using reading = countedReading(store);
-  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  await using past = new ArchiveHistorySource(reading, await readArchivedHistory(store, "one"), () => {});
   const pages: string[] = [];
   for await (const page of past.keys({ range: FULL_KEY_RANGE, revision: null })) {
     pages.push(page.map(({ key }) => key).join(""));
@@ -241,7 +241,7 @@ test("the changes of a long archive hold the log of one base at a time, and come
   await cluster.write(...[..."abc"].map((key) => put(key, "x".repeat(700_000)))).base();
   await cluster.write(put("k", "")).log(2);
   using reading = countedReading(store);
-  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  await using past = new ArchiveHistorySource(reading, await readArchivedHistory(store, "one"), () => {});
   const changes = await changesOf(past, { range: FULL_KEY_RANGE, withValues: true });
   expect([changes.map(({ revision }) => revision), reading.states]).toEqual([
     [2, 3, 4, 5, 6],
@@ -270,7 +270,7 @@ test("a state is closed before the next one is restored, so that the disk needs 
   const { store } = memoryArchive();
   await compacting(store);
   using reading = countedReading(store);
-  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  await using past = new ArchiveHistorySource(reading, await readArchivedHistory(store, "one"), () => {});
   expect([await valuesAt(past, 9), await valuesAt(past, 3)]).toEqual(["9", "3"]);
   expect([reading.states.restored, reading.mostOpen()]).toEqual([2, 1]);
 });

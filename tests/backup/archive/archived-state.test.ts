@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readCatalogue, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
+import { listArchivedHistories, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
@@ -16,7 +16,7 @@ const revision = (at: number): ArchivePoint => ({ kind: "revision", revision: at
 const second = (at: number): ArchivePoint => ({ kind: "time", timeMs: START_MS + 1000 * at });
 
 async function restored(store: ObjectStore, point: ArchivePoint | null, clusterId: string | null = null) {
-  await using state = await openArchivedState({ store, directory: tmpdir() }, clusterId, point);
+  await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, clusterId, point);
   const { replay, warnings } = state;
   return {
     ...replay.appliedPosition,
@@ -78,7 +78,7 @@ test("the values of the log do not stay in memory", async () => {
   const cluster = new SampleCluster(store);
   await cluster.write(put("first", "")).base();
   for (let n = 2; n < 14; n++) await cluster.write(put(`k${n}`, `${n}-`.repeat(40_000 + n))).log(n);
-  await using state = await openArchivedState({ store, directory: tmpdir() }, null, null);
+  await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, null, null);
   const spools = state.replay.machine.store.segments.all().map(({ values }) => values);
   expect(spools.reduce((sum, { size, writtenBytes }) => sum + size - writtenBytes, 0)).toBeLessThan(400_000);
   for (let n = 2; n < 14; n++) expect(state.replay.machine.get(`k${n}`)).toBe(`${n}-`.repeat(40_000 + n));
@@ -210,7 +210,7 @@ test("O4: an archive of a later format is refused as newer, and other files are 
   await tenPuts(store);
   for (const name of ["one/log/notes.txt", "one/notes/runbook.v3", "notes/runbook.v2"])
     await store.put(name, Buffer.from("x"));
-  expect((await readCatalogue(store))[0]?.objects).toHaveLength(6);
+  expect((await listArchivedHistories(store))[0]?.objects).toHaveLength(6);
   await store.put("one/index/0000000000000011.v3", Buffer.from("x"));
   await expect(restored(store, null)).rejects.toBeInstanceOf(NewerFormatError);
 });

@@ -1,18 +1,18 @@
 /** What follows from the names of one history. */
 import { expect, test } from "bun:test";
 import {
-  hasForeignObjects,
+  hasDivergedObjects,
   checkObjectAncestry,
   lastCommonIndex,
 } from "../../../src/backup/archive/ancestry.ts";
 import {
   buildArchiveCatalogue,
-  sizesSinceBase,
+  newestBaseAndLogBytes,
   type RestorableSpan,
 } from "../../../src/backup/archive/catalogue.ts";
 import {
   chooseBaseSnapshot,
-  reachesPointByIndex,
+  isPointAtOrBeforeIndex,
   restorePointText,
   spanCoversRestorePoint,
   lastSpanStartingBefore,
@@ -20,7 +20,7 @@ import {
   type ArchivePoint,
 } from "../../../src/backup/archive/choice.ts";
 import {
-  atFlagValue,
+  restorePointArgument,
   coverageText,
   archivePositionText,
   missingObjectsText,
@@ -33,13 +33,13 @@ import {
 } from "../../../src/backup/archive/layout.ts";
 import {
   hasClockJumps,
-  mayIncludeTime,
-  timesForLogName,
-  timeSinceBase,
+  mayHaveBeenRunningAt,
+  timesForLogObjectName,
+  logDurationSinceBaseMs,
   objectTimestamps,
 } from "../../../src/backup/archive/times.ts";
 import { defined } from "../../../src/base/assert.ts";
-import { BEFORE_FULL_COPY_CHECKSUM } from "../../../src/engine/kv/state/lineage.ts";
+import { SEVERED_LINEAGE_CHECKSUM } from "../../../src/engine/kv/state/lineage.ts";
 import {
   atSecond,
   atWaypoint,
@@ -129,18 +129,25 @@ test("a span has only later logs, and ends with the last known revision and time
     3,
     { index: 51, revision: 50, timeMs: secondMs(50), mayBeLater: true },
   ]);
-  expect([sizesSinceBase(span), historyOf(...names).bytes]).toEqual([{ baseBytes: 10, logBytes: 20 }, 60]);
-  expect(timeSinceBase(spanOf(baseName(5), logName(5, 9, { firstTimeMs: 1 })))).toBe(4000);
-  expect(timeSinceBase(span)).toBe(19_000);
-  expect(timeSinceBase(spanOf(baseName(5), logName(2, 9), logName(10, 12)))).toBe(7000);
-  expect(timeSinceBase(spanOf(baseName(5), logName(6, 9, { firstTimeMs: 1 }), logName(10, 12)))).toBe(3000);
+  expect([newestBaseAndLogBytes(span), historyOf(...names).bytes]).toEqual([
+    { baseBytes: 10, logBytes: 20 },
+    60,
+  ]);
+  expect(logDurationSinceBaseMs(spanOf(baseName(5), logName(5, 9, { firstTimeMs: 1 })))).toBe(4000);
+  expect(logDurationSinceBaseMs(span)).toBe(19_000);
+  expect(logDurationSinceBaseMs(spanOf(baseName(5), logName(2, 9), logName(10, 12)))).toBe(7000);
+  expect(
+    logDurationSinceBaseMs(spanOf(baseName(5), logName(6, 9, { firstTimeMs: 1 }), logName(10, 12))),
+  ).toBe(3000);
 });
 
 test("K2: the end of a span whose last names have no revision is not taken for the last named revision", () => {
   const { last } = spanOf(baseName(2), logName(3, 9, { revision: 0 }));
   expect(archivePositionText(last)).toEndWith("(revision 2 or later)");
-  expect(atFlagValue(last)).toBe(new Date(secondMs(9)).toISOString());
-  expect(atFlagValue(spanOf(baseName(2), logName(3, 9, { revision: 0 }), baseName(9)).last)).toBe("9");
+  expect(restorePointArgument(last)).toBe(new Date(secondMs(9)).toISOString());
+  expect(restorePointArgument(spanOf(baseName(2), logName(3, 9, { revision: 0 }), baseName(9)).last)).toBe(
+    "9",
+  );
 });
 
 test("bases of one entry are ordered by their upload and name, and histories by their end", () => {
@@ -202,7 +209,7 @@ test.each([
     baseOfFive,
     5,
   ]);
-  expect([8, 9].map((at) => reachesPointByIndex(history, pointAt(at), 8))).toEqual([true, false]);
+  expect([8, 9].map((at) => isPointAtOrBeforeIndex(history, pointAt(at), 8))).toEqual([true, false]);
 });
 
 test("K2: a span reaches a time before the damaged object after it, and any revision if its last one is unknown", () => {
@@ -226,8 +233,8 @@ test("a span whose base has no time begins with its first known time", () => {
 });
 
 test("H7: names show a step back of the clocks", () => {
-  expect(timesForLogName([0, 50_000, 60_000, 59_000])).toEqual({ firstTimeMs: 50_000, timeMs: 60_000 });
-  expect(timesForLogName([50_000, 20_000])).toEqual({ firstTimeMs: 1, timeMs: 20_000 });
+  expect(timesForLogObjectName([0, 50_000, 60_000, 59_000])).toEqual({ firstTimeMs: 50_000, timeMs: 60_000 });
+  expect(timesForLogObjectName([50_000, 20_000])).toEqual({ firstTimeMs: 1, timeMs: 20_000 });
   const steady = historyOf(
     baseName(30),
     logName(31, 40),
@@ -235,7 +242,7 @@ test("H7: names show a step back of the clocks", () => {
     hashName(40),
   );
   expect(objectTimestamps(steady.objects)).toEqual([30, 31, 32, 40].map(secondMs));
-  expect([29, 30, 35, 40, 41].map((at) => mayIncludeTime(steady, secondMs(at), secondMs(99)))).toEqual([
+  expect([29, 30, 35, 40, 41].map((at) => mayHaveBeenRunningAt(steady, secondMs(at), secondMs(99)))).toEqual([
     false,
     true,
     true,
@@ -245,7 +252,7 @@ test("H7: names show a step back of the clocks", () => {
   expect([hasClockJumps(steady, secondMs(99)), hasClockJumps(steady, secondMs(1))]).toEqual([false, true]);
   expect(hasClockJumps(historyOf(logName(3, 4, { firstTimeMs: 1 })), Infinity)).toBe(true);
   const jumped = historyOf(baseName(30), baseName(31, { timeMs: secondMs(5) }));
-  expect([atSecond(3), revision(3)].map((point) => reachesPointByIndex(jumped, point, 31))).toEqual([
+  expect([atSecond(3), revision(3)].map((point) => isPointAtOrBeforeIndex(jumped, point, 31))).toEqual([
     false,
     true,
   ]);
@@ -254,7 +261,7 @@ test("H7: names show a step back of the clocks", () => {
 const MEMBER = {
   appliedIndex: 20,
   waypoints: [
-    { index: 3, checksum: BEFORE_FULL_COPY_CHECKSUM },
+    { index: 3, checksum: SEVERED_LINEAGE_CHECKSUM },
     { index: 5, checksum: 50 },
     { index: 10, checksum: 100 },
   ],
@@ -272,7 +279,7 @@ test.each<[string, ObjectName, string, number]>([
 ])("K5: what a member shares with an object of %s", (_, name, kinship, shared) => {
   const history = historyOf(name, quietName(20));
   expect(history.objects.map((each) => checkObjectAncestry(each, MEMBER)).join()).toBe(kinship);
-  expect([lastCommonIndex(history, MEMBER), hasForeignObjects(history, MEMBER)]).toEqual([
+  expect([lastCommonIndex(history, MEMBER), hasDivergedObjects(history, MEMBER)]).toEqual([
     shared,
     kinship === "foreign",
   ]);

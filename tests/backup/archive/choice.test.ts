@@ -1,6 +1,10 @@
 import { expect, test } from "bun:test";
 import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts";
-import { candidateHistories, chooseCluster, type ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import {
+  candidateHistories,
+  chooseHistoryToRestore,
+  type ArchivePoint,
+} from "../../../src/backup/archive/choice.ts";
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
 import { START_MS } from "./sample-archive.ts";
 import { historyId } from "../../../src/backup/archive/coverage-text.ts";
@@ -81,9 +85,9 @@ test.each([
     const histories = buildArchiveCatalogue(
       names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
     );
-    expect(() => chooseCluster("A", histories, null, time(15))).toThrow("may belong to cluster a");
-    expect(chooseCluster("A", histories, "b", time(15)).clusterId).toBe("b");
-    expect(chooseCluster("A", histories, null, time(35)).clusterId).toBe("b");
+    expect(() => chooseHistoryToRestore("A", histories, null, time(15))).toThrow("may belong to cluster a");
+    expect(chooseHistoryToRestore("A", histories, "b", time(15)).clusterId).toBe("b");
+    expect(chooseHistoryToRestore("A", histories, null, time(35)).clusterId).toBe("b");
   },
 );
 
@@ -92,15 +96,17 @@ test("K3: a parent does not answer for a time that has expired in its successor"
   const all = buildArchiveCatalogue(
     names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
   );
-  expect(() => chooseCluster("A", all, null, time(35))).toThrow("may belong to cluster b");
+  expect(() => chooseHistoryToRestore("A", all, null, time(35))).toThrow("may belong to cluster b");
 });
 
 test("K3: an undo takes no time at which only another cluster was writing", () => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), log("a", 21, 21, 50, 50), log("b", 7, 9, 32, 40)];
   const all = buildArchiveCatalogue(names.map((each) => ({ name: formatObjectName(each), size: 1 })));
   const own = all.filter(({ clusterId }) => clusterId === "a");
-  expect(() => chooseCluster("A", own, null, time(35), ms(99), all)).toThrow("may belong to cluster b");
-  expect(chooseCluster("A", own, null, time(10), ms(99), all).clusterId).toBe("a");
+  expect(() => chooseHistoryToRestore("A", own, null, time(35), ms(99), all)).toThrow(
+    "may belong to cluster b",
+  );
+  expect(chooseHistoryToRestore("A", own, null, time(10), ms(99), all).clusterId).toBe("a");
 });
 
 const PARENT = [base("a", 2, 2), log("a", 3, 20, 3, 20)];
@@ -113,7 +119,7 @@ const SURVIVAL = { ...origin("b", 0, 0), clusterId: "a" };
 /** Returns the history that is chosen, or the refusal. */
 function choice(names: readonly ObjectName[], id: string | null, point: ArchivePoint | null): string {
   try {
-    return `chose ${historyId(chooseCluster("A", historiesOf(...names), id, point, ms(99)))}!`;
+    return `chose ${historyId(chooseHistoryToRestore("A", historiesOf(...names), id, point, ms(99)))}!`;
   } catch (error) {
     return describeError(error);
   }
@@ -222,7 +228,7 @@ test("K3: the id of a cluster does not name its second history", () => {
 
 test("an empty place is no archive, and the folder of one cluster is recognised", () => {
   expect(choice([], null, null)).toBe("A is not an archive, or has no backup yet");
-  expect(() => chooseCluster("A/01234567-0000-4000-8000-000000000000", [], null, null)).toThrow(
+  expect(() => chooseHistoryToRestore("A/01234567-0000-4000-8000-000000000000", [], null, null)).toThrow(
     "one cluster, give A",
   );
 });

@@ -5,7 +5,7 @@ import { openArchivedState } from "../../../src/backup/archive/archived-state.ts
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { describeError, RaftKvError } from "../../../src/base/errors.ts";
-import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { countedReading } from "./counted-reading.ts";
 import {
   alter,
@@ -167,7 +167,11 @@ test("V4: a log that raises the cluster version beyond this release is refused",
   const cluster = new SampleCluster(store);
   await cluster.write(...puts(1)).base();
   await cluster
-    .write({ kind: "clusterInfo", change: { kind: "version", version: SUPPORTED_VERSION + 1 }, ...NO_IDS })
+    .write({
+      kind: "clusterInfo",
+      change: { kind: "version", version: MAX_SUPPORTED_VERSION + 1 },
+      ...NO_IDS,
+    })
     .log(2);
   expect(await restored(store, null)).toContain("too old for its cluster");
 });

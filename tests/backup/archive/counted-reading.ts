@@ -32,7 +32,7 @@ export function countedReading(store: ObjectStore): CountedReading {
   };
   return {
     store,
-    directory: "memory",
+    scratchDirectory: "memory",
     createScratch,
     states,
     mostOpen: () => mostOpen,

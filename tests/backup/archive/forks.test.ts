@@ -4,7 +4,7 @@ import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts"
 import { defined } from "../../../src/base/assert.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { markForksDamaged } from "../../../src/backup/archive/forks.ts";
-import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { memoryArchive, puts, tracedCluster } from "./sample-archive.ts";
 
 function log(index: number, waypoint: number) {
@@ -50,7 +50,7 @@ test.each([
     .base();
   await cluster.write(...puts(2, 3, 4, 5, 6)).log(4);
   await cluster.write(...puts(7, 8)).log(4);
-  const history = await readHistoryCatalogue(store, "one");
+  const history = await readArchivedHistory(store, "one");
   const damaged = new Map<string, string>();
   raw.callLog.length = 0;
   expect(await markForksDamaged(store, history, damaged)).toBe(voided.length === 0);
@@ -65,7 +65,7 @@ test("K5: a base before a later waypoint of the same log is no fork", async () =
   const cluster = tracedCluster(store);
   await cluster.write(...puts(1, 2)).base();
   await cluster.write(...puts(3)).log(1);
-  const history = await readHistoryCatalogue(store, "one");
+  const history = await readArchivedHistory(store, "one");
   for (const each of history.objects)
     if (each.kind === "log") Object.assign(each.trace ?? {}, { waypoint: 7 });
   expect(await markForksDamaged(store, history, new Map())).toBe(true);

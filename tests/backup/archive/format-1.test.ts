@@ -2,25 +2,25 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { listArchivedHistories } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import { chooseCluster } from "../../../src/backup/archive/choice.ts";
-import { verifyCluster } from "../../../src/backup/archive/verification.ts";
+import { chooseHistoryToRestore } from "../../../src/backup/archive/choice.ts";
+import { verifyArchivedHistory } from "../../../src/backup/archive/verification.ts";
 import { DirectoryStore } from "../../../src/backup/objects/directory-store.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { entriesOf } from "../../engine/kv/machines.ts";
 
 const store = new EnvelopeStore(new DirectoryStore(new OsFileSystem(), join(import.meta.dir, "format-1")));
-const reading = { store, directory: tmpdir() };
+const reading = { store, scratchDirectory: tmpdir() };
 
 test("O1: an archive of format 1 gives the hashes that its cluster had", async () => {
-  const cluster = chooseCluster(store.location, await readCatalogue(store), null, null);
+  const cluster = chooseHistoryToRestore(store.location, await listArchivedHistories(store), null, null);
   const last = { index: 14, revision: 6, keys: 2, hash: "fd32335f685078b3c7c6cf4e71d4b2f7" };
-  expect(await verifyCluster(reading, cluster)).toMatchObject({
+  expect(await verifyArchivedHistory(reading, cluster)).toMatchObject({
     problems: [],
-    last,
-    lastMatch: { index: 14 },
+    lastRestoredState: last,
+    lastHashMatch: { index: 14 },
   });
 });
 

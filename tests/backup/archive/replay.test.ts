@@ -1,5 +1,5 @@
 import { expect, mock, test, spyOn } from "bun:test";
-import { readHistoryCatalogue, writeLog } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory, writeLog } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { archivedEntriesAfter } from "../../../src/backup/archive/log-reading.ts";
 import { ArchiveReplay } from "../../../src/backup/archive/replay.ts";
@@ -19,7 +19,7 @@ test("a replay follows terms, members and compactions, hides those from a histor
   const configuration = [{ id: 7, address: "h:1", voter: true }];
   const entries = [{ index: 4, term: 5, payload: { kind: "configuration", configuration } }] as const;
   await writeLog(store, { clusterId: "one", entries, revision: 3, firstTimeMs: 0, timeMs: 0 });
-  const { bases, logs } = defined((await readHistoryCatalogue(store, "one")).spans[0], "there is a span");
+  const { bases, logs } = defined((await readArchivedHistory(store, "one")).spans[0], "there is a span");
   const onProgress = mock();
   using reading = countedReading(store);
   await using replay = defined(
@@ -27,11 +27,11 @@ test("a replay follows terms, members and compactions, hides those from a histor
     "it is intact",
   );
   expect(replay.header).toMatchObject({ position: { index: 1, term: 1 }, configuration: [{ id: 0 }] });
-  await replay.advance(logs, { kind: "entry", index: 2 }, new Map());
+  await replay.replayUpTo(logs, { kind: "entry", index: 2 }, new Map());
   expect([2, 3, 4].map((revision) => replay.isRevisionOfLastEntry(revision))).toEqual([false, true, false]);
-  await replay.advance(logs, { kind: "entry", index: 3 }, new Map());
-  expect(replay.history().compactedRevision).toBe(replay.baseCompactedRevision);
-  expect(await replay.advance(logs, { kind: "entry", index: 5 }, new Map())).toBe(false);
+  await replay.replayUpTo(logs, { kind: "entry", index: 3 }, new Map());
+  expect(replay.uncompactedStore().compactedRevision).toBe(replay.baseCompactedRevision);
+  expect(await replay.replayUpTo(logs, { kind: "entry", index: 5 }, new Map())).toBe(false);
   expect(replay.header).toMatchObject({ position: { index: 4, term: 5 }, configuration });
   expect(replay.machine.state.store.compactedRevision).toBe(3);
   expect([...new Set(onProgress.mock.calls.flat())]).toEqual([
@@ -68,7 +68,7 @@ test("the log is read from the fewest objects, and ends at a gap", async () => {
     [8, 8],
   ] as const)
     await cluster.log(first, last);
-  const logs = (await readHistoryCatalogue(store, "one")).objects.filter((each) => each.kind === "log");
+  const logs = (await readArchivedHistory(store, "one")).objects.filter((each) => each.kind === "log");
   const batches = await Array.fromAsync(archivedEntriesAfter(store, logs, 1, new Map()));
   expect(batches.map((batch) => batch.map(({ index }) => index))).toEqual([
     [2, 3, 4],
@@ -104,5 +104,5 @@ test.each([
     close: async () => {},
   });
   expect(() => file.append(Buffer.of(1))).toThrow("a temporary file in d");
-  await expect(file.finish()("to")).rejects.toMatchObject({ code });
+  await expect(file.startSyncForRename()("to")).rejects.toMatchObject({ code });
 });

@@ -3,10 +3,10 @@ import { Readable } from "node:stream";
 import { crc32 } from "node:zlib";
 import { writeBase, writeHash, writeLog } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName, lineageField } from "../../../src/backup/archive/layout.ts";
-import { timesForLogName } from "../../../src/backup/archive/times.ts";
+import { timesForLogObjectName } from "../../../src/backup/archive/times.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
-import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { decodeForApplying, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
@@ -56,7 +56,7 @@ export class SampleCluster {
     store: ObjectStore,
     clusterId = "one",
     startMs = START_MS,
-    version: number = SUPPORTED_VERSION,
+    version: number = MAX_SUPPORTED_VERSION,
   ) {
     this.#store = store;
     this.#clusterId = clusterId;
@@ -76,7 +76,7 @@ export class SampleCluster {
       if (this.isTraced) machine.addToLineage(entry);
       this.#traces.push(
         lineageField(
-          machine.size,
+          machine.keyCount,
           machine.lineage.checksum,
           sampleChecksumAt(machine.lineage.samples, index),
         ),
@@ -101,7 +101,7 @@ export class SampleCluster {
     const { firstTimeMs, timeMs } =
       this.machine.clusterInfo.version < 4
         ? { firstTimeMs: times[first - 1] ?? 0, timeMs: Math.max(...times) }
-        : timesForLogName(times.slice(first - 1));
+        : timesForLogObjectName(times.slice(first - 1));
     const batch = {
       clusterId: this.#clusterId,
       entries,
@@ -115,7 +115,7 @@ export class SampleCluster {
 
   /** Archives the present state, and resolves to the name of the object. */
   async base(): Promise<string> {
-    const { appliedIndex: index, revision, timeMs } = this.machine;
+    const { appliedIndex: index, revision, clusterTimeMs } = this.machine;
     const [clusterId, configuration] = [this.#clusterId, [{ id: 0, address: "", voter: true }]];
     const frozen = this.machine.freeze();
     const header = encodeSnapshotHeader({
@@ -138,7 +138,7 @@ export class SampleCluster {
       clusterId,
       index,
       revision,
-      timeMs,
+      timeMs: clusterTimeMs,
       checksum: crc32(Buffer.concat(chunks)).toString(16),
       ...this.#traces.at(-1),
     };
@@ -147,7 +147,7 @@ export class SampleCluster {
   }
 
   async hash(wrong?: string): Promise<void> {
-    const hashing = this.machine.hash();
+    const hashing = this.machine.startHashing();
     let hash: string | null = null;
     while (hash === null) hash = hashing.step();
     hashing.release();

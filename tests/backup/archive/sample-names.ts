@@ -1,11 +1,11 @@
 /** Names of objects without content, for the code that decides by a listing. Entry N has the revision N and the second N. */
-import { buildArchiveCatalogue, type HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
+import { buildArchiveCatalogue, type ArchivedHistory } from "../../../src/backup/archive/catalogue.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import {
   formatObjectName,
-  type BaseName,
-  type HashName,
-  type LogName,
+  type BaseObjectName,
+  type HashObjectName,
+  type LogObjectName,
   type ObjectName,
   type OriginMarkerName,
   type IdleMarkerName,
@@ -26,7 +26,7 @@ export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace
   return { trace: { keys, checksum: 1, waypoint } };
 }
 
-export function baseName(index: number, rest: Partial<BaseName> = {}): BaseName {
+export function baseName(index: number, rest: Partial<BaseObjectName> = {}): BaseObjectName {
   return {
     kind: "base",
     clusterId: "a",
@@ -38,12 +38,12 @@ export function baseName(index: number, rest: Partial<BaseName> = {}): BaseName 
   };
 }
 
-export function logName(firstIndex: number, index: number, rest: Partial<LogName> = {}): LogName {
+export function logName(firstIndex: number, index: number, rest: Partial<LogObjectName> = {}): LogObjectName {
   const times = { firstTimeMs: secondMs(firstIndex), timeMs: secondMs(index) };
   return { kind: "log", clusterId: "a", firstIndex, index, revision: index, ...times, ...rest };
 }
 
-export function hashName(index: number): HashName {
+export function hashName(index: number): HashObjectName {
   return { kind: "hash", clusterId: "a", index };
 }
 
@@ -61,12 +61,12 @@ export function originName(
 }
 
 /** All objects have 10 bytes, and were stored at the second 90. */
-export function historiesOf(...names: readonly ObjectName[]): readonly HistoryCatalogue[] {
+export function historiesOf(...names: readonly ObjectName[]): readonly ArchivedHistory[] {
   return buildArchiveCatalogue(
     names.map((each) => ({ name: formatObjectName(each), size: 10, modifiedMs: secondMs(90) })),
   );
 }
 
-export function historyOf(...names: readonly ObjectName[]): HistoryCatalogue {
+export function historyOf(...names: readonly ObjectName[]): ArchivedHistory {
   return defined(historiesOf(...names)[0], "there is a name");
 }

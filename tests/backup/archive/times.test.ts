@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readHistoryCatalogue, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchiveReadContext } from "../../../src/backup/archive/replay.ts";
@@ -21,7 +21,7 @@ async function jumped(version: number, errorMs: number, objectEntries: number) {
     if (at === 1 || (objectEntries < 12 && at % 5 === 0)) await cluster.base();
     if (at > 1 && (at - 1) % objectEntries === 0) logs.push(await cluster.log(at - objectEntries + 1));
   }
-  return { raw, logs, store, directory: tmpdir(), wallMs: () => START_MS + 60_000 };
+  return { raw, logs, store, scratchDirectory: tmpdir(), wallMs: () => START_MS + 60_000 };
 }
 
 async function restored(reading: ArchiveReadContext, second: number): Promise<string> {
@@ -45,7 +45,7 @@ longTest.each(
     const reading = await jumped(version, errorMs, objectEntries);
     await using past = new ArchiveHistorySource(
       reading,
-      await readHistoryCatalogue(reading.store, "one"),
+      await readArchivedHistory(reading.store, "one"),
       () => {},
     );
     for (const at of [1, 3, 4, 6, 7, 12]) {
@@ -85,7 +85,7 @@ test("a cluster with a jump does not answer for its successor", async () => {
 async function entriesAtSecond({ store }: Pick<ArchiveReadContext, "store">, second: number) {
   return findIndexRangeAtTime(
     store,
-    await readHistoryCatalogue(store, "one"),
+    await readArchivedHistory(store, "one"),
     START_MS + 1000 * second,
     START_MS + 60_000,
     new Map(),
@@ -110,7 +110,7 @@ test("after a jump, the archive ends with its last entry, and is in doubt at a g
   expect(await entriesAtSecond(reading, 0)).toMatchObject({ first: 0, isCertain: true });
   await using past = new ArchiveHistorySource(
     reading,
-    await readHistoryCatalogue(reading.store, "one"),
+    await readArchivedHistory(reading.store, "one"),
     () => {},
   );
   expect(await past.lookUpRevisionTime({ timeMs: START_MS })).toMatchObject({

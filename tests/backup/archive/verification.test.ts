@@ -1,9 +1,9 @@
 import { expect, test, mock, spyOn } from "bun:test";
-import { readHistoryCatalogue, readLogObject } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory, readLogObject } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { testRestoreArchive } from "../../../src/backup/archive/test-restore.ts";
-import { verifyCluster } from "../../../src/backup/archive/verification.ts";
-import { objectBytes, type ObjectStore } from "../../../src/backup/objects/object-store.ts";
+import { verifyArchivedHistory } from "../../../src/backup/archive/verification.ts";
+import { contentToBuffer, type ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { countedReading } from "./counted-reading.ts";
 import { alter, memoryArchive, puts, SampleCluster, tenPuts, tracedCluster } from "./sample-archive.ts";
@@ -12,7 +12,7 @@ const hashAt = (index: number): string => formatObjectName({ kind: "hash", clust
 
 async function verify(store: ObjectStore) {
   using reading = countedReading(store);
-  return await verifyCluster(reading, await readHistoryCatalogue(store, "one"));
+  return await verifyArchivedHistory(reading, await readArchivedHistory(store, "one"));
 }
 
 async function prove(store: ObjectStore, base: string): Promise<string | null> {
@@ -30,9 +30,9 @@ test("K6: a verification reads every object, and compares each later base and ha
   await cluster.write(...puts(12)).log(12);
   expect(await verify(store)).toMatchObject({
     problems: [],
-    matches: 4,
-    lastMatch: { index: 11 },
-    last: { index: 12, keys: 12 },
+    hashMatchCount: 4,
+    lastHashMatch: { index: 11 },
+    lastRestoredState: { index: 12, keys: 12 },
   });
   const reads = raw.callLog.filter((call) => call.startsWith("get"));
   // One log is read ahead of a base, and again after it.
@@ -46,8 +46,8 @@ test("K6: a verification names whichever object is damaged, also one that no res
   for (const name of raw.objects.keys()) {
     alter(raw, name);
     raw.callLog.length = 0;
-    const { problems, undamagedCatalogue } = await verify(store);
-    expect([problems, undamagedCatalogue.objects.length]).toEqual([
+    const { problems, undamagedHistory } = await verify(store);
+    expect([problems, undamagedHistory.objects.length]).toEqual([
       [expect.stringContaining(name)],
       raw.objects.size - 1,
     ]);
@@ -66,7 +66,7 @@ test("K6: a verification and a proof find a state that differs from a base or a 
   ]);
   await cluster.hash("wrong");
   expect(await verify(store)).toMatchObject({
-    matches: 0,
+    hashMatchCount: 0,
     problems: [expect.stringContaining(bases[1]), expect.stringContaining("has wrong")],
   });
 });
@@ -77,7 +77,7 @@ test("objects that are merged during a verification are no damage", async () => 
   raw.beforeCall = async (_, name) => {
     if (name === logs[0] && raw.objects.delete(name)) await cluster.log(2, 7);
   };
-  expect(await verify(store)).toMatchObject({ problems: [], matches: 2 });
+  expect(await verify(store)).toMatchObject({ problems: [], hashMatchCount: 2 });
 });
 
 test.each(["/base/", "/log/", "/hash/"])(
@@ -101,14 +101,14 @@ test("K5: a verification finds two histories in one folder", async () => {
     .log(2);
   expect(await verify(store)).toMatchObject({
     problems: [expect.stringContaining("different histories")],
-    last: { index: 1 },
+    lastRestoredState: { index: 1 },
   });
 });
 
 test("K6: a proof needs its base and an intact hash", async () => {
   const { raw, store } = memoryArchive();
   const [, base] = (await tenPuts(store)).bases;
-  await expect(testRestoreArchive({ store, directory: "/dev/null" }, base)).rejects.toMatchObject({
+  await expect(testRestoreArchive({ store, scratchDirectory: "/dev/null" }, base)).rejects.toMatchObject({
     code: "io",
   });
   await expect(prove(store, hashAt(10))).rejects.toThrow("is not the name of a base");
@@ -128,7 +128,10 @@ test.each<[string, (own: Buffer, other: Buffer) => Buffer, string]>([
 ])("K6: an intact envelope around a base with %s is damage", async (_, change, why) => {
   const { store } = memoryArchive();
   const [other, base] = (await tenPuts(store)).bases;
-  await store.put(base, change(await objectBytes(store.get(base)), await objectBytes(store.get(other))));
+  await store.put(
+    base,
+    change(await contentToBuffer(store.get(base)), await contentToBuffer(store.get(other))),
+  );
   expect(await prove(store, base)).toContain(why);
 });
 
@@ -138,7 +141,7 @@ test("a log object with too few entries, or a cut one, is damage", async () => {
   await expect(readLogObject(store, { name, firstIndex: 2, index: 5 })).rejects.toThrow(
     "is damaged: it has 3 entries",
   );
-  await store.put(name, (await objectBytes(store.get(name))).subarray(0, -1));
+  await store.put(name, (await contentToBuffer(store.get(name))).subarray(0, -1));
   await expect(readLogObject(store, { name, firstIndex: 2, index: 4 })).rejects.toMatchObject({
     code: "corruption",
   });
@@ -152,8 +155,8 @@ test("a verification uses a merged object in place of a missing one, and tells w
   const onProgress = mock();
   using reading = countedReading(store);
   expect(
-    await verifyCluster({ ...reading, onProgress }, await readHistoryCatalogue(store, "one")),
-  ).toMatchObject({ problems: [], matches: 2 });
+    await verifyArchivedHistory({ ...reading, onProgress }, await readArchivedHistory(store, "one")),
+  ).toMatchObject({ problems: [], hashMatchCount: 2 });
   expect(onProgress).toHaveBeenCalledWith(`reading ${logs[1]}`);
 });
 

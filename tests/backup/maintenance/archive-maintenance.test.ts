@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import {
-  readCatalogue,
+  listArchivedHistories,
   readLogObject,
   writeBase,
   writeHash,
@@ -9,7 +9,7 @@ import {
 import { buildArchiveCatalogue, type ArchiveObject } from "../../../src/backup/archive/catalogue.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { ArchiveMaintenance } from "../../../src/backup/maintenance/archive-maintenance.ts";
-import { nullIfExpected, RaftKvError } from "../../../src/base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../src/base/random.ts";
@@ -46,7 +46,12 @@ class World {
 
   agent(): ArchiveMaintenance {
     const clock = { wallMs: () => this.nowMs + this.errors.agent, monotonicMs: () => this.nowMs };
-    return new ArchiveMaintenance({ store: this.store, keepMs: KEEP_MS, log: createLogger("test"), clock });
+    return new ArchiveMaintenance({
+      store: this.store,
+      retentionMs: KEEP_MS,
+      log: createLogger("test"),
+      clock,
+    });
   }
 
   entry(index: number): Entry {
@@ -83,7 +88,7 @@ class World {
       if (minute % 60 === 0) await this.base();
       this.nowMs += MINUTE;
       await this.write(1);
-      await agent?.run(this.clusterId, true);
+      await agent?.runRound(this.clusterId, true);
     }
   }
 
@@ -107,10 +112,12 @@ class World {
 test("what is before the newest base from before the period goes", async () => {
   const world = new World();
   await world.live(270);
-  await world.agent().run("one", false);
+  await world.agent().runRound("one", false);
   expect(world.bases()).toEqual(["one 121", "one 181", "one 241"]);
   expect(world.objects("hash").map(({ index }) => index)).toEqual([121, 181, 241]);
-  expect(await readCatalogue(world.store)).toMatchObject([{ spans: [{ last: { index: 271 } }], gaps: [] }]);
+  expect(await listArchivedHistories(world.store)).toMatchObject([
+    { spans: [{ last: { index: 271 } }], gaps: [] },
+  ]);
 });
 
 longTest("no gap appears while objects expire", async () => {
@@ -121,7 +128,7 @@ longTest("no gap appears while objects expire", async () => {
     if (operation === "delete")
       gapCounts.add(buildArchiveCatalogue(world.objects()).flatMap(({ gaps }) => gaps).length);
   };
-  await world.agent().run("one", false);
+  await world.agent().runRound("one", false);
   expect([...gapCounts]).toEqual([0]);
 });
 
@@ -132,7 +139,7 @@ test("hashes that cannot be deleted keep no base or log", async () => {
   world.fake.beforeCall = (operation, name) => {
     if (operation === "delete" && name.includes("/hash/")) throw new RaftKvError("io", "locked");
   };
-  await expect(world.agent().run("one", false)).rejects.toThrow("locked");
+  await expect(world.agent().runRound("one", false)).rejects.toThrow("locked");
   expect([world.bases()[0], world.objects("log")[0]?.index]).toEqual(["one 121", 122]);
 });
 
@@ -141,9 +148,9 @@ test("a quiet cluster keeps its last state for ever, and gets no upload", async 
   await world.live(90);
   const agent = world.agent();
   world.fake.callLog.length = 0;
-  for (let round = 0; round < 3; round += 1, world.nowMs += YEAR) await agent.run("one", false);
+  for (let round = 0; round < 3; round += 1, world.nowMs += YEAR) await agent.runRound("one", false);
   const spans = [{ first: { index: 61 }, last: { index: 91 } }];
-  expect(await readCatalogue(world.store)).toMatchObject([{ spans, gaps: [] }]);
+  expect(await listArchivedHistories(world.store)).toMatchObject([{ spans, gaps: [] }]);
   expect(world.fake.callLog.filter((call) => /^(put|get)/.test(call))).toEqual([
     expect.stringMatching(/^get one.base/),
   ]);
@@ -181,11 +188,11 @@ test.each([
     for (const ms of [0, errorMs, errorMs, 0]) {
       Object.assign(world.errors, { agent: ms, storage: ms, cluster: ms });
       await world.live(20);
-      await (kind === "running" ? running : world.agent()).run("one", false);
+      await (kind === "running" ? running : world.agent()).runRound("one", false);
       expect(world.bases()[0]).toBe("one 1");
     }
     await world.live(150);
-    for (let round = 0; round < 2; round += 1, world.nowMs += KEEP_MS) await running.run("one", false);
+    for (let round = 0; round < 2; round += 1, world.nowMs += KEEP_MS) await running.runRound("one", false);
     expect(world.bases()).toEqual(["one 231"]);
   },
 );
@@ -196,7 +203,7 @@ test.each([HOUR, 3 * HOUR])(
     const world = new World();
     for (let round = 0; round < 12; round += 1, world.nowMs += pauseMs) {
       await world.live(1);
-      await world.agent().run("one", false);
+      await world.agent().runRound("one", false);
     }
     expect(world.bases().length).toBeWithin(3, 6);
   },
@@ -215,7 +222,7 @@ test("a damaged base replaces nothing", async () => {
   const world = new World();
   await world.live(270);
   world.fake.damage(world.objects("base")[2]?.name ?? "");
-  await world.agent().run("one", false);
+  await world.agent().runRound("one", false);
   expect(world.bases()).toEqual(["one 61", "one 121", "one 181", "one 241"]);
 });
 
@@ -226,9 +233,9 @@ test("another cluster keeps its last state, because it may only be quiet", async
   const agent = world.agent();
   await world.live(100, agent);
   expect(world.bases()).toEqual(["one 1", "one 61", "two 66", "two 126"]);
-  for (let round = 0; round < 2; round += 1, world.nowMs += YEAR) await agent.run("two", false);
+  for (let round = 0; round < 2; round += 1, world.nowMs += YEAR) await agent.runRound("two", false);
   expect(world.bases()).toEqual(["one 61", "two 126"]);
-  const other = (await readCatalogue(world.store)).find(({ clusterId }) => clusterId === "one");
+  const other = (await listArchivedHistories(world.store)).find(({ clusterId }) => clusterId === "one");
   expect(other).toMatchObject({ spans: [{ first: { index: 61 }, last: { index: 66 } }], gaps: [] });
 });
 
@@ -237,11 +244,11 @@ test("small objects are merged, and stay for the readers that have listed them",
   await world.base();
   for (let n = 0; n < 100; n += 1, world.nowMs += 1) await world.write(2, n % 3);
   const agent = world.agent();
-  await agent.run("one", true);
-  await agent.run("one", true);
+  await agent.runRound("one", true);
+  await agent.runRound("one", true);
   expect(world.objects("log")).toHaveLength(101);
   world.nowMs += 10 * MINUTE;
-  await agent.run("one", true);
+  await agent.runRound("one", true);
   const merged = { firstIndex: 2, index: 201, revision: 201, firstTimeMs: 50 * YEAR, timeMs: 50 * YEAR + 99 };
   expect(world.objects("log")).toMatchObject([merged]);
 });
@@ -250,7 +257,7 @@ test("a damaged merged object is written again before its sources go", async () 
   const world = new World();
   await world.live(10);
   const agent = world.agent();
-  await agent.run("one", true);
+  await agent.runRound("one", true);
   const merged = {
     name: world.objects("log").find(({ name }) => /02-0+11-/.test(name))?.name ?? "",
     firstIndex: 2,
@@ -258,9 +265,9 @@ test("a damaged merged object is written again before its sources go", async () 
   };
   world.fake.damage(merged.name, "truncate");
   for (const count of [11, 1]) {
-    await agent.run("one", true);
+    await agent.runRound("one", true);
     world.nowMs += 10 * MINUTE;
-    await agent.run("one", true);
+    await agent.runRound("one", true);
     expect(world.objects("log")).toHaveLength(count);
   }
   expect(await readLogObject(world.store, merged)).toHaveLength(10);
@@ -273,10 +280,10 @@ longTest(
     world.commandBytes = 1_000_000;
     await world.live(20);
     const agent = world.agent();
-    for (let round = 0; round < 3; round += 1, world.nowMs += 10 * MINUTE) await agent.run("one", true);
+    for (let round = 0; round < 3; round += 1, world.nowMs += 10 * MINUTE) await agent.runRound("one", true);
     expect(world.objects("log").map(({ index }) => index)).toEqual([9, 17, 21]);
     world.fake.callLog.length = 0;
-    await agent.run("one", true);
+    await agent.runRound("one", true);
     expect(world.fake.callLog).toEqual(["list "]);
   },
 );
@@ -302,10 +309,10 @@ testSeeds(
     await world.base();
     for (let round = 0; round < 30; round += 1) {
       for (let n = random.int(0, 12); n > 0; n -= 1) {
-        world.nowMs += random.skewed(1, 10 * MINUTE);
-        await world.write(random.int(1, 4), random.skewed(0, 9));
+        world.nowMs += random.intSkewedToMin(1, 10 * MINUTE);
+        await world.write(random.int(1, 4), random.intSkewedToMin(0, 9));
         if (random.chance(0.05))
-          for (const checksum of random.some(["aa", "bb"], 0.7)) await world.base(checksum);
+          for (const checksum of random.subset(["aa", "bb"], 0.7)) await world.base(checksum);
       }
       if (random.chance(0.1)) world.nowMs += random.int(0, 2 * KEEP_MS);
       if (random.chance(0.05)) world.errors[wrongClock] = random.pick([-YEAR, -HOUR, 0, HOUR, YEAR]);
@@ -314,8 +321,8 @@ testSeeds(
       const all = [...world.fake.objects];
       const bases = all.filter(([name]) => name.includes("/base/"));
       for (const [name, object] of [
-        ...random.some(all.slice(-12), 0.02),
-        ...random.some(bases.slice(-1), 0.1),
+        ...random.subset(all.slice(-12), 0.02),
+        ...random.subset(bases.slice(-1), 0.1),
       ]) {
         if (!damaged.has(object)) world.fake.damage(name, random.pick(["flip", "truncate"]));
         damaged.add(object);
@@ -324,9 +331,9 @@ testSeeds(
       const needed = [...restorable(world, damaged)].filter((index) => index >= oldest);
       world.fake.failureRate = random.pick([0, 0, 0.1]);
       world.fake.beforeCall = async () => {
-        for (let turns = random.skewed(0, 3); turns > 0; turns -= 1) await new Promise(setImmediate);
+        for (let turns = random.intSkewedToMin(0, 3); turns > 0; turns -= 1) await new Promise(setImmediate);
       };
-      await Promise.all(agents.map((agent) => agent.run("one", true).catch(nullIfExpected)));
+      await Promise.all(agents.map((agent) => agent.runRound("one", true).catch(nullIfRaftKvError)));
       [world.fake.failureRate, world.fake.beforeCall] = [0, () => {}];
       const left = restorable(world, damaged);
       expect(needed.filter((index) => !left.has(index))).toEqual([]);
@@ -364,7 +371,7 @@ test.each([
       );
     world.clusterId = "two";
     await world.live(270);
-    await world.agent().run("two", false);
+    await world.agent().runRound("two", false);
     expect(world.bases().filter((name) => name.startsWith("one"))).toEqual(kept);
   },
 );

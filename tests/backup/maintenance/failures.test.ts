@@ -1,5 +1,5 @@
 import { expect, test, spyOn } from "bun:test";
-import { readCatalogue, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
+import { listArchivedHistories, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveMaintenance } from "../../../src/backup/maintenance/archive-maintenance.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
@@ -12,7 +12,7 @@ test.each([
 ])("merging goes on beside a failing %s, which is reported", async (failing, part, merged) => {
   const { raw, store } = memoryArchive();
   const cluster = new SampleCluster(store);
-  raw.nowMs = () => cluster.machine.timeMs;
+  raw.nowMs = () => cluster.machine.clusterTimeMs;
   for (const value of "12") await cluster.write(put("a", value)).base();
   for (let index = 3; index <= 30; index++) await cluster.write(put("a", "3")).log(index);
   raw.beforeCall = (operation, name) =>
@@ -21,9 +21,12 @@ test.each([
       : undefined;
   const clock = { wallMs: () => START_MS + 30_000, monotonicMs: () => 0 };
   await expect(
-    new ArchiveMaintenance({ store, keepMs: 5000, log: createLogger("test"), clock }).run("one", true),
+    new ArchiveMaintenance({ store, retentionMs: 5000, log: createLogger("test"), clock }).runRound(
+      "one",
+      true,
+    ),
   ).rejects.toThrow("locked");
-  const logs = (await readCatalogue(store))[0]?.spans.at(-1)?.logs ?? [];
+  const logs = (await listArchivedHistories(store))[0]?.spans.at(-1)?.logs ?? [];
   expect(
     logs.flatMap(({ firstIndex, index }) => (firstIndex < index ? `${firstIndex}-${index}` : [])),
   ).toEqual(merged);
@@ -36,8 +39,8 @@ async function aged() {
   raw.nowMs = () => START_MS;
   const sample = await tenPuts(store);
   const clock = { wallMs: () => START_MS + time.clock.nowMs(), monotonicMs: () => time.clock.nowMs() };
-  const upkeep = new ArchiveMaintenance({ store, keepMs: 60_000, log: time.log, clock });
-  await upkeep.run("one", false);
+  const upkeep = new ArchiveMaintenance({ store, retentionMs: 60_000, log: time.log, clock });
+  await upkeep.runRound("one", false);
   await time.pass(120_000);
   return { raw, store, time, upkeep, ...sample };
 }
@@ -46,10 +49,10 @@ test("a log stays while its base cannot be removed, and the next round removes b
   const { raw, time, upkeep, bases } = await aged();
   raw.beforeCall = (_, name) =>
     name === bases[0] ? Promise.reject(new RaftKvError("io", "locked")) : undefined;
-  await expect(upkeep.run("one", false)).rejects.toThrow("locked");
+  await expect(upkeep.runRound("one", false)).rejects.toThrow("locked");
   expect([raw.objects.size, time.lines]).toEqual([6, []]);
   raw.beforeCall = () => {};
-  expect(await upkeep.run("one", false)).toBe(10);
+  expect(await upkeep.runRound("one", false)).toBe(10);
   expect([raw.objects.size, time.lines]).toEqual([
     3,
     [expect.stringMatching(/removed old objects.*"objects":3/)],
@@ -58,17 +61,17 @@ test("a log stays while its base cannot be removed, and the next round removes b
 
 test("only the last note of a stop stays, and a round ends after 64 refused deletes", async () => {
   const { raw, store, upkeep } = await aged();
-  await upkeep.run("one", false);
+  await upkeep.runRound("one", false);
   for (let timeMs = 100; timeMs < 200; timeMs++)
     await writeMarker(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
   const refuse = spyOn(raw, "delete").mockImplementation(() =>
     Promise.reject(new RaftKvError("io", "locked")),
   );
-  await expect(upkeep.run("one", false)).rejects.toThrow("locked");
+  await expect(upkeep.runRound("one", false)).rejects.toThrow("locked");
   expect(refuse).toHaveBeenCalledTimes(64);
   refuse.mockRestore();
-  await upkeep.run("one", false);
-  expect((await readCatalogue(store))[0]?.notes).toMatchObject([{ timeMs: 199 }]);
+  await upkeep.runRound("one", false);
+  expect((await listArchivedHistories(store))[0]?.notes).toMatchObject([{ timeMs: 199 }]);
 });
 
 test.each([
@@ -77,7 +80,7 @@ test.each([
 ])("K5: a silent history of another agent (with a gap: %p) keeps %d objects", async (hasGap, kept) => {
   const { raw, upkeep, logs } = await aged();
   if (hasGap) raw.objects.delete(logs[1]);
-  expect([await upkeep.run("one", false, 2), raw.objects.size]).toEqual([0, kept]);
+  expect([await upkeep.runRound("one", false, 2), raw.objects.size]).toEqual([0, kept]);
 });
 
 test.each(["get", "delete"])("a bug in a %s ends the round at once", async (failing) => {
@@ -86,7 +89,7 @@ test.each(["get", "delete"])("a bug in a %s ends the round at once", async (fail
     await writeMarker(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
   raw.beforeCall = (operation, name) =>
     operation === failing && name.includes("/base/") ? Promise.reject(new TypeError("a bug")) : undefined;
-  await expect(upkeep.run("one", false)).rejects.toThrow("a bug");
+  await expect(upkeep.runRound("one", false)).rejects.toThrow("a bug");
   expect(raw.objects.size).toBe(8);
 });
 
@@ -97,6 +100,6 @@ test("a merged object that cannot be removed does not keep later ones", async ()
   const later = await cluster.log(12, 12);
   raw.beforeCall = (_, name) =>
     name === locked ? Promise.reject(new RaftKvError("io", "locked")) : undefined;
-  await expect(upkeep.run("one", false)).rejects.toThrow("locked");
+  await expect(upkeep.runRound("one", false)).rejects.toThrow("locked");
   expect(raw.objects.has(later)).toBe(false);
 });

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import type { LogObject } from "../../../src/backup/archive/catalogue.ts";
-import { MissingKey } from "../../../src/backup/objects/encryption.ts";
-import { MissingObject } from "../../../src/backup/objects/object-store.ts";
+import { MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
+import { MissingObjectError } from "../../../src/backup/objects/object-store.ts";
 import { redundantLogObjects, mergeLogs } from "../../../src/backup/maintenance/merging.ts";
-import { ObjectChecks } from "../../../src/backup/maintenance/object-checks.ts";
+import { ObjectIntegrityChecker } from "../../../src/backup/maintenance/object-checks.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { memoryArchive, puts, SampleCluster, tracedCluster } from "../archive/sample-archive.ts";
@@ -17,7 +17,7 @@ const numbers = (first: number, last: number): number[] =>
 function setUp() {
   const { raw, store } = memoryArchive();
   const time = new VirtualTime();
-  const checks = new ObjectChecks(store, time.log);
+  const checks = new ObjectIntegrityChecker(store, time.log);
   const clusters = {
     own: tracedCluster(store).write(...puts(...numbers(1, 20))),
     other: tracedCluster(store).write(...puts(1, 99, ...numbers(3, 20))),
@@ -28,7 +28,7 @@ function setUp() {
     for (const [, who = "own", first, last] of ranges.matchAll(/(?:(\w+):)?(\d+)-(\d+)/g))
       await clusters[who as keyof typeof clusters].log(Number(first), Number(last));
   }
-  return { raw, store, time, checks, upload, list: () => readHistoryCatalogue(store, "one") };
+  return { raw, store, time, checks, upload, list: () => readArchivedHistory(store, "one") };
 }
 
 const singles = (first: number, last: number, who = "own"): string =>
@@ -48,7 +48,7 @@ test.each([
   const { raw, store, checks, upload, list } = setUp();
   await upload(ranges);
   raw.nowMs = () => 1;
-  await mergeLogs({ store, checks, fullObjectNames: new Set() }, await list());
+  await mergeLogs({ store, integrityChecker: checks, fullLogObjectNames: new Set() }, await list());
   const written = (await list()).objects
     .filter((each) => each.kind === "log")
     .filter(({ modifiedMs }) => modifiedMs === 1);
@@ -64,7 +64,7 @@ test.each([
   await new SampleCluster(store).write(...puts(...numbers(1, 10))).base();
   const history = await list();
   Object.assign(history.objects[large - 1] ?? {}, { size });
-  await mergeLogs({ store, checks, fullObjectNames: new Set() }, history);
+  await mergeLogs({ store, integrityChecker: checks, fullLogObjectNames: new Set() }, history);
   const logs = (await list()).objects.filter((each) => each.kind === "log");
   expect(
     logs
@@ -90,8 +90,12 @@ test.each([
 });
 
 test.each([
-  ["gone", new MissingObject(memoryArchive().raw, "x"), { faults: 0, hasFailed: false, reads: 2, lines: 0 }],
-  ["locked", new MissingKey("x"), { faults: 1, hasFailed: false, reads: 2, lines: 0 }],
+  [
+    "gone",
+    new MissingObjectError(memoryArchive().raw, "x"),
+    { faults: 0, hasFailed: false, reads: 2, lines: 0 },
+  ],
+  ["locked", new MissingArchiveKeyError("x"), { faults: 1, hasFailed: false, reads: 2, lines: 0 }],
   ["unreadable", new RaftKvError("io", "x"), { faults: 1, hasFailed: true, reads: 2, lines: 0 }],
   ["damaged", new RaftKvError("corruption", "x"), { faults: 1, hasFailed: false, reads: 1, lines: 1 }],
 ])("an object that is %s replaces none", async (_, error, expected) => {
@@ -104,7 +108,7 @@ test.each([
     expect(await Array.fromAsync(redundantLogObjects(checks, history, () => true))).toEqual([]);
   expect({
     faults: checks.faultyObjectNames.size,
-    hasFailed: checks.failure !== null,
+    hasFailed: checks.firstStoreError !== null,
     reads: raw.callLog.length,
     lines: time.lines.length,
   }).toEqual(expected);

@@ -2,7 +2,7 @@ import { expect, spyOn, test } from "bun:test";
 import { mkdir, readdir, realpath, rename, rm, stat, symlink, utimes } from "node:fs/promises";
 import { hostname } from "node:os";
 import { DirectoryStore } from "../../../src/backup/objects/directory-store.ts";
-import { objectBytes } from "../../../src/backup/objects/object-store.ts";
+import { contentToBuffer } from "../../../src/backup/objects/object-store.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
@@ -85,7 +85,7 @@ test.each(["", "/archive"])(
     await expect(store.put("a/2", VALUE)).rejects.toThrow(message);
     await expect(store.list("")).rejects.toThrow(message);
     await expect(store.delete("a/1")).rejects.toThrow(message);
-    await expect(objectBytes(store.get("a/1"))).rejects.toThrow(message);
+    await expect(contentToBuffer(store.get("a/1"))).rejects.toThrow(message);
     expect(await readdir(point)).toEqual([]);
     await toggleMount();
     expect(await store.list("")).toMatchObject([{ name: "a/1" }]);

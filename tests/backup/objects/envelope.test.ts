@@ -4,7 +4,7 @@ import { Decrypter, Encrypter, generateX25519Identity, identityToRecipient } fro
 import { ChunkReader } from "../../../src/backup/objects/chunk-reader.ts";
 import { ArchiveKey, decryptStream, encryptStream } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
-import { objectBytes } from "../../../src/backup/objects/object-store.ts";
+import { contentToBuffer } from "../../../src/backup/objects/object-store.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "./store-contract.ts";
@@ -18,13 +18,13 @@ const KEY = await ArchiveKey.parse("key.txt", KEY_FILE);
 async function stored(key: ArchiveKey | null, content: Uint8Array, name = "a/b"): Promise<Buffer> {
   const store = new FaultyStore();
   await new EnvelopeStore(store, key).put(name, chunksOf(content, 300_000));
-  return objectBytes(store.get(name));
+  return contentToBuffer(store.get(name));
 }
 
 async function opened(key: ArchiveKey | null, bytes: Uint8Array): Promise<Buffer> {
   const store = new FaultyStore(bytes.length);
   await store.put("a/b", bytes);
-  return objectBytes(new EnvelopeStore(store, key).get("a/b"));
+  return contentToBuffer(new EnvelopeStore(store, key).get("a/b"));
 }
 
 describe.each([
@@ -66,7 +66,7 @@ describe.each([
     store.failureRate = 0.8;
     const codes = new Set<string>();
     for (let n = 0; n < 20; n += 1)
-      await objectBytes(envelopes.get("a")).catch(({ code }) => codes.add(code));
+      await contentToBuffer(envelopes.get("a")).catch(({ code }) => codes.add(code));
     expect([...codes]).toEqual(["unavailable"]);
   });
 });
@@ -97,9 +97,9 @@ test.each([0, 65_535, 65_536, 65_537, MIB, MIB + 1])(
     const [encrypter, decrypter] = [new Encrypter(), new Decrypter()];
     encrypter.addRecipient(PUBLIC);
     decrypter.addIdentity(SECRET);
-    const written = await objectBytes(encryptStream(KEY, chunksOf(content, 50_000)));
+    const written = await contentToBuffer(encryptStream(KEY, chunksOf(content, 50_000)));
     expect(content.equals(await decrypter.decrypt(written))).toBe(true);
-    const read = await objectBytes(
+    const read = await contentToBuffer(
       decryptStream(KEY, new ChunkReader(await encrypter.encrypt(content)), "file"),
     );
     expect(read.equals(content)).toBe(true);

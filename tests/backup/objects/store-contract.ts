@@ -1,6 +1,10 @@
 import { deepEqual, equal, rejects } from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { MissingObject, objectBytes, type ObjectStore } from "../../../src/backup/objects/object-store.ts";
+import {
+  MissingObjectError,
+  contentToBuffer,
+  type ObjectStore,
+} from "../../../src/backup/objects/object-store.ts";
 
 export async function* chunksOf(
   bytes: Uint8Array,
@@ -28,10 +32,10 @@ export async function checkStoreContract(store: ObjectStore, largeBytes: number)
 
   deepEqual(await listed(""), [`a/base/1 ${largeBytes}`, "a/log/1 0", "a/log/2 3", "ab/log/1 5"]);
   deepEqual(await listed("a/l"), ["a/log/1 0", "a/log/2 3"]);
-  equal((await objectBytes(store.get("a/base/1"))).equals(large), true);
-  equal((await objectBytes(store.get("a/log/1"))).length, 0);
-  equal((await objectBytes(store.get("a/log/2"))).toString(), "two");
-  await rejects(objectBytes(store.get("a/log/3")), MissingObject);
+  equal((await contentToBuffer(store.get("a/base/1"))).equals(large), true);
+  equal((await contentToBuffer(store.get("a/log/1"))).length, 0);
+  equal((await contentToBuffer(store.get("a/log/2"))).toString(), "two");
+  await rejects(contentToBuffer(store.get("a/log/3")), MissingObjectError);
 
   for (const name of ["a/base/1", "a/log/1", "a/log/1", "ab/log/1", "no/such"]) await store.delete(name);
   deepEqual(await listed(""), ["a/log/2 3"]);

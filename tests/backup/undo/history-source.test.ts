@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { mayBeTooLarge } from "../../../src/backup/undo/cluster-history-source.ts";
+import { mayBeSizeLimitError } from "../../../src/backup/undo/cluster-history-source.ts";
 import {
   resolvePastPoint,
-  revisionBeforePoint,
+  startRevisionForChanges,
   type HistorySource,
 } from "../../../src/backup/undo/history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
@@ -21,9 +21,9 @@ const UNKNOWN: RevisionTime = { outcome: "unknown", revision: 1009, timeMs: 5000
 
 test("a history since a time is known to be compacted, also if the oldest revision has no time", async () => {
   const compacted: RevisionTime = { outcome: "compacted", revision: 1008, timeMs: 0 };
-  expect(await revisionBeforePoint(pastWith(compacted, UNKNOWN), SINCE)).toEqual(compacted);
+  expect(await startRevisionForChanges(pastWith(compacted, UNKNOWN), SINCE)).toEqual(compacted);
   const whole: RevisionTime = { outcome: "found", revision: 1, timeMs: 0 };
-  expect(await revisionBeforePoint(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
+  expect(await startRevisionForChanges(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
 });
 
 test("seconds since 1970 that were taken for a revision are refused with their form", async () => {
@@ -39,5 +39,5 @@ test("a transaction that a quota refuses is not split, which would apply a part 
   const errors = [etcdError("request is too large"), quota].map(
     (cause) => new RaftKvError("invalidArgument", "reworded", { cause }),
   );
-  expect(errors.map(mayBeTooLarge)).toEqual([true, false]);
+  expect(errors.map(mayBeSizeLimitError)).toEqual([true, false]);
 });

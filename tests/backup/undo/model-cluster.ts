@@ -52,7 +52,7 @@ export class ModelCluster {
   >;
   readonly past = new ClusterHistorySource(this.etcd, {
     changes: async (query) => this.#changes(query),
-    moment: async (query) => this.#moment(query),
+    lookUpRevisionTime: async (query) => this.#moment(query),
   });
 
   /** Returns the live keys of a revision, also of a compacted one. */

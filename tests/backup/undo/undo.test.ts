@@ -4,7 +4,7 @@ import * as fc from "fast-check";
 import { BatchFile } from "../../../src/backup/batch-file.ts";
 import type { UndoStep } from "../../../src/backup/undo/undo-step.ts";
 import { UndoOperation, type UndoGoal } from "../../../src/backup/undo/undo.ts";
-import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { ModelCluster, type Write } from "./model-cluster.ts";
 import { longTest } from "../../long-test.ts";
 
@@ -17,10 +17,17 @@ async function undone(
   await using file = await BatchFile.create<UndoStep>(tmpdir());
   const stop = new AbortController();
   const { etcd, past } = model;
-  const context = { etcd, cluster: past, source: past, file, signal: stop.signal, onProgress() {} };
+  const context = {
+    etcd,
+    clusterHistory: past,
+    oldValueSource: past,
+    planFile: file,
+    signal: stop.signal,
+    onProgress() {},
+  };
   const undo = await UndoOperation.plan(
-    { ...context, mayRetry: async () => true },
-    { ...goal, range: keysWithPrefix("p") },
+    { ...context, backOffIfRetriesLeft: async () => true },
+    { ...goal, range: prefixKeyRange("p") },
   );
   meanwhile(stop);
   await undo.apply();
@@ -98,7 +105,7 @@ longTest(
           keys.get(key)?.value,
           keys.get(key)?.lease,
         ];
-        const listed = new Set(Object.values(undo.applied.skippedKeys).flat());
+        const listed = new Set(Object.values(undo.appliedTally.skippedKeys).flat());
         for (const key of KEYS) {
           const later = model.log.filter((each) => each.key === key && each.revision > since);
           const isTarget =
@@ -121,14 +128,14 @@ longTest(
             content(wanted, key),
           );
         }
-        for (const key of undo.applied.skippedKeys.changedAgain)
+        for (const key of undo.appliedTally.skippedKeys.changedAgain)
           expect(model.log.some((each) => each.key === key && each.revision > since && !each.isByUndo)).toBe(
             true,
           );
-        for (const key of undo.applied.skippedKeys.leaseEnded)
+        for (const key of undo.appliedTally.skippedKeys.leaseEnded)
           expect(model.leases).not.toContain(wanted.get(key)?.lease);
         for (const { lease } of end.values()) expect(lease === 0n || model.leases.has(lease)).toBe(true);
-        expect(undo.applied.total).toBe(undo.planned.total);
+        expect(undo.appliedTally.totalKeyCount).toBe(undo.plannedTally.totalKeyCount);
       },
     );
     await fc.assert(property, { numRuns: 400 });
@@ -150,7 +157,7 @@ longTest(
         goal,
         () => (model.beforeWrite = () => void (model.compactedRevision = model.revision)),
       );
-      expect(again.applied.counts).toMatchObject({ put: 476, changedAgain: 0 });
+      expect(again.appliedTally.counts).toMatchObject({ put: 476, changedAgain: 0 });
       expect(model.values()).toEqual(model.values(filled));
     }
   },
@@ -165,8 +172,8 @@ test("a write whose answer was lost does not bring back a key that was deleted a
   Object.assign(model.etcd, {
     call: (...args: Parameters<typeof call>) => call(...args).finally(() => model.write(puts(1, null))),
   });
-  const { applied } = await undone(model, { kind: "revision", revision });
-  expect([model.values(), applied.skippedKeys.changedAgain, applied.counts.put]).toEqual([
+  const { appliedTally } = await undone(model, { kind: "revision", revision });
+  expect([model.values(), appliedTally.skippedKeys.changedAgain, appliedTally.counts.put]).toEqual([
     { p1: "v" },
     ["p0"],
     1,
@@ -177,8 +184,8 @@ test("a value that no transaction can hold is listed, and the other keys are res
   const model = Object.assign(new ModelCluster(), { maxValueBytes: 3 });
   model.write([...puts(2, "v"), { key: "p-large", value: "1234" }]);
   const revision = model.write([...puts(2, null), { key: "p-large", value: null }]);
-  const { applied } = await undone(model, { kind: "revision", revision });
-  expect([model.values(), applied.skippedKeys.tooLarge]).toEqual([{ p0: "v", p1: "v" }, ["p-large"]]);
+  const { appliedTally } = await undone(model, { kind: "revision", revision });
+  expect([model.values(), appliedTally.skippedKeys.tooLarge]).toEqual([{ p0: "v", p1: "v" }, ["p-large"]]);
 });
 
 test("the oldest revision cannot be undone, because the values before it are compacted", async () => {

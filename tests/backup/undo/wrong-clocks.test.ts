@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { parseRevisionOrTime, parseTzVariable } from "../../../src/backup/undo/past-point.ts";
 import {
   resolvePastPoint,
-  revisionBeforePoint,
+  startRevisionForChanges,
   type HistorySource,
 } from "../../../src/backup/undo/history-source.ts";
 import { clockWarnings } from "../../../src/health/clocks.ts";
@@ -41,7 +41,7 @@ test.each<[Partial<RevisionTime>, string]>([
   } as HistorySource;
   const point = { kind: "time", timeMs: Date.now() - 1000, zone: "UTC" } as const;
   await expect(resolvePastPoint(past, point)).rejects.toThrow(text);
-  await expect(revisionBeforePoint(past, point)).rejects.toThrow(text);
+  await expect(startRevisionForChanges(past, point)).rejects.toThrow(text);
 });
 
 test.each<[seconds: number[], callerMs: number | null, warnings: number[]]>([

@@ -49,7 +49,7 @@ describe("a valid file", () => {
       baseAddress: "localhost",
       stateDirectory: "Memory",
       logLevel: "warn",
-      tls: { isOptional: true, clientAuth: false, isInsecure: true },
+      tls: { isOptional: true, clientAuth: false, allowsInsecureRemoteAccess: true },
       raft: { tickMs: 25, heartbeatMs: 100 },
     });
   });
@@ -58,7 +58,7 @@ describe("a valid file", () => {
     const more = `[TLS]\ncert = ${home}/a.crt\nkey = a~/a.key\nca = ./~/ca.crt`;
     expect(parseConfig(file({ persistent_state_path: `${home}/state` }, more), "config.ini")).toMatchObject({
       stateDirectory: `${homedir()}/state`,
-      tls: { clients: { cert: `${homedir()}/a.crt`, key: "a~/a.key", ca: "./~/ca.crt" } },
+      tls: { clientPortFiles: { cert: `${homedir()}/a.crt`, key: "a~/a.key", ca: "./~/ca.crt" } },
     });
   });
 
@@ -118,7 +118,7 @@ describe("a valid file", () => {
       baseAddress: "::1",
       basePort: 1,
       stateDirectory: "/x y",
-      active: [7, 0],
+      seedServerIds: [7, 0],
       raft: { tickMs: 5, heartbeatMs: 25, electionTimeoutMinMs: 500, electionTimeoutMaxMs: 1000 },
       limits: {
         maxKeyBytes: 65_536,
@@ -137,17 +137,17 @@ describe("a valid file", () => {
       retention: { mode: "revision", revisions: 7 },
       space: { quotaBytes: 8, maxIndexBytes: 9 },
       corruptCheckMs: 300_000,
-      hasAccounting: true,
-      slow: { callMs: 300, applyMs: 100 },
+      tracksUsageStatistics: true,
+      slowLogThresholds: { callMs: 300, applyMs: 100 },
       tokenLifetimeMs: 7000,
       frontEnd: { port: 65_535, requestTimeoutMs: 1 },
       tls: {
-        clients: { cert: "a.crt", key: "a.key", ca: "/ca a.crt" },
-        servers: { cert: "b.crt", key: "b.key", ca: "b-ca.crt" },
+        clientPortFiles: { cert: "a.crt", key: "a.key", ca: "/ca a.crt" },
+        peerFiles: { cert: "b.crt", key: "b.key", ca: "b-ca.crt" },
         clientAuth: false,
         isOptional: true,
-        isInsecure: false,
-        allowsWeak: true,
+        allowsInsecureRemoteAccess: false,
+        allowsWeakCertificates: true,
       },
       logLevel: "debug",
     });
@@ -163,12 +163,12 @@ describe("a valid file", () => {
     const files = { cert: "a.crt", key: "a.key", ca: "ca.crt" };
     const { tls } = parseConfig(file({}, "[TLS]\ncert = a.crt\nkey = a.key\nca = ca.crt"), "config.ini");
     expect(tls).toEqual({
-      clients: files,
-      servers: files,
+      clientPortFiles: files,
+      peerFiles: files,
       clientAuth: true,
       isOptional: false,
-      isInsecure: false,
-      allowsWeak: false,
+      allowsInsecureRemoteAccess: false,
+      allowsWeakCertificates: false,
     });
   });
 

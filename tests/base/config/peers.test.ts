@@ -5,7 +5,7 @@ import {
   parseAddress,
   parseAddresses,
   parseHostAndPort,
-  parseMembers,
+  parsePeersOrBareIds,
   parsePeers,
 } from "../../../src/base/config/peers.ts";
 
@@ -57,12 +57,12 @@ test("I2: a server can listen on all addresses of the machine, but others cannot
 });
 
 test("members are peers, or ids alone whose addresses are in config.ini", () => {
-  expect(parseMembers("2=h:1")).toEqual([{ id: 2, address: "h:1" }]);
-  expect(parseMembers("1,0")).toEqual([
+  expect(parsePeersOrBareIds("2=h:1")).toEqual([{ id: 2, address: "h:1" }]);
+  expect(parsePeersOrBareIds("1,0")).toEqual([
     { id: 0, address: "" },
     { id: 1, address: "" },
   ]);
-  for (const text of ["", "0,0", "0,1=h:1"]) expect(parseMembers(text)).toBeNull();
+  for (const text of ["", "0,0", "0,1=h:1"]) expect(parsePeersOrBareIds(text)).toBeNull();
 });
 
 test("a list of addresses names each once", () => {

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { crc32c, crc32cInPlace } from "../../../src/base/crc/crc32c.ts";
+import { crc32c, crc32cOverwritingInput } from "../../../src/base/crc/crc32c.ts";
 
 test("CRC-32C has the values of RFC 3720, wherever the bytes are split", () => {
   const ascending = Buffer.from(Array.from({ length: 32 }, (_, n) => n));
@@ -14,6 +14,6 @@ test("the checksum in place is the same, around the length from which it clears 
   for (const length of [0, 3, 21_100, 21_103, 21_104, 21_105, 24_171, 100_002]) {
     const bytes = Uint8Array.from({ length }, (_, at) => Math.imul(at + length, 0x9e3779b1) >>> 24);
     const expected = crc32c(bytes, 0xfedcba98);
-    expect(crc32cInPlace(bytes, 0xfedcba98)).toBe(expected);
+    expect(crc32cOverwritingInput(bytes, 0xfedcba98)).toBe(expected);
   }
 });

@@ -1,16 +1,16 @@
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import { gunzipSync } from "node:zlib";
-import { RotatedLog, type Rotation } from "../../../src/base/observability/rotated-log.ts";
+import { RotatedLog, type RotationPolicy } from "../../../src/base/observability/rotated-log.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { openLogOutputs } from "../../../src/cli/etcd/log-outputs.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 
-const SMALL: Rotation = {
+const SMALL: RotationPolicy = {
   maxBytes: 4,
   maxAgeMs: Infinity,
   maxBackups: Infinity,
-  isLocalTime: false,
+  usesLocalTimeInNames: false,
   compresses: false,
 };
 
@@ -37,9 +37,9 @@ test("a log continues its file, and loses no line when that is full or was delet
   await log.cleanupDone;
 });
 
-test.each<[Partial<Rotation>, string[]]>([
+test.each<[Partial<RotationPolicy>, string[]]>([
   [{ maxBackups: 2 }, ["other", "bbb\n", "ccc\n", "ddd\n"]],
-  [{ maxAgeMs: 86_400_000, isLocalTime: true }, ["other", "aaa\n", "bbb\n", "ccc\n", "ddd\n"]],
+  [{ maxAgeMs: 86_400_000, usesLocalTimeInNames: true }, ["other", "aaa\n", "bbb\n", "ccc\n", "ddd\n"]],
 ])(
   "with %j, only its own surplus files are deleted, and the rest are compressed",
   async (limit, expected) => {

@@ -12,10 +12,10 @@ test("integers around each power of two are written in groups of 7 bits, and rea
     const power = 1n << bits;
     for (const value of [power - 1n, power, power + 1n, -power, 0x5a3c_96e1_7b2d_48f7n % power]) {
       const writer = new MessageWriter();
-      writer.bigInteger(value);
+      writer.writeBigInt(value);
       const bytes = writer.toBuffer(0);
       expect([...bytes]).toEqual(groupsOf(value));
-      expect(new MessageCursor(bytes).bigInteger()).toBe(BigInt.asIntN(64, value));
+      expect(new MessageCursor(bytes).readBigInt()).toBe(BigInt.asIntN(64, value));
     }
   }
 });

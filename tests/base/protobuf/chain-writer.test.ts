@@ -11,8 +11,8 @@ function write(writer: MessageWriter, fieldLengths: readonly number[]): void {
   writer.clear();
   for (const [n, length] of fieldLengths.entries()) {
     const bytes = Buffer.alloc(length + 3, `field ${n}`);
-    if (n % 2 === 0) writer.rangeField(1, { bytes, start: 2, length });
-    else writer.field(2, bytes);
+    if (n % 2 === 0) writer.writeRangeField(1, { bytes, start: 2, length });
+    else writer.writeField(2, bytes);
     if (n % 3 === 0) writer.prependFieldHeader(3, 0);
   }
 }

@@ -11,15 +11,15 @@ test("find moves to the next field with a tag, and to the end if there is none",
       [2, 6],
     ]),
   );
-  expect([cursor.find(integerTag(2)), cursor.integer()]).toEqual([true, 5]);
-  expect([cursor.find(integerTag(2)), cursor.integer()]).toEqual([true, 6]);
-  expect([cursor.find(bytesTag(1)), cursor.nextTag()]).toEqual([false, null]);
+  expect([cursor.seekToTag(integerTag(2)), cursor.readInteger()]).toEqual([true, 5]);
+  expect([cursor.seekToTag(integerTag(2)), cursor.readInteger()]).toEqual([true, 6]);
+  expect([cursor.seekToTag(bytesTag(1)), cursor.nextTag()]).toEqual([false, null]);
 });
 
 test("the largest integer keeps its sign when it is written again", () => {
   const largest = new MessageCursor(encodeMessage([[1, 2n ** 63n - 1n]]));
   largest.nextTag();
-  const again = new MessageCursor(encodeMessage([[1, largest.integer()]]));
+  const again = new MessageCursor(encodeMessage([[1, largest.readInteger()]]));
   again.nextTag();
-  expect(again.integer()).toBeGreaterThan(2 ** 62);
+  expect(again.readInteger()).toBeGreaterThan(2 ** 62);
 });

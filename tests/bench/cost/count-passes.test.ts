@@ -14,8 +14,8 @@ const PROGRAM = `
   process.emit("SIGURG");
   const command = encodeCommand({ kind: "put", key: "key", valueBytes, request: null, routed: null });
   const entry = { index: 1, term: 1, payload: { kind: "command", command } };
-  new LogRecordEncoder().add({ entry, followsSync: true });
-  machine.begin(1, decodeForApplying(command));
+  new LogRecordEncoder().add({ entry, wasWrittenAfterSync: true });
+  machine.beginApply(1, decodeForApplying(command));
   lineageChecksumAfter(1, entry);
   process.emit("SIGURG");
 `;

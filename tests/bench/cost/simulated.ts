@@ -3,11 +3,11 @@ import { defined } from "../../../src/base/assert.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { createEngine } from "../../../src/server/engine.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
-import type { Site } from "../../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import {
   leaseGrantRequest,
-  request,
+  etcdRequest,
   type SimEtcdRequest,
   type ProtoFields,
 } from "../../../src/sim/world/clients/etcd-messages.ts";
@@ -24,12 +24,12 @@ const CALLERS = 64;
 const PUTS_PER_CALLER = 5;
 /** Long enough for all members to finish the work of a call. */
 const SETTLE_MS = 3;
-const PUT = request("KV/Put", [1, "key"], [2, "v".repeat(100)]);
+const PUT = etcdRequest("KV/Put", [1, "key"], [2, "v".repeat(100)]);
 
 /** Returns for each load the COUNTS of one operation, summed over the members and rounded to hundredths. */
 export async function simulatedCosts(): Promise<Record<string, number[]>> {
   const costs: Record<string, number[]> = {};
-  const story = async (site: Site): Promise<void> => {
+  const story = async (site: ClusterSite): Promise<void> => {
     const counts = startCountedMembers(site);
     await site.learnClusterIdFrom(site.machines[0]);
     await site.sleep(5000);
@@ -50,14 +50,14 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
   return costs;
 }
 
-function startCountedMembers({ machines, network }: Site): Counts {
+function startCountedMembers({ machines, network }: ClusterSite): Counts {
   const counts: Counts = { turns: 0, chores: 0, timers: 0, messages: 0, fsyncs: 0, "file writes": 0 };
   network.onMessage = (caller) => {
     if (machines.some(({ host }) => host === caller)) counts.messages += 1;
   };
   for (const machine of machines) {
     // Warnings of slowness depend on the real time.
-    machine.config = { ...defaultConfig(), slow: { callMs: Infinity, applyMs: Infinity } };
+    machine.config = { ...defaultConfig(), slowLogThresholds: { callMs: Infinity, applyMs: Infinity } };
     machine.flags.initialCluster = machines.map(({ address }) => address);
     machine.drive.onOperation = (name) => {
       if (/^(?:append\.)?sync/.test(name)) counts.fsyncs += 1;
@@ -67,7 +67,7 @@ function startCountedMembers({ machines, network }: Site): Counts {
       createEngine: (parts) => {
         const engine = createEngine(parts);
         engine.node.observe({ beforeTurn: () => (counts.turns += 1), afterTurn: () => (counts.chores += 1) });
-        (parts.clock as SimProcess).onTimer = () => (counts.timers += 1);
+        (parts.clock as SimProcess).onTimerFired = () => (counts.timers += 1);
         return engine;
       },
     };
@@ -78,7 +78,7 @@ function startCountedMembers({ machines, network }: Site): Counts {
 
 type Measure = (name: string, operations: number, load: () => Promise<unknown>) => Promise<void>;
 
-async function runLoads(site: Site, measure: Measure): Promise<void> {
+async function runLoads(site: ClusterSite, measure: Measure): Promise<void> {
   const follower = await followerOf(site);
   const call = (query: SimEtcdRequest): Promise<ProtoFields> => succeed(site, follower, query);
   const alone = (operation: () => Promise<unknown>) => async (): Promise<void> => {
@@ -97,18 +97,18 @@ async function runLoads(site: Site, measure: Measure): Promise<void> {
   await measure(
     "lone get",
     LONE_CALLS,
-    alone(() => call(request("KV/Range", [1, "key"]))),
+    alone(() => call(etcdRequest("KV/Range", [1, "key"]))),
   );
 
   for (const lease of [1n, 2n]) await call(leaseGrantRequest(lease, 600));
   let locks = 0;
   const lock = (): Promise<ProtoFields> =>
-    call(request("v3lockpb.Lock/Lock", [1, "lock"], [2, 1 + (locks++ % 2)]));
+    call(etcdRequest("v3lockpb.Lock/Lock", [1, "lock"], [2, 1 + (locks++ % 2)]));
   let held = await lock();
   const handOver = async (): Promise<void> => {
     const waiting = lock();
     await site.sleep(SETTLE_MS);
-    await call(request("v3lockpb.Lock/Unlock", [1, held.bytes(2)]));
+    await call(etcdRequest("v3lockpb.Lock/Unlock", [1, held.bytes(2)]));
     held = await waiting;
   };
   await measure("lock handover", LONE_CALLS, alone(handOver));
@@ -123,14 +123,14 @@ async function runLoads(site: Site, measure: Measure): Promise<void> {
   );
 }
 
-async function followerOf(site: Site): Promise<SimMachine> {
-  const status = await succeed(site, site.machines[0], request("Maintenance/Status"));
+async function followerOf(site: ClusterSite): Promise<SimMachine> {
+  const status = await succeed(site, site.machines[0], etcdRequest("Maintenance/Status"));
   const firstLeads = status.bigInteger(4) === status.messages(1)[0]?.bigInteger(2);
   return defined(site.machines[firstLeads ? 1 : 0], "a site has three machines");
 }
 
-async function succeed(site: Site, machine: SimMachine, query: SimEtcdRequest): Promise<ProtoFields> {
-  const answer = await site.call(machine, query);
+async function succeed(site: ClusterSite, machine: SimMachine, query: SimEtcdRequest): Promise<ProtoFields> {
+  const answer = await site.callEtcdApi(machine, query);
   if (typeof answer === "string") throw new Error(`${query.method} has failed: ${answer}`);
   return answer;
 }

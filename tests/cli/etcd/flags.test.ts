@@ -1,10 +1,13 @@
 import { expect, test } from "bun:test";
 import { clientLimitsFromFlags } from "../../../src/cli/etcd/client-limits.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
-import { firstStartModeFromEtcdFlags } from "../../../src/cli/etcd/initial-cluster.ts";
-import { openLogOutputs, withLogFlagFallback } from "../../../src/cli/etcd/log-outputs.ts";
+import { creationMethodFromEtcdFlags } from "../../../src/cli/etcd/initial-cluster.ts";
+import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../../src/cli/etcd/log-outputs.ts";
 import { raftTimingFromFlags } from "../../../src/cli/etcd/timing.ts";
-import { TOKEN_FLAGS_WITH_FALLBACK, withFlagFallback } from "../../../src/cli/legacy/tolerance.ts";
+import {
+  TOKEN_FLAGS_IGNORED_IF_INVALID,
+  withInvalidFlagsIgnored,
+} from "../../../src/cli/legacy/tolerance.ts";
 
 test("without flags, a member has the name and the ports of etcd", () => {
   expect(readFlags([], {}).flags).toMatchObject({
@@ -122,14 +125,14 @@ test("other flags and variables with which 08cada9 started are not refused", () 
 test("a missing file that 08cada9 did not open gives the default, unless the flag is not tolerated", async () => {
   const args = ["--auth-token=jwt,sign-method=RS256,priv-key=/no/such/key", "--log-outputs=/no/such/log"];
   const settings = readFlags(args, {});
-  expect((await withFlagFallback(settings, TOKEN_FLAGS_WITH_FALLBACK, clientLimitsFromFlags)).tokens).toEqual(
-    {},
-  );
-  expect((await withLogFlagFallback(settings, openLogOutputs)).descriptors).toEqual([2]);
+  expect(
+    (await withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, clientLimitsFromFlags)).tokens,
+  ).toEqual({});
+  expect((await withInvalidLogFlagsIgnored(settings, openLogOutputs)).descriptors).toEqual([2]);
   const strict = { ...settings, flagsIgnoredIfInvalid: new Set<string>() };
-  await expect(withFlagFallback(strict, TOKEN_FLAGS_WITH_FALLBACK, clientLimitsFromFlags)).rejects.toThrow(
-    "/no/such/key",
-  );
+  await expect(
+    withInvalidFlagsIgnored(strict, TOKEN_FLAGS_IGNORED_IF_INVALID, clientLimitsFromFlags),
+  ).rejects.toThrow("/no/such/key");
 });
 
 test("--log-output of 3.4 counts unless --log-outputs is given", () => {
@@ -145,7 +148,7 @@ function locate(listed: string, advertised: string): Promise<unknown> {
     `--initial-cluster=a=http://${listed}`,
     `--initial-advertise-peer-urls=http://${advertised}`,
   ];
-  return firstStartModeFromEtcdFlags(readFlags(args, {}).flags, new AbortController().signal);
+  return creationMethodFromEtcdFlags(readFlags(args, {}).flags, new AbortController().signal);
 }
 
 test("a host name in --initial-cluster stands for its address", async () => {

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { formatUrl } from "../../../src/base/config/peers.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { recoveryOrderFromFlags } from "../../../src/cli/etcd/peers/joining-flags.ts";
-import type { LocalHost } from "../../../src/cli/etcd/peers/machine.ts";
+import type { LocalMachine } from "../../../src/cli/etcd/peers/machine.ts";
 import { discoverIdentity, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-identity.ts";
 import { systemWithClusterSecret } from "../../../src/cli/etcd/secrets.ts";
 import { parseRecoveryOrder } from "../../../src/server/lifecycle/model/order.ts";
@@ -17,14 +17,14 @@ const IPS: Readonly<Record<string, string[]>> = {
   "b.test": ["10.0.0.4"],
   "10.0.0.1": ["10.0.0.1"],
 };
-const MACHINE: LocalHost = {
+const MACHINE: LocalMachine = {
   hostName: "kv-4.lan",
   hasAddress: (ip) => ip === "10.0.0.4",
   addressesOf: async (host) => IPS[host] ?? [],
   lookUpSrvTargets: async (service) => (service === "_etcd-server._tcp.test" ? ["b.test:1", "a.test:1"] : []),
 };
 
-async function placeOf(args: string, machine: Partial<LocalHost> = {}): Promise<DiscoveredIdentity> {
+async function placeOf(args: string, machine: Partial<LocalMachine> = {}): Promise<DiscoveredIdentity> {
   return discoverIdentity(readFlags([...args.split(" "), "--data-dir=/nonexistent"], {}), {
     ...MACHINE,
     ...machine,
@@ -150,14 +150,14 @@ test("SRV records give all members the same names and order, and a failed lookup
     hasOtherNameServices: false,
     servers: [server.address],
   };
-  const targetsOf: LocalHost["lookUpSrvTargets"] = (service) =>
+  const targetsOf: LocalMachine["lookUpSrvTargets"] = (service) =>
     new SystemNameResolver(() => files).lookUpSrvTargets(service);
   const args = "--discovery-srv=kv --name=z --initial-advertise-peer-urls=http://a.test:3";
   const peers = (await placeOf(args, { lookUpSrvTargets: targetsOf })).selfAndPeers?.peers;
   const founders = (await peers?.initialMembers())?.map(({ name, url }) => `${name}=${url}`);
   expect(founders).toEqual(["a=http://a.test:3", "b=https://b.test:1", "c=http://c.test:2"]);
   server.fail("servfail");
-  const half: LocalHost["lookUpSrvTargets"] = async (service) =>
+  const half: LocalMachine["lookUpSrvTargets"] = async (service) =>
     service.includes("ssl") ? targetsOf(service) : ["a.test:3"];
   await expect(placeOf(args, { lookUpSrvTargets: half })).rejects.toThrow("ESERVFAIL");
 });

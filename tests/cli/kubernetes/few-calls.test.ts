@@ -1,12 +1,12 @@
 /** Members follow the conventions of Kubernetes for clients. */
 import { expect, test } from "bun:test";
 import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
-import type { Platform, PollOptions } from "../../../src/server/lifecycle/model/platform.ts";
+import type { Platform, PlatformReadOptions } from "../../../src/server/lifecycle/model/platform.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { type MockApi, mockApi } from "./mock-api.ts";
 
-const IDLE: PollOptions = { maxAgeMs: Infinity };
+const IDLE: PlatformReadOptions = { maxAgeMs: Infinity };
 const POLLS = 20;
 
 function scale(api: MockApi, replicas: number): void {
@@ -58,7 +58,7 @@ longTest("a watch that ends misses no change, and opens again with the new token
   const platform = statefulSetPlatform("kv", api.access);
   await untilQuiet(api, platform);
   api.token = "second";
-  await Bun.write(`${api.access.directory}/token`, "second");
+  await Bun.write(`${api.access.serviceAccountDirectory}/token`, "second");
   api.objects.endWatches();
   scale(api, 5);
   await waitFor("the size is seen", async () => (await platform.read(IDLE)).wantedSize === 5);

@@ -92,11 +92,11 @@ export async function mockApi(
     hostname: host,
     port: 0,
     idleTimeout: 0,
-    tls: await createCertificate(ca, { name: "api", hosts: [certifiedHost], days: 1 }),
+    tls: await createCertificate(ca, { commonName: "api", hosts: [certifiedHost], validityDays: 1 }),
     fetch: async (request): Promise<Response> => api.deliver(await answer(request)),
   });
   const api: MockApi = {
-    access: { host, port: server.port ?? 0, directory: directory.path, timeoutMs: 60_000 },
+    access: { host, port: server.port ?? 0, serviceAccountDirectory: directory.path, timeoutMs: 60_000 },
     objects: new WatchedObjects().set("statefulsets/kv", { metadata: { name: "kv" }, spec: { replicas: 3 } }),
     calls: [],
     allowsWatches: true,

@@ -8,9 +8,9 @@ import { mockApi } from "./mock-api.ts";
 
 const run = (access: ApiAccess): Promise<void> =>
   createSecrets(new KubernetesApi(access), {
-    name: "kv",
-    hosts: ["*.kv-headless.storage.svc"],
-    password: true,
+    baseName: "kv",
+    certificateHosts: ["*.kv-headless.storage.svc"],
+    wantsPassword: true,
   });
 
 function expectComplete(objects: ReadonlyMap<string, ApiObject>): void {

@@ -16,7 +16,7 @@ const unavailable = (text: string): object => ({
 test("each read has the present size and order", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
-  expect(await platform.read()).toMatchObject({ wantedSize: 3, record: null, order: "" });
+  expect(await platform.read()).toMatchObject({ wantedSize: 3, record: null, recoveryOrderText: "" });
   const annotations = {
     "raftkv/recover": "a:empty",
     "raftkv/archive": "s3://b/p\n--s3-region=r",
@@ -24,7 +24,7 @@ test("each read has the present size and order", async () => {
   api.objects.set("statefulsets/kv", { metadata: { name: "kv", annotations }, spec: { replicas: 0 } });
   expect(await platform.read()).toMatchObject({
     wantedSize: 0,
-    order: "a:empty",
+    recoveryOrderText: "a:empty",
     archive: ["s3://b/p", "--s3-region=r"],
   });
   api.objects.clear();
@@ -79,7 +79,7 @@ test("a replaced token is used at once", async () => {
   const platform = statefulSetPlatform("kv", api.access);
   api.token = "second";
   await expect(platform.read()).rejects.toMatchObject(unavailable("Unauthorized"));
-  await Bun.write(`${api.access.directory}/token`, "second\n");
+  await Bun.write(`${api.access.serviceAccountDirectory}/token`, "second\n");
   expect((await platform.read()).wantedSize).toBe(3);
 });
 
@@ -88,7 +88,7 @@ test("the API server needs a certificate for its address or name, from the accou
   await expect(statefulSetPlatform("kv", api.access).read()).rejects.toMatchObject(unavailable("ALTNAME"));
   const byName = statefulSetPlatform("kv", { ...api.access, host: "localhost" });
   expect((await byName.read()).wantedSize).toBe(3);
-  await Bun.write(`${api.access.directory}/ca.crt`, (await createCa()).cert);
+  await Bun.write(`${api.access.serviceAccountDirectory}/ca.crt`, (await createCa()).cert);
   await expect(byName.read()).rejects.toMatchObject(unavailable("certificate"));
 });
 

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { createHistogram } from "node:perf_hooks";
 import { benchJson } from "../../../src/cli/commands/bench/report.ts";
-import { oldBenchFields } from "../../../src/cli/legacy/bench-fields.ts";
+import { legacyBenchJsonFields } from "../../../src/cli/legacy/bench-fields.ts";
 import type { BenchResult } from "../../../src/cli/commands/bench/run.ts";
-import { oldSimulateFields } from "../../../src/cli/legacy/swarm.ts";
+import { legacySimulateJsonFields } from "../../../src/cli/legacy/swarm.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { logFileName } from "../../../src/engine/storage/server-files.ts";
 import { checksumText } from "../../../src/engine/storage/text-record.ts";
@@ -74,18 +74,18 @@ test("bench has the buckets and the rate of d319305", () => {
     [7039, 1],
     [7071, 1],
   ].map(([upToUs, count]) => ({ upToUs, count }));
-  expect(printed({ ...benchJson(result satisfies BenchResult), ...oldBenchFields(result, 6) })).toMatchObject(
-    {
-      latency: { all: { buckets }, gets: null },
-      rate: { askedPerSecond: 6, achievedPerSecond: 5, longestLagMs: 3, unsent: 2 },
-    },
-  );
+  expect(
+    printed({ ...benchJson(result satisfies BenchResult), ...legacyBenchJsonFields(result, 6) }),
+  ).toMatchObject({
+    latency: { all: { buckets }, gets: null },
+    rate: { askedPerSecond: 6, achievedPerSecond: 5, longestLagMs: 3, unsent: 2 },
+  });
 });
 
 test("simulate has the names of d319305, also for runs that failed", () => {
   const smaller = { settings: { faults: ["crashPoint"] } } as const;
   const json = { faults: { clockDrift: 2 }, violation: { settings: { batchShare: 0 }, smaller } };
-  expect(printed(oldSimulateFields(json))).toEqual({
+  expect(printed(legacySimulateJsonFields(json))).toEqual({
     faults: { clockDrift: 2, clockSkew: 2 },
     violation: {
       settings: { batchShare: 0 },

@@ -28,11 +28,15 @@ async function resolved(
 test.each<[GivenOptions, object]>([
   [
     { endpoints: "b:1" },
-    { tlsFiles: { ca: "ca", cert: "c", key: "k" }, user: { name: "u", password: "p:q" }, remark: "" },
+    {
+      tlsFiles: { ca: "ca", cert: "c", key: "k" },
+      user: { userName: "u", etcdctlPassword: "p:q" },
+      remark: "",
+    },
   ],
   [
     { endpoints: "b:1", cacert: "own", user: "v" },
-    { tlsFiles: { ca: "own" }, user: { name: "v", password: undefined } },
+    { tlsFiles: { ca: "own" }, user: { userName: "v", etcdctlPassword: undefined } },
   ],
   [{ endpoints: "a:1,c:1" }, { ...NO_CREDENTIALS, remark: expect.stringContaining("c:1 is not in") }],
   [{ address: "a:1" }, { ...NO_CREDENTIALS, remark: "" }],
@@ -44,7 +48,7 @@ test.each<[GivenOptions, object]>([
 test("as in etcdctl, an http:// endpoint gets no TLS, and a separate password leaves the name whole", async () => {
   expect(
     await resolved({ endpoints: "http://a:1" }, { CACERT: "ca", USER: "a:b", PASSWORD: "p" }),
-  ).toMatchObject({ tlsFiles: null, user: { name: "a:b", password: "p" } });
+  ).toMatchObject({ tlsFiles: null, user: { userName: "a:b", etcdctlPassword: "p" } });
 });
 
 test.each<[GivenOptions, string]>([

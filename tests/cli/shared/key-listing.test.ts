@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
-import { keyTable } from "../../../src/cli/shared/key-listing.ts";
+import { keyTableLines } from "../../../src/cli/shared/key-listing.ts";
 import type { EtcdClient } from "../../../src/cli-client/etcd-client.ts";
 import type { HistoryCalls } from "../../../src/cli-client/history.ts";
 
@@ -21,7 +21,7 @@ const ALL = { range: { start: "", end: null }, revision: null };
 
 async function listed(...keys: string[]) {
   const revisions: number[] = [];
-  const lines = await Array.fromAsync(keyTable(clusterOf(keys, revisions), ALL));
+  const lines = await Array.fromAsync(keyTableLines(clusterOf(keys, revisions), ALL));
   return { revisions, text: lines.join("") };
 }
 
@@ -37,7 +37,7 @@ test("the first line is aligned to a key of the last page", async () => {
 
 test("a page is read only when the lines before it are taken", async () => {
   const revisions: number[] = [];
-  const lines = keyTable(clusterOf(["a", "b", "c"], revisions), { ...ALL, keysOnly: true });
+  const lines = keyTableLines(clusterOf(["a", "b", "c"], revisions), { ...ALL, keysOnly: true });
   expect([(await lines.next()).value, (await lines.next()).value]).toEqual(["KEY\n", "a\n"]);
   expect(revisions.length).toBe(1);
 });

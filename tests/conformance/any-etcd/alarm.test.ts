@@ -19,7 +19,7 @@ async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promis
     headers: new ResponseHeaders("cluster", 1, () => 1),
     members: { memberIdOf: legacyMemberId, serverIdOf: () => null },
     machine: new KvStateMachine(),
-    node: { status: () => ({ id: 1, diskFull }), health: { stall: null } },
+    node: { status: () => ({ id: 1, diskFull }), health: { stallCause: null } },
     rights: EVERY_RIGHT,
     access: { waitForRestartCatchUp: async () => {}, registerLeaderHandler: () => async () => leadersAnswer },
     hasLeader: () => true,

@@ -245,10 +245,10 @@ test("a server that probes ask is alive, ready, and says its version", async () 
 test("P11: a server whose disk hangs is alive, but neither healthy nor ready", async () => {
   const handle = httpService({
     version: "",
-    hosts: [],
+    listenHosts: [],
     problems: () => serverProblems(serverStatus({ leaderId: 0, stall: "disk" })),
     metrics: () => [],
-    serve: () => {},
+    serveGrpc: () => {},
   });
   const { server: connection } = createMemorySocketPair({});
   const request = {
@@ -257,7 +257,7 @@ test("P11: a server whose disk hangs is alive, but neither healthy nor ready", a
     body: bytes(""),
     connection,
     exchange: connection,
-    hold() {},
+    chargeMemory() {},
   };
   const targets = ["/health", "/readyz", "/livez", "/health?serializable=true"];
   const responses = await Promise.all(targets.map(async (target) => handle({ ...request, target })));
@@ -267,15 +267,23 @@ test("P11: a server whose disk hangs is alive, but neither healthy nor ready", a
 test("properties that every object has are not paths", async () => {
   const handle = httpService({
     version: "",
-    hosts: [],
+    listenHosts: [],
     problems: () => [],
     metrics: () => [],
-    serve: () => {},
+    serveGrpc: () => {},
   });
   const { server: connection } = createMemorySocketPair({});
   for (const target of ["constructor", "toString", "__proto__"]) {
     const [body, exchange] = [Buffer.alloc(0), connection];
-    const request = { method: "GET", target, header: () => null, body, connection, exchange, hold() {} };
+    const request = {
+      method: "GET",
+      target,
+      header: () => null,
+      body,
+      connection,
+      exchange,
+      chargeMemory() {},
+    };
     expect([target, (await handle(request)).status]).toEqual([target, 404]);
   }
 });
@@ -302,7 +310,13 @@ test("requests for metrics that arrive together are answered in separate turns o
     setImmediate(() => events.push("turn"));
     return [];
   };
-  const handle = httpService({ version: "", hosts: [], problems: () => [], metrics, serve: () => {} });
+  const handle = httpService({
+    version: "",
+    listenHosts: [],
+    problems: () => [],
+    metrics,
+    serveGrpc: () => {},
+  });
   const { server: connection } = createMemorySocketPair({});
   const request = {
     method: "GET",
@@ -311,7 +325,7 @@ test("requests for metrics that arrive together are answered in separate turns o
     body: bytes(""),
     connection,
     exchange: connection,
-    hold() {},
+    chargeMemory() {},
   };
   await Promise.all([handle(request), handle(request)]);
   expect(events.slice(0, 3)).toEqual(["metrics", "turn", "metrics"]);

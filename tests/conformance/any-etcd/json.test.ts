@@ -158,7 +158,7 @@ longTest("requests that arrive together do not delay everything else until all a
   let turns = 0;
   const timer = setInterval(() => (turns += 1), 0);
   await Promise.all(
-    Array.from({ length: 300 }, () => handle({ ...request, exchange: connection, hold() {} })),
+    Array.from({ length: 300 }, () => handle({ ...request, exchange: connection, chargeMemory() {} })),
   );
   clearInterval(timer);
   expect(turns).toBeGreaterThan(5);
@@ -340,6 +340,6 @@ test("a response counts as held by its client until it is encoded", async () => 
   const { server: connection } = createMemorySocketPair({});
   const request = { method: "POST", target: "/v3/kv/range", header: () => null, body: Buffer.alloc(0) };
   const held: number[] = [];
-  await handle({ ...request, connection, exchange: connection, hold: (bytes) => held.push(bytes) });
+  await handle({ ...request, connection, exchange: connection, chargeMemory: (bytes) => held.push(bytes) });
   expect([held[0], held.reduce((sum, bytes) => sum + bytes)]).toEqual([frameMessage(response).length, 0]);
 });

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import {
   CORRUPT_ALARM,
   NO_SPACE_ALARM,
-  parseInfoChange,
+  parseClusterInfoChange,
   type ClusterInfoChange,
 } from "../../../src/engine/kv/cluster-info.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
@@ -55,7 +55,7 @@ test.each([
   '{"kind":"member","id":1,"attributes":{"peerUrls":[1]}}',
   '{"kind":"alarm","alarm":{"member":"x","type":1},"isActive":true}',
 ])("I2: %s is no change of a member or an alarm", (text) => {
-  expect(parseInfoChange(text)).toBeNull();
+  expect(parseClusterInfoChange(text)).toBeNull();
 });
 
 const PUT = { kind: "put", key: "k", value: "", lease: 0n, wantsFormer: false } as const;

@@ -16,35 +16,35 @@ test("G6: a reader waits for a damaged value until its search is abandoned", () 
   const values = new DamagedValues();
   values.onDamageFound = () => {};
   const damaged = values.recordDamage(1, VALUE, "bad checksum");
-  expect(damaged).toMatchObject({ id: 1, value: VALUE, searchState: "sought" });
+  expect(damaged).toMatchObject({ versionId: 1, identity: VALUE, copySearchState: "sought" });
   expect(repairableOrThrow(damaged)).toBe(damaged);
   values.abandonRepairs();
-  expect(damaged.searchState).toBe("abandoned");
+  expect(damaged.copySearchState).toBe("abandoned");
   // Without `void`, toThrow would accept an error that is returned.
   expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
 });
 
 test("G6: a reader does not wait in a store that is not repaired", () => {
   const damaged = new DamagedValues().recordDamage(1, VALUE, "bad checksum");
-  expect(damaged.searchState).toBe("abandoned");
+  expect(damaged.copySearchState).toBe("abandoned");
   expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
 });
 
 test("G6: an entry names the damaged value that it waits for, until a copy arrives", () => {
   const machine = new Stamped();
   machine.put("k", "v", 1000);
-  const values = machine.store.segments.damaged;
+  const values = machine.store.segments.damagedValues;
   values.onDamageFound = () => {};
   const id = machine.store.versionIdAt("k", Infinity) ?? expect.unreachable();
   const damaged = values.recordDamage(id, { ...VALUE, valueChecksum: crc32("v") }, "bad checksum");
   const compare = [{ range: FULL_KEY_RANGE, field: "value", relation: "equal", operand: "v" }] as const;
   const success = [{ kind: "delete", range: FULL_KEY_RANGE, wantsFormer: false }] as const;
   const operation = { kind: "transaction", compare, success, failure: [] } as const;
-  expect(machine.begin(2, { kind: "operation", operation, request: null, routed: null })).toBeNull();
+  expect(machine.beginApply(2, { kind: "operation", operation, request: null, routed: null })).toBeNull();
   expect(machine.blockingDamagedValue).toBe(damaged);
-  expect(values.acceptCopy(damaged, Buffer.from("v"))).toBe(true);
-  while (machine.isApplying) machine.resume();
-  expect([machine.blockingDamagedValue, machine.size]).toEqual([null, 0]);
+  expect(values.acceptIntactCopy(damaged, Buffer.from("v"))).toBe(true);
+  while (machine.isApplying) machine.resumeApply();
+  expect([machine.blockingDamagedValue, machine.keyCount]).toEqual([null, 0]);
 });
 
 test("a copy for a repair must match both the revision and the checksum", () => {

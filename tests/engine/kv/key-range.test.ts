@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { isEmptyRange, isInRange, keysWithPrefix, onlyKeyOf } from "../../../src/engine/kv/key-range.ts";
+import { isEmptyRange, isInRange, prefixKeyRange, onlyKeyOf } from "../../../src/engine/kv/key-range.ts";
 
 test("a range contains its start but not its end, and is empty if it does not end after its start", () => {
   expect([..."abcd"].filter((key) => isInRange(key, { start: "b", end: "d" }))).toEqual(["b", "c"]);
@@ -18,11 +18,11 @@ test.each([
   ["\xff\xff", null],
   ["", null],
 ])("the keys with the prefix %j end before %j", (start, end) => {
-  expect(keysWithPrefix(start)).toEqual({ start, end });
+  expect(prefixKeyRange(start)).toEqual({ start, end });
 });
 
 // An algorithm with quadratic time would need hours.
 test("a prefix with megabytes of 0xff does not block the member", () => {
   const run = "\xff".repeat(4_000_000);
-  expect(keysWithPrefix(`${run}a`).end === `${run}b`).toBe(true);
+  expect(prefixKeyRange(`${run}a`).end === `${run}b`).toBe(true);
 });

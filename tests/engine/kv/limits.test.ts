@@ -27,7 +27,7 @@ test("D2: the hash covers limits, and a removed one leaves no trace", () => {
     after(set),
     after({ kind: "limit", limit: { ...LIMIT, keys: 1 } }),
   ];
-  const hashes = machines.map((machine) => machine.hash().step());
+  const hashes = machines.map((machine) => machine.startHashing().step());
   expect(hashes.map((hash) => hashes.indexOf(hash))).toEqual([0, 0, 2, 3]);
 });
 

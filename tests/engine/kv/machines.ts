@@ -2,12 +2,12 @@ import { expect } from "bun:test";
 import type { Command, RoutedCall } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { KvState } from "../../../src/engine/kv/state/kv-state.ts";
-import type { DuplicateStatus, Sessions } from "../../../src/engine/kv/retries/sessions.ts";
+import type { DuplicateStatus, RetrySessions } from "../../../src/engine/kv/retries/sessions.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { scan } from "./scan.ts";
 
 /** Decides on a call, and remembers it if it is new. */
-export function admit(sessions: Sessions, index: number, call: RoutedCall): DuplicateStatus {
+export function admit(sessions: RetrySessions, index: number, call: RoutedCall): DuplicateStatus {
   const admission = sessions.duplicateStatus(call);
   if (admission === "new") sessions.remember(index, call, null);
   return admission;
@@ -17,7 +17,7 @@ export function admit(sessions: Sessions, index: number, call: RoutedCall): Dupl
 export function applyAll(machine: KvStateMachine, log: readonly (Command | null)[]): void {
   for (const command of log) {
     const index = machine.appliedIndex + 1;
-    if (command === null) machine.skip(index);
+    if (command === null) machine.skipNonCommandEntry(index);
     else machine.apply(index, command);
   }
 }

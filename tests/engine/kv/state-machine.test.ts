@@ -22,7 +22,7 @@ describe("data", () => {
     expect(machine.get("k")).toBeUndefined();
     machine.apply(1, put("k", ""));
     expect(machine.get("k")).toBe("");
-    expect(machine.size).toBe(1);
+    expect(machine.keyCount).toBe(1);
   });
 
   test("I1: the names of JavaScript object properties are missing until they are set", () => {
@@ -37,7 +37,7 @@ describe("data", () => {
       fc.property(fc.array(fc.tuple(anyBytes, anyBytes), { maxLength: 30 }), (pairs) => {
         const machine = machineAfter(pairs.map(([key, value]) => put(key, value)));
         const expected = new Map(pairs);
-        expect(machine.size).toBe(expected.size);
+        expect(machine.keyCount).toBe(expected.size);
         for (const [key, value] of expected) expect(machine.get(key)).toBe(value);
         expect(entriesOf(machine)).toEqual(inOrder(expected));
       }),
@@ -62,13 +62,13 @@ describe("the applied index", () => {
 
   test("P8: an entry out of order fails an assertion and changes nothing", () => {
     const machine = new KvStateMachine();
-    machine.skip(1);
+    machine.skipNonCommandEntry(1);
     for (const index of [0, 1, 3]) {
       expect(() => machine.apply(index, put("k", "A"))).toThrow(`entry ${index} applied after entry 1`);
-      expect(() => machine.skip(index)).toThrow(`entry ${index} applied after entry 1`);
+      expect(() => machine.skipNonCommandEntry(index)).toThrow(`entry ${index} applied after entry 1`);
     }
     expect(machine.appliedIndex).toBe(1);
-    expect(machine.size).toBe(0);
+    expect(machine.keyCount).toBe(0);
   });
 });
 
@@ -79,7 +79,7 @@ describe("the same log", () => {
         const machine = new KvStateMachine(size);
         const double = new KvDouble(size);
         for (const [i, command] of log.entries()) {
-          if (command === null) machine.skip(i + 1);
+          if (command === null) machine.skipNonCommandEntry(i + 1);
           else expect(machine.apply(i + 1, command).kind).toBe(double.apply(i + 1, command));
           expect(entriesOf(machine)).toEqual(double.data);
         }
@@ -96,14 +96,17 @@ describe("the same log", () => {
         for (const [i, command] of log.entries()) {
           const { routed } = command;
           const isNew = routed === null || window.sessions.duplicateStatus(routed) === "new";
-          if (isNew) window.repeatsRequest(i + 1, command);
+          if (isNew) window.checkDuplicateAndRecord(i + 1, command);
           if (isNew && routed !== null) window.sessions.remember(i + 1, routed, null);
           double.apply(i + 1, command);
         }
-        const requests = [...window.freeze().requests].map(([name, { index }]) => ({ name, index }));
+        const requests = [...window.freeze().requests].map(([name, { logIndex }]) => ({
+          name,
+          index: logIndex,
+        }));
         expect(requests).toEqual(double.requests.map(({ name, index }) => ({ name, index })));
-        const calls = [...window.sessions.freeze().calls].map(([, { routerId, routerCall, index }]) => {
-          return { routerId, routerCall, index };
+        const calls = [...window.sessions.freeze().calls].map(([, { routerId, routerCall, logIndex }]) => {
+          return { routerId, routerCall, index: logIndex };
         });
         expect(calls).toEqual(double.calls);
         const sessions = [...window.sessions.freeze().sessions].map(
@@ -166,9 +169,9 @@ test("I4: a transaction of many puts takes many steps", () => {
   const write = { kind: "put", value: "v", lease: 0n, wantsFormer: false } as const;
   const success = Array.from({ length: 100 }, (_, at) => ({ ...write, key: `k${at}` }));
   const operation = { kind: "transaction", compare: [], success, failure: [] } as const;
-  machine.begin(1, { kind: "operation", operation, request: null, routed: null });
+  machine.beginApply(1, { kind: "operation", operation, request: null, routed: null });
   let steps = 1;
-  for (; machine.isApplying; steps++) machine.resume();
+  for (; machine.isApplying; steps++) machine.resumeApply();
   expect(steps).toBeGreaterThan(success.length / machine.store.stepKeys);
-  expect(machine.size).toBe(100);
+  expect(machine.keyCount).toBe(100);
 });

@@ -7,10 +7,10 @@ import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { VersionList } from "../../../src/engine/kv/store/version-list.ts";
 import { runTransaction, type TransactionOutcome } from "../../../src/engine/kv/txn/transaction-run.ts";
 import type { RangeOperation, RangeResult, TxnOperation } from "../../../src/engine/kv/txn/transaction.ts";
-import type { VersionNumbers } from "../../../src/engine/kv/store/writing/store-writer.ts";
+import type { KeyVersionMetadata } from "../../../src/engine/kv/store/writing/store-writer.ts";
 
 /** A key with its value, as etcd describes it. */
-export interface Pair extends VersionNumbers {
+export interface Pair extends KeyVersionMetadata {
   readonly key: string;
   readonly value: string;
 }
@@ -22,7 +22,7 @@ export function pairOf({ key, value, createRevision, modRevision, version, lease
 export function listOf(pairs: readonly Pair[]): VersionList {
   const store = new RevisionStore();
   for (const { lease } of pairs) if (lease !== NO_LEASE) store.leases.grant(lease, 1);
-  const ids = pairs.map((pair) => store.writer.restore(pair.key, pair, pair.value, false));
+  const ids = pairs.map((pair) => store.writer.restoreVersion(pair.key, pair, pair.value, false));
   return new VersionList(store, ids);
 }
 
@@ -43,7 +43,13 @@ export function rangeIn(store: RevisionStore, operation: RangeOperation): RangeR
 
 /** Runs a transaction as an entry of 08cada9, without committing it. */
 export function outcomeIn(store: RevisionStore, transaction: TxnOperation): TransactionOutcome {
-  const run = { store, writer: store.writer, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
+  const run = {
+    store,
+    writer: store.writer,
+    workBudget: paceOf(store),
+    readRevision: Infinity,
+    maxResultKeys: null,
+  };
   return runAllSteps(runTransaction(run, transaction));
 }
 

@@ -6,7 +6,7 @@ import { DeadlineHeap, type DeadlineItem } from "../../../src/engine/lease/deadl
 test("the earliest deadline is first after any additions, moves and removals", () => {
   const random = new Random(1);
   const deadlines = new DeadlineHeap<DeadlineItem>();
-  const items = Array.from({ length: 20 }, () => ({ endsAtMs: 0, heapIndex: -1 }));
+  const items = Array.from({ length: 20 }, () => ({ dueAtMs: 0, heapIndex: -1 }));
   const present = new Set<DeadlineItem>();
   for (let step = 0; step < 2000; step++) {
     const item = defined(items[random.int(0, items.length - 1)], "an item");
@@ -14,11 +14,11 @@ test("the earliest deadline is first after any additions, moves and removals", (
       deadlines.delete(item);
       present.delete(item);
     } else {
-      item.endsAtMs = random.int(0, 100);
-      deadlines.set(item);
+      item.dueAtMs = random.int(0, 100);
+      deadlines.addOrUpdate(item);
       present.add(item);
     }
-    const earliestMs = Math.min(...Array.from(present, ({ endsAtMs }) => endsAtMs));
-    expect(deadlines.earliest?.endsAtMs ?? Infinity).toBe(earliestMs);
+    const earliestMs = Math.min(...Array.from(present, ({ dueAtMs }) => dueAtMs));
+    expect(deadlines.earliest?.dueAtMs ?? Infinity).toBe(earliestMs);
   }
 });

@@ -3,7 +3,7 @@ import { CORRUPT_ALARM } from "../../../src/engine/kv/cluster-info.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { LeaseClock } from "../../../src/engine/lease/lease-clock.ts";
+import { LeaseExpiryManager } from "../../../src/engine/lease/lease-clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
 import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import { VirtualClock } from "../node/virtual-clock.ts";
@@ -19,7 +19,7 @@ class Leader {
   waiting: Command[] | null = null;
   role = "leader";
   term = 1;
-  readonly leases: LeaseClock;
+  readonly leases: LeaseExpiryManager;
 
   constructor() {
     const node = {
@@ -34,7 +34,7 @@ class Leader {
       },
       execute: (command: Command) => Promise.resolve(this.put(command)),
     };
-    this.leases = new LeaseClock(node as unknown as Node, this.machine, this.clock);
+    this.leases = new LeaseExpiryManager(node as unknown as Node, this.machine, this.clock);
     this.leases.start();
   }
 
@@ -121,10 +121,14 @@ test("W5: a renewal waits for entries only if its lease is missing, or one of th
   for (const id of [7n, 8n]) leader.grant(id, 2);
   leader.waiting = [];
   leader.put({ kind: "put", key: "k", value: "v", ...NO_IDS });
-  expect(leader.leases.areRenewable([8n])).toBe(true);
+  expect(leader.leases.canRenewWithoutApplying([8n])).toBe(true);
   leader.put({ kind: "revokeLease", lease: 8n, ...NO_IDS });
   leader.grant(9n, 2);
-  expect([7n, 8n, 9n].map((id) => leader.leases.areRenewable([7n, id]))).toEqual([true, false, false]);
+  expect([7n, 8n, 9n].map((id) => leader.leases.canRenewWithoutApplying([7n, id]))).toEqual([
+    true,
+    false,
+    false,
+  ]);
 });
 
 test("W5: a stalled process reads the renewals in its sockets before it ends leases", async () => {
@@ -151,7 +155,7 @@ test("I3: leases that end together are revoked without a pause, and leave room f
       });
     });
   const node = { status: () => ({ role: "leader", currentTerm: 1 }), execute: put };
-  new LeaseClock(node as unknown as Node, machine, clock).start();
+  new LeaseExpiryManager(node as unknown as Node, machine, clock).start();
   await clock.advance(3000);
   expect(waiting.length).toBeLessThanOrEqual(1000);
   // No check runs in between.

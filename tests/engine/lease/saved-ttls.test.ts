@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { LeaseClock } from "../../../src/engine/lease/lease-clock.ts";
+import { LeaseExpiryManager } from "../../../src/engine/lease/lease-clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
 import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import { VirtualClock } from "../node/virtual-clock.ts";
@@ -13,7 +13,7 @@ const NO_IDS = { request: null, routed: null };
 class Leader {
   readonly clock = new VirtualClock();
   readonly machine = new KvStateMachine();
-  readonly leases: LeaseClock;
+  readonly leases: LeaseExpiryManager;
   readonly proposed: Command[] = [];
   isHeld = false;
   readonly #waiting: ((isLost: boolean) => void)[] = [];
@@ -26,7 +26,7 @@ class Leader {
       execute: (command: Command) => (this.proposed.push(command), this.put(command)),
     };
     if (version > 1) void this.put({ kind: "clusterInfo", change: { kind: "version", version }, ...NO_IDS });
-    this.leases = new LeaseClock(node as unknown as Node, this.machine, this.clock);
+    this.leases = new LeaseExpiryManager(node as unknown as Node, this.machine, this.clock);
     this.leases.start();
   }
 

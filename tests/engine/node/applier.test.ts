@@ -11,8 +11,8 @@ test("a long entry takes several turns, and the next one begins in a turn of its
   const node = new FakeContext();
   const command = put("a", "1");
   const result = machineAfter([]).apply(1, command);
-  spyOn(node.machine, "begin").mockReturnValue(null);
-  spyOn(node.machine, "resume").mockReturnValue(result);
+  spyOn(node.machine, "beginApply").mockReturnValue(null);
+  spyOn(node.machine, "resumeApply").mockReturnValue(result);
   const payload = { kind: "command", command: encodeCommand(command) } as const;
   const entries = [1, 2].map((index): Entry => ({ index, term: 1, payload }));
   const applied: number[] = [];
@@ -21,7 +21,7 @@ test("a long entry takes several turns, and the next one begins in a turn of its
     applier.apply(committed, false);
     return applied.splice(0);
   });
-  expect([turns, applier.hasMore]).toEqual([[[], [1], [], [2]], false]);
+  expect([turns, applier.hasQueuedEntries]).toEqual([[[], [1], [], [2]], false]);
 });
 
 test.each([
@@ -38,25 +38,25 @@ test.each([
       applier.apply(committed, hasOutput);
       return node.machine.appliedIndex;
     });
-    expect([turns, applier.hasMore]).toEqual([applied, false]);
+    expect([turns, applier.hasQueuedEntries]).toEqual([applied, false]);
   },
 );
 
 test("the meter times a long entry once, from its first step to its last", () => {
-  const meter = { applyStarted: mock(), applied: mock() };
+  const meter = { recordApplyStart: mock(), recordApplyEnd: mock() };
   const node = Object.assign(new FakeContext(), { meter });
   const command = put("a", "1");
   const result = machineAfter([]).apply(1, command);
-  spyOn(node.machine, "begin").mockReturnValue(null);
-  spyOn(node.machine, "resume").mockReturnValue(result);
+  spyOn(node.machine, "beginApply").mockReturnValue(null);
+  spyOn(node.machine, "resumeApply").mockReturnValue(result);
   const applier = new Applier(node.context, () => true);
   applier.apply(
     [{ index: 1, term: 1, payload: { kind: "command", command: encodeCommand(command) } }],
     false,
   );
-  expect(meter.applied).not.toHaveBeenCalled();
+  expect(meter.recordApplyEnd).not.toHaveBeenCalled();
   applier.apply([], false);
-  expect([meter.applyStarted.mock.calls, meter.applied.mock.calls]).toMatchObject([
+  expect([meter.recordApplyStart.mock.calls, meter.recordApplyEnd.mock.calls]).toMatchObject([
     [[]],
     [[{ kind: "put" }, result]],
   ]);
@@ -78,5 +78,5 @@ test.each([
     applier.apply(committed, false);
     return node.machine.appliedIndex;
   });
-  expect([turns, applier.hasMore]).toEqual([[3, 5], false]);
+  expect([turns, applier.hasQueuedEntries]).toEqual([[3, 5], false]);
 });

@@ -72,13 +72,13 @@ test.each([
   clock.resume(jumpMs);
   expect(paused.status().role).toBe("leader");
   const staleWrite = paused.execute(put("k", "stale"));
-  expect((await cluster.finish(paused.read())).kind).toBe("notLeader");
+  expect((await cluster.finish(paused.awaitLinearizableRead())).kind).toBe("notLeader");
   cluster.heal();
   expect((await cluster.finish(staleWrite)).kind).not.toBe("done");
 
   await cluster.until(() => paused.status().leaderId !== null);
   for (const node of cluster.nodes.values()) {
-    expect(await cluster.finish(node.read())).toEqual({ kind: "ready" });
+    expect(await cluster.finish(node.awaitLinearizableRead())).toEqual({ kind: "ready" });
     expect(node.get("k")).toBe("new");
   }
   expect(cluster.failures).toEqual([]);

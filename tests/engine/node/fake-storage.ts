@@ -6,7 +6,7 @@ import type { PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { entryByteLength, type Entry, type MemberId } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type {
   RecoveredStorage,
   SnapshotContent,
@@ -34,7 +34,7 @@ export class FakeStorage implements Storage {
   hasDamagedValues = false;
   readonly persists: PendingDiskWrites[] = [];
   hardState: HardState = INITIAL_HARD_STATE;
-  base: SnapshotPosition = LOG_ORIGIN;
+  base: LogPosition = LOG_ORIGIN;
   entries: Entry[] = [];
   snapshot: SnapshotFile | null = null;
   /** Snapshots that are not in use yet. They are gone after a restart. */
@@ -70,7 +70,7 @@ export class FakeStorage implements Storage {
     return { size: this.snapshot.bytes.length - segments.length, hasKeys: segments === "null" };
   }
 
-  firstIndexWithin(index: number, maxBytes: number): number {
+  firstIndexWithinBytes(index: number, maxBytes: number): number {
     const newestFirst = this.entries.filter((entry) => entry.index <= index).toReversed();
     let bytes = 0;
     return (newestFirst.find((entry) => (bytes += entryByteLength(entry)) > maxBytes) ?? this.base).index + 1;
@@ -80,7 +80,7 @@ export class FakeStorage implements Storage {
     return null;
   }
 
-  async verifyWrittenSegments(): Promise<number> {
+  async verifyNextWrittenChunk(): Promise<number> {
     return this.snapshotInfo?.position.index ?? 0;
   }
 
@@ -92,11 +92,11 @@ export class FakeStorage implements Storage {
     segments.takeUnwritten();
   }
 
-  lookUpSpareCopy(): "none" {
+  lookUpCopyOfDamagedValue(): "none" {
     return "none";
   }
 
-  async scrub(): Promise<boolean> {
+  async scrubNextChunk(): Promise<boolean> {
     return true;
   }
 
@@ -115,7 +115,7 @@ export class FakeStorage implements Storage {
       hardState,
       snapshot: snapshot === null ? null : load(snapshot),
       log: { base, entries: [...entries] },
-      repairs: [],
+      repairMessages: [],
       // A new server has served nothing, so it asks for no read index besides those of the test.
       committed: { index: 0, coversServed: hardState.currentTerm === 0 },
     };
@@ -127,15 +127,15 @@ export class FakeStorage implements Storage {
       await this.#pass(this.delayMs);
       if (this.fails) throw new RaftKvError("io", "fsync failed");
       if (!this.full) break;
-      await defined(this.diskSpace, "a process runs").whenFull(noSpace());
+      await defined(this.diskSpace, "a process runs").waitToRetryWrite(noSpace());
     }
     this.hardState = persist.hardState ?? this.hardState;
     for (const write of persist.writes) this.#write(write);
   }
 
-  async saveCommitted(): Promise<void> {}
+  async saveCommitIndex(): Promise<void> {}
 
-  async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
+  async prepareSnapshot(position: LogPosition, configuration: Configuration): Promise<SnapshotWriter> {
     assert(this.prepared === null, "one at a time");
     assert(configuration.length > 0, "a snapshot names its cluster");
     this.prepareCount += 1;
@@ -167,7 +167,7 @@ export class FakeStorage implements Storage {
     let bytes = new Uint8Array(0);
     return {
       info,
-      get size() {
+      get nextOffset() {
         return bytes.length;
       },
       append: async (data) => {
@@ -208,7 +208,7 @@ export class FakeStorage implements Storage {
   async close(): Promise<void> {}
 
   /** Returns the position of the entry at `index`. */
-  #positionAt(index: number): SnapshotPosition {
+  #positionAt(index: number): LogPosition {
     if (index <= this.base.index) return this.base;
     const { term } = defined(this.entries[index - this.base.index - 1], `no entry ${index}`);
     return { index, term };
@@ -251,12 +251,12 @@ function noSpace(): RaftKvError {
   return new RaftKvError("diskFull", "no space left on device");
 }
 
-function infoOf(position: SnapshotPosition, bytes: Uint8Array): SnapshotInfo {
+function infoOf(position: LogPosition, bytes: Uint8Array): SnapshotInfo {
   const checksum = Bun.hash.crc32(bytes).toString(16).padStart(8, "0");
   return { position, totalBytes: bytes.length, checksum };
 }
 
-function finished(file: SnapshotFile | "unfinished" | null, { index }: SnapshotPosition): SnapshotFile {
+function finished(file: SnapshotFile | "unfinished" | null, { index }: LogPosition): SnapshotFile {
   assert(file !== null && file !== "unfinished" && file.info.position.index === index, "it is finished");
   return file;
 }
@@ -274,13 +274,20 @@ function load({ info, bytes }: SnapshotFile): SnapshotContent {
   for (const [at, segmentInfo] of segmentList?.segments.entries() ?? []) {
     const [keys, values] = defined(encoded[at], "a segment");
     const segmentLoader = new SegmentLoader(state.store, segmentInfo, segmentList?.historyStart ?? 0);
-    segmentLoader.add(Buffer.from(keys ?? "", "base64"));
+    segmentLoader.loadRecords(Buffer.from(keys ?? "", "base64"));
     segmentLoader.segment.keys.file = fileOf(keys);
     segmentLoader.segment.values.file = fileOf(values);
   }
   state.store.restoreRevisions(state.store.revision, state.store.compactedRevision);
   const file = { size: bytes.length, checksum: Bun.hash.crc32(bytes) };
-  return { clusterId: "test", info, configuration: JSON.parse(configuration), state, segmentList, file };
+  return {
+    clusterId: "test",
+    info,
+    configuration: JSON.parse(configuration),
+    state,
+    segmentList,
+    fileSizeAndChecksum: file,
+  };
 }
 
 function encodeSegment({ segment, info }: FrozenSegment): readonly string[] {

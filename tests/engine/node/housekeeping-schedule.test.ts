@@ -54,7 +54,7 @@ test("a write and a read after an idle time take as long as before it", async ()
     expect(await cluster.finish(cluster.node(0).execute(put("key", "value")))).toMatchObject({
       kind: "done",
     });
-    expect(await cluster.finish(cluster.node(1).read())).toEqual({ kind: "ready" });
+    expect(await cluster.finish(cluster.node(1).awaitLinearizableRead())).toEqual({ kind: "ready" });
     return cluster.clock.nowMs() - startMs;
   };
   await cluster.clock.advance(100);

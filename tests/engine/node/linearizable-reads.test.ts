@@ -3,12 +3,12 @@ import { expect, mock, test } from "bun:test";
 import {
   LinearizableReads,
   requireReady,
-  type Readiness,
+  type ReadReadiness,
   type LinearizableReadsDependencies,
 } from "../../../src/engine/node/linearizable-reads.ts";
 import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
 import type { ReadIndexOutcome } from "../../../src/engine/raft/batch.ts";
-import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
+import type { RaftStatus } from "../../../src/engine/raft/status.ts";
 import { FakeContext } from "./fake-context.ts";
 
 /** Server 1, which follows server 0 at first. */
@@ -24,9 +24,9 @@ class Server extends FakeContext {
       status: () => this.status,
       learnCommitted: this.learnCommitted,
       termAt: () => 1,
-      readIndexFor: () => null,
-      awaitedBy: () => false,
-      read: (id) => {
+      readIndexWithoutHeartbeat: () => null,
+      markAwaitedByFollower: () => false,
+      requestReadIndex: (id) => {
         if (this.status.leaderId !== 1) return { kind: "notLeader", leaderId: this.status.leaderId };
         this.accepted.push(id);
         return { kind: "accepted" };
@@ -36,18 +36,18 @@ class Server extends FakeContext {
       send: (_to, _request, settle) => void this.requests.push(settle),
     } as LinearizableReadsDependencies["transport"],
     appliedIndex: () => 0,
-    maxPending: 2,
+    maxPendingReads: 2,
     wake: this.wake,
   });
 
   turn(changes: Partial<RaftStatus> = {}, ...outcomes: ReadIndexOutcome[]): void {
     this.status = { ...this.status, ...changes };
     this.reads.requestReadIndex();
-    this.reads.settle(outcomes, this.status);
+    this.reads.settleReads(outcomes, this.status);
   }
 
-  read(): Promise<Readiness> {
-    const readiness = this.reads.read();
+  read(): Promise<ReadReadiness> {
+    const readiness = this.reads.waitUntilReadable();
     this.turn();
     return readiness;
   }
@@ -107,7 +107,7 @@ test("I3: a confirmed read waits for the log for exactly two seconds", async () 
 
 test("a follower does not pass the ReadIndex request of another server on, and an idle leader asks nothing", () => {
   const server = new Server();
-  void server.reads.handle({ kind: "readIndex" });
+  void server.reads.handleReadIndex({ kind: "readIndex" });
   server.turn();
   server.turn({ leaderId: 1 });
   expect([server.requests, server.accepted]).toEqual([[], []]);
@@ -120,9 +120,9 @@ test.each([
   "R11: a leader with commit index %d calls read index 5 committed only if it is",
   async (commitIndex, term) => {
     const server = new Server();
-    const reply = server.reads.handle({ kind: "readIndex" });
+    const reply = server.reads.handleReadIndex({ kind: "readIndex" });
     server.turn({ leaderId: 1 });
-    server.turn({ commitIndex }, { read: 1, readIndex: 5 });
+    server.turn({ commitIndex }, { readId: 1, readIndex: 5 });
     expect(await reply).toEqual({ kind: "readIndexReply", readIndex: 5, ...term });
   },
 );
@@ -141,7 +141,7 @@ test("I3: each answered read frees one place", async () => {
   const server = new Server();
   server.turn({ leaderId: 1 });
   void server.read();
-  for (let turns = 0; turns < 2; turns++) server.turn({}, { read: 1, readIndex: 0 });
+  for (let turns = 0; turns < 2; turns++) server.turn({}, { readId: 1, readIndex: 0 });
   const outcomes = [server.read(), server.read(), server.read()].map((read) => server.outcomeOf(read));
   expect(await Promise.all(outcomes)).toEqual(["pending", "pending", { kind: "overloaded" }]);
 });
@@ -149,13 +149,13 @@ test("I3: each answered read frees one place", async () => {
 test("C5: a leader that stops answers its confirmed reads, and the requests of other servers", async () => {
   const server = new Server();
   server.turn({ leaderId: 1 });
-  const reads = Promise.all([server.read(), server.reads.handle({ kind: "readIndex" })]);
-  server.turn({}, { read: 1, readIndex: 5 });
+  const reads = Promise.all([server.read(), server.reads.handleReadIndex({ kind: "readIndex" })]);
+  server.turn({}, { readId: 1, readIndex: 5 });
   server.reads.stop();
   expect(await server.outcomeOf(reads)).toMatchObject([{ kind: "stopping" }, { readIndex: null }]);
 });
 
-test.each<[Readiness, string]>([
+test.each<[ReadReadiness, string]>([
   [{ kind: "notLeader", leaderId: null }, "notLeader"],
   [{ kind: "overloaded" }, "overloaded"],
   [{ kind: "stopping" }, "unavailable"],

@@ -48,7 +48,7 @@ describe("a new server", () => {
     await cluster.clock.advance(5000);
     expect(node.status()).toMatchObject({ role: "follower", currentTerm: 0, configuration: [] });
     expect(await cluster.finish(node.execute(put("k", "v")))).toEqual({ kind: "notLeader", leaderId: null });
-    expect(await cluster.finish(node.read())).toEqual({ kind: "notLeader", leaderId: null });
+    expect(await cluster.finish(node.awaitLinearizableRead())).toEqual({ kind: "notLeader", leaderId: null });
     expect(await change(cluster, 3, add(3))).toEqual({ kind: "notLeader", leaderId: null });
     expect(cluster.node(0).status()).toMatchObject({ role: "leader", currentTerm: 1 });
   });
@@ -62,7 +62,7 @@ describe("a new server", () => {
     await cluster.until(() => hasCaughtUp(cluster, 3));
     await promote(cluster, 0, 3);
     await cluster.until(() => votersOf(cluster.node(3).status().configuration).length === 4);
-    expect(await cluster.finish(cluster.node(3).read())).toEqual({ kind: "ready" });
+    expect(await cluster.finish(cluster.node(3).awaitLinearizableRead())).toEqual({ kind: "ready" });
     expect(cluster.node(3).health.keyCount).toBe(50);
     // Three of the four voters are a majority, two are not.
     cluster.isolate(1);
@@ -178,7 +178,7 @@ describe("membership", () => {
     expect(cluster.node(0).status().role).not.toBe("leader");
     // One heartbeat every 50 ms to the remaining follower, none to the removed server.
     expect(messages.length).toBeLessThanOrEqual(101);
-    expect((await cluster.finish(cluster.node(0).read())).kind).not.toBe("ready");
+    expect((await cluster.finish(cluster.node(0).awaitLinearizableRead())).kind).not.toBe("ready");
   });
 
   test("M4: a leader that removes itself answers the writes that are committed with the change", async () => {

@@ -1,13 +1,13 @@
 import type { Clock } from "../../../src/base/clock.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
-import { FIRST_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { Capacity } from "../../../src/engine/node/maintenance/capacity.ts";
 import { Compactor } from "../../../src/engine/node/maintenance/compactor.ts";
 import { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
-import type { NodeLimits, SnapshotOptions, HistoryOptions } from "../../../src/engine/node/node-parts.ts";
+import type { NodeLimits, SnapshotOptions, HistoryLimits } from "../../../src/engine/node/node-parts.ts";
 import { Node } from "../../../src/engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../../src/engine/node/peer-message.ts";
 import type { Transport } from "../../../src/engine/node/transport.ts";
@@ -115,7 +115,7 @@ export class NodeCluster {
       snapshots: this.#snapshots,
       history: this.history,
       corruptCheckMs: this.corruptCheckMs,
-      supportedVersion: () => this.versions.get(id) ?? FIRST_VERSION,
+      supportedVersion: () => this.versions.get(id) ?? FIRST_CLUSTER_VERSION,
       clock: this.ownClocks.get(id) ?? this.clock,
       transport: this.#transportOf(id, process),
       storage,
@@ -302,8 +302,8 @@ export async function fill(
 }
 
 /** Returns the compactor of a member that has no retention, no quota, and memory and disk space without end. */
-export function compactorOf(machine: KvStateMachine, history: HistoryOptions): Compactor {
+export function compactorOf(machine: KvStateMachine, history: HistoryLimits): Compactor {
   const config = { ...defaultConfig(), history };
-  const actions = { propose: () => Promise.resolve(), freeCompacted: () => Promise.resolve() };
+  const actions = { propose: () => Promise.resolve(), freeCompactedVersions: () => Promise.resolve() };
   return new Compactor(machine, config, new Capacity(0, machine, config, actions));
 }

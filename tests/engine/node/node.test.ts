@@ -179,7 +179,7 @@ describe("the driver", () => {
 
 test.each<[string, (node: Node) => unknown]>([
   ["a put", (node) => node.execute(put("k", "v"))],
-  ["a read", (node) => node.read()],
+  ["a read", (node) => node.awaitLinearizableRead()],
   ["a change of the members", (node) => node.changeConfiguration({ kind: "remove", id: 2 })],
   ["a transfer", (node) => node.transferLeadership(1)],
 ])("%s does not wait for the next tick", async (_, call) => {
@@ -195,9 +195,12 @@ test("all inputs before a turn share it, and committed entries beyond one batch 
   const cluster = await withLeader(1);
   const { timerCount } = cluster.clock;
   for (let count = 0; count < 150; count++) void cluster.node(0).execute(put("k", "v"));
-  expect([cluster.clock.timerCount, cluster.node(0).health.proposals.pending]).toEqual([timerCount + 1, 150]);
+  expect([cluster.clock.timerCount, cluster.node(0).health.proposalCounts.pending]).toEqual([
+    timerCount + 1,
+    150,
+  ]);
   await cluster.clock.advance(1);
-  expect(cluster.node(0).health.proposals).toEqual({ pending: 0, failed: 0 });
+  expect(cluster.node(0).health.proposalCounts).toEqual({ pending: 0, failed: 0 });
 });
 
 test("W1: watches learn of changes once per turn, and also before a compaction", async () => {
@@ -213,9 +216,9 @@ test("W1: watches learn of changes once per turn, and also before a compaction",
 
 test("W5: only the leader confirms its leadership, and a follower asks no other server", async () => {
   const cluster = await withLeader(3);
-  expect(await cluster.finish(cluster.node(0).confirmLeadership().applied())).toBe(true);
+  expect(await cluster.finish(cluster.node(0).confirmLeadership().waitUntilApplied())).toBe(true);
   const requests = cluster.record("readIndex");
-  expect([await cluster.finish(cluster.node(1).confirmLeadership().applied()), requests]).toEqual([
+  expect([await cluster.finish(cluster.node(1).confirmLeadership().waitUntilApplied()), requests]).toEqual([
     false,
     [],
   ]);
@@ -289,8 +292,8 @@ test("no entry after the rights index changes rights: it is the leader's no-op o
   const cluster = await ledByServer0(3);
   const node = cluster.node(0);
   await fill(cluster, 0, 1);
-  expect([node.rightsIndex, cluster.node(1).rightsIndex]).toEqual([1, 0]);
+  expect([node.lastAuthChangeIndex, cluster.node(1).lastAuthChangeIndex]).toEqual([1, 0]);
   node.propose(encodeCommand(put("k", "v")), true, () => {});
   await fill(cluster, 0, 1);
-  expect(node.rightsIndex).toBe(3);
+  expect(node.lastAuthChangeIndex).toBe(3);
 });

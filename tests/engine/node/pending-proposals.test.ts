@@ -5,9 +5,9 @@ test("C2: the outcome is unknown when another leader's entry is applied at the s
   const pending = new PendingProposals<string>(10, 100);
   const settle = mock();
   pending.add({ index: 5, term: 1, bytes: 1, settle });
-  pending.applied(5, 2, "the result of the other entry");
+  pending.settleApplied(5, 2, "the result of the other entry");
   expect(settle.mock.calls).toMatchObject([[{ kind: "unknown" }]]);
-  expect([pending.count, pending.unknownCount]).toEqual([0, 1]);
+  expect([pending.count, pending.unknownOutcomeCount]).toEqual([0, 1]);
 });
 
 test("I3: proposals count against the limit of bytes until they are applied or given up", () => {
@@ -18,16 +18,16 @@ test("I3: proposals count against the limit of bytes until they are applied or g
   add(1, 30);
   add(2, 50);
   expect(isLeft(20)).toBe(true);
-  pending.applied(1, 1, null);
+  pending.settleApplied(1, 1, null);
   expect(isLeft(50)).toBe(true);
   pending.settleAllAsUnknown("stopping");
   add(3, 10);
-  expect([isLeft(90), pending.unknownCount]).toEqual([true, 1]);
+  expect([isLeft(90), pending.unknownOutcomeCount]).toEqual([true, 1]);
 });
 
 test("an earlier entry answers no proposal", () => {
   const pending = new PendingProposals<null>(10, 100);
   pending.add({ index: 5, term: 1, bytes: 1, settle: () => {} });
-  pending.applied(4, 1, null);
+  pending.settleApplied(4, 1, null);
   expect(pending.count).toBe(1);
 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { PendingTransfers } from "../../../src/engine/node/pending-transfers.ts";
-import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
+import { PendingLeaderTransfers } from "../../../src/engine/node/pending-transfers.ts";
+import type { RaftStatus } from "../../../src/engine/raft/status.ts";
 import { FakeContext } from "./fake-context.ts";
 
 const TRANSFERRING = { id: 0, role: "leader", currentTerm: 1, leaderId: 0, transferTo: 1 } as RaftStatus;
@@ -25,12 +25,12 @@ test.each<[string, Partial<RaftStatus>, unknown]>([
   ],
 ])("a transfer %s", async (_, changes, expected) => {
   const node = new FakeContext();
-  const transfers = new PendingTransfers(
+  const transfers = new PendingLeaderTransfers(
     { status: () => TRANSFERRING, transferLeadership: () => ({ kind: "accepted", to: 1 }) },
     node.clock,
   );
   const outcome = transfers.begin(1, 100);
-  transfers.update({ ...TRANSFERRING, transferTo: null, ...changes });
+  transfers.settleFinished({ ...TRANSFERRING, transferTo: null, ...changes });
   expect(await node.outcomeOf(outcome, 99)).toEqual(expected);
   if (expected === "pending") expect(await node.outcomeOf(outcome, 1)).toEqual({ kind: "failed" });
   expect(node.clock.timerCount).toBe(0);

@@ -26,7 +26,7 @@ test("P1: successive appends are joined to one write; other writes keep their pl
   persister.add({ sequence: 1, hardState: null, writes: [append(...first)] });
   persister.add({ sequence: 2, hardState: null, writes: [append(...second), append(...third)] });
   persister.add({ sequence: 3, hardState: null, writes: [{ kind: "truncate", from: 6 }, append(...fourth)] });
-  await persister.idle();
+  await persister.waitUntilIdle();
   expect(persisted).toEqual([1, 3]);
   expect(calls).toEqual([
     [append(...first)],
@@ -39,7 +39,7 @@ test("E2: of the groups that share a write, the last term and vote are saved", a
   const { persister } = persisterOf({ persist } as unknown as Storage);
   for (const [at, hardState] of [null, term(1), term(2, 0), null].entries())
     persister.add({ sequence: at + 1, hardState, writes: [] });
-  await persister.idle();
+  await persister.waitUntilIdle();
   expect(persist.mock.calls.map(([{ hardState }]) => hardState)).toEqual([null, term(2, 0)]);
 });
 
@@ -48,7 +48,7 @@ test("P5: after a failed write, neither waiting groups nor later ones are writte
   const { persister, persisted, failures } = persisterOf({ persist } as unknown as Storage);
   for (const sequences of [[1, 2], [3]]) {
     for (const sequence of sequences) persister.add({ sequence, hardState: term(sequence), writes: [] });
-    await persister.idle();
+    await persister.waitUntilIdle();
   }
   expect([persist.mock.calls.length, persisted, failures.length]).toEqual([1, [], 1]);
 });

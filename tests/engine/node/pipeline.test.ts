@@ -1,12 +1,12 @@
 import { expect, mock, test } from "bun:test";
-import { MAX_PIPELINED_MESSAGES, Pipeline } from "../../../src/engine/node/pipeline.ts";
+import { MAX_PIPELINED_MESSAGES, AppendPacer } from "../../../src/engine/node/pipeline.ts";
 import { VirtualClock } from "./virtual-clock.ts";
 
 /** Returns a pipeline whose last reply has just come. */
 async function after(roundTripMs: number) {
   const clock = new VirtualClock();
   const wake = mock();
-  const pipeline = new Pipeline(clock, wake);
+  const pipeline = new AppendPacer(clock, wake);
   const ended = pipeline.recordSend();
   await clock.advance(roundTripMs);
   ended(true);
@@ -52,7 +52,7 @@ test.each([
   "after replies within %d ms to %d full batches in a row, the link is wide: %p",
   async (replyMs, count, isWide) => {
     const clock = new VirtualClock();
-    const pipeline = new Pipeline(clock, mock(), 1, 1000);
+    const pipeline = new AppendPacer(clock, mock(), 1, 1000);
     for (let n = 0; n < count; n++) {
       const ended = pipeline.recordSend(1000);
       await clock.advance(replyMs);

@@ -1,13 +1,13 @@
 /** Linearizable reads. Server 0 leads at first. */
 import { describe, expect, test } from "bun:test";
-import type { Readiness } from "../../../src/engine/node/linearizable-reads.ts";
+import type { ReadReadiness } from "../../../src/engine/node/linearizable-reads.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { longTest } from "../../long-test.ts";
 import { fill, ledByServer0, type NodeCluster, put } from "./node-cluster.ts";
 
 /** Reads a key linearizably from server `id`. */
 async function read(cluster: NodeCluster, id: MemberId, key: string): Promise<string | undefined> {
-  const outcome = await cluster.finish(cluster.node(id).read());
+  const outcome = await cluster.finish(cluster.node(id).awaitLinearizableRead());
   expect(outcome).toEqual({ kind: "ready" });
   return cluster.node(id).get(key);
 }
@@ -17,11 +17,11 @@ async function write(cluster: NodeCluster, id: MemberId, key: string, value: str
 }
 
 /** Begins a read. `outcome` is null until it is settled. */
-function begin(cluster: NodeCluster, id: MemberId): { outcome: Readiness | null } {
-  const reading: { outcome: Readiness | null } = { outcome: null };
+function begin(cluster: NodeCluster, id: MemberId): { outcome: ReadReadiness | null } {
+  const reading: { outcome: ReadReadiness | null } = { outcome: null };
   void cluster
     .node(id)
-    .read()
+    .awaitLinearizableRead()
     .then((outcome) => (reading.outcome = outcome));
   return reading;
 }
@@ -72,7 +72,7 @@ describe("a linearizable read", () => {
     const cluster = await ledByServer0(3);
     await cluster.clock.advance(51);
     const messages = cluster.record("appendEntries");
-    const reads = Array.from({ length: 64 }, () => cluster.node(0).read());
+    const reads = Array.from({ length: 64 }, () => cluster.node(0).awaitLinearizableRead());
     const outcomes = await cluster.finish(Promise.all(reads));
     expect(new Set(outcomes.map(({ kind }) => kind))).toEqual(new Set(["ready"]));
     // One message for the round, and a regular heartbeat to each follower.
@@ -85,7 +85,8 @@ describe("a linearizable read", () => {
     const requests = cluster.record("readIndex");
     const beganMs = cluster.clock.nowMs();
     const client = async (): Promise<void> => {
-      for (let i = 0; i < 20; i += 1) expect(await cluster.node(id).read()).toEqual({ kind: "ready" });
+      for (let i = 0; i < 20; i += 1)
+        expect(await cluster.node(id).awaitLinearizableRead()).toEqual({ kind: "ready" });
     };
     await cluster.finish(Promise.all(Array.from({ length: 64 }, client)));
     // A round takes 2 ms and serves all 64 clients. The other messages are regular heartbeats.
@@ -104,7 +105,7 @@ describe("a linearizable read", () => {
 
   test("I3: is refused at once over the limit, also if another server requests it", async () => {
     const cluster = await ledByServer0(3);
-    const reads = Array.from({ length: 300 }, () => cluster.node(0).read());
+    const reads = Array.from({ length: 300 }, () => cluster.node(0).awaitLinearizableRead());
     const asked = cluster
       .node(0)
       .handleRequest({ kind: "readIndex" })
@@ -138,7 +139,7 @@ describe("a former leader", () => {
     const leader = await deposeServer0(cluster, "k", "new");
     expect(cluster.node(0).status().role).toBe("leader");
     cluster.heal();
-    const outcome = await cluster.finish(cluster.node(0).read());
+    const outcome = await cluster.finish(cluster.node(0).awaitLinearizableRead());
     expect(outcome.kind).toBe("notLeader");
     await cluster.until(() => cluster.node(0).status().leaderId === leader);
     expect(await read(cluster, 0, "k")).toBe("new");
@@ -283,7 +284,7 @@ describe("a follower", () => {
     };
     await write(cluster, 0, "k", "first");
     const { commitIndex } = cluster.node(0).status();
-    const late = await cluster.finish(cluster.node(1).read());
+    const late = await cluster.finish(cluster.node(1).awaitLinearizableRead());
     if (late.kind !== "unavailable" || late.resume === undefined)
       throw new Error("the read cannot be resumed");
     const [stillLate] = await cluster.finish(Promise.all([late.resume(), late.resume()]));
@@ -293,7 +294,7 @@ describe("a follower", () => {
     await write(cluster, 0, "k", "second");
     expect(await cluster.finish(late.resume())).toEqual({ kind: "ready" });
     expect(cluster.node(1).get("k")).toBe("first");
-    expect((await cluster.finish(cluster.node(1).read())).kind).toBe("unavailable");
+    expect((await cluster.finish(cluster.node(1).awaitLinearizableRead())).kind).toBe("unavailable");
   });
 
   test("C5: fails a read at once when it loses the leader whose entries it waits for", async () => {
@@ -317,7 +318,7 @@ describe("a follower", () => {
     const cluster = await ledByServer0(3);
     await write(cluster, 0, "k", "v");
     cluster.intercept = (_from, _to, request) => (request.kind === "readIndex" ? null : request);
-    expect(await cluster.finish(cluster.node(1).read())).toEqual({
+    expect(await cluster.finish(cluster.node(1).awaitLinearizableRead())).toEqual({
       kind: "unavailable",
       why: "server 0 did not answer",
     });
@@ -335,7 +336,7 @@ describe("a follower", () => {
     expect(reading.outcome).toEqual({ kind: "unavailable", why: "server 0 does not lead any more" });
     await cluster.until(() => cluster.isReady(1) || cluster.isReady(2));
     await cluster.clock.advance(300);
-    const reads = Array.from({ length: 300 }, () => cluster.node(1).read());
+    const reads = Array.from({ length: 300 }, () => cluster.node(1).awaitLinearizableRead());
     const kinds = (await cluster.finish(Promise.all(reads))).map(({ kind }) => kind);
     expect(kinds.filter((kind) => kind === "ready")).toHaveLength(200);
   });
@@ -357,7 +358,10 @@ describe("a follower", () => {
     const cluster = await ledByServer0(3);
     for (const id of [0, 1, 2]) cluster.isolate(id);
     await cluster.until(() => cluster.node(1).status().leaderId === null);
-    expect(await cluster.finish(cluster.node(1).read(), 1)).toEqual({ kind: "notLeader", leaderId: null });
+    expect(await cluster.finish(cluster.node(1).awaitLinearizableRead(), 1)).toEqual({
+      kind: "notLeader",
+      leaderId: null,
+    });
   });
 
   test("gives no read index to another server", async () => {
@@ -376,7 +380,7 @@ describe("a server that starts or stops", () => {
     for (let ms = 0; ms < 1000; ms += 1) {
       for (const id of [0, 1, 2]) {
         const node = cluster.node(id);
-        void node.read().then(({ kind }) => kind === "ready" && values.add(node.get("k")));
+        void node.awaitLinearizableRead().then(({ kind }) => kind === "ready" && values.add(node.get("k")));
       }
       await cluster.clock.advance(1);
     }
@@ -391,7 +395,7 @@ describe("a server that starts or stops", () => {
     const later = begin(cluster, 1);
     await cluster.finish(cluster.node(1).stop());
     expect([reading.outcome, later.outcome]).toEqual([{ kind: "stopping" }, { kind: "stopping" }]);
-    expect(await cluster.node(1).read()).toEqual({ kind: "stopping" });
+    expect(await cluster.node(1).awaitLinearizableRead()).toEqual({ kind: "stopping" });
   });
 });
 
@@ -403,7 +407,7 @@ test("W5: a server that loses the leadership while it confirms it does not lead"
   expect(former.status().role).toBe("leader");
   const latest = sent.findLast(({ leaderId, history }) => leaderId === leader && history !== undefined);
   cluster.heal();
-  const confirmed = former.confirmLeadership().applied();
+  const confirmed = former.confirmLeadership().waitUntilApplied();
   if (latest !== undefined) void former.handleRequest(latest);
   expect(await cluster.finish(confirmed)).toBe(false);
   expect(former.status().leaderId).toBe(leader);
@@ -420,11 +424,13 @@ test("I3: the limit of reads is the same after a confirmed read has failed with 
   const cluster = await ledByServer0(3);
   cluster.intercept = (_from, to, request) => (to === 2 ? null : request);
   await write(cluster, 0, "k", "v");
-  expect(await cluster.finish(cluster.node(2).read())).toMatchObject({ kind: "unavailable" });
+  expect(await cluster.finish(cluster.node(2).awaitLinearizableRead())).toMatchObject({
+    kind: "unavailable",
+  });
   cluster.intercept = (_from, _to, request) => request;
   await cluster.until(() => cluster.node(2).get("k") === "v");
   const outcomes = await cluster.finish(
-    Promise.all(Array.from({ length: 201 }, () => cluster.node(2).read())),
+    Promise.all(Array.from({ length: 201 }, () => cluster.node(2).awaitLinearizableRead())),
   );
   expect(outcomes.filter(({ kind }) => kind === "ready")).toHaveLength(200);
 });

@@ -27,7 +27,7 @@ test.each<[string, object, boolean]>([
   const recovered = { committed: { index: 0, coversServed: false } } as RecoveredStorage;
   const readBarrier = new StartupReadBarrier(context, reads as LinearizableReads, recovered);
   expect(readBarrier.hasCaughtUpAfterRestart).toBe(false);
-  machine.skip(1);
+  machine.skipNonCommandEntry(1);
   expect(readBarrier.hasCaughtUpAfterRestart).toBe(resumes);
   reads.lowestReadIndex = 1;
   expect(readBarrier.hasCaughtUpAfterRestart).toBe(true);
@@ -44,14 +44,14 @@ test.each([
     const { context, machine } = Object.assign(new FakeContext(), {
       raft: { status: () => status, termAt: () => 1 },
     });
-    const save = spyOn(context.storage, "saveCommitted");
+    const save = spyOn(context.storage, "saveCommitIndex");
     const readBarrier = new StartupReadBarrier(
       context,
       { lowestReadIndex } as LinearizableReads,
       {} as RecoveredStorage,
     );
     status.commitIndex = 3;
-    machine.skip(1);
+    machine.skipNonCommandEntry(1);
     await readBarrier.saveOnShutdown();
     expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed, true]]);
   },
@@ -60,7 +60,7 @@ test.each([
 test("P12: after a crash, a server asks for read indexes, with pauses, until it has reached one", async () => {
   const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]), leaderId: 1 };
   const node = Object.assign(new FakeContext(), { raft: { status: () => status, termAt: () => 1 } });
-  const reads = { lowestReadIndex: Infinity, read: mock(async () => {}) };
+  const reads = { lowestReadIndex: Infinity, waitUntilReadable: mock(async () => {}) };
   const readBarrier = new StartupReadBarrier(
     node.context,
     reads as unknown as LinearizableReads,
@@ -68,27 +68,27 @@ test("P12: after a crash, a server asks for read indexes, with pauses, until it 
   );
   const askedAfter = async (ms: number): Promise<number> => {
     await node.pass(ms);
-    readBarrier.update(node.context.raft.status());
-    return reads.read.mock.calls.length;
+    readBarrier.runHousekeeping(node.context.raft.status());
+    return reads.waitUntilReadable.mock.calls.length;
   };
   expect([await askedAfter(0), await askedAfter(49), await askedAfter(1)]).toEqual([1, 1, 2]);
   reads.lowestReadIndex = 1;
-  node.machine.skip(1);
+  node.machine.skipNonCommandEntry(1);
   expect(await askedAfter(50)).toBe(2);
 });
 
 test("a commit index that was ahead of the disk is saved once its entry is durable", async () => {
   const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]), leaderId: 1, durableIndex: 0 };
   const node = Object.assign(new FakeContext(), { raft: { status: () => status, termAt: () => 1 } });
-  const save = spyOn(node.context.storage, "saveCommitted");
+  const save = spyOn(node.context.storage, "saveCommitIndex");
   const reads = { lowestReadIndex: 0 } as LinearizableReads;
   const readBarrier = new StartupReadBarrier(node.context, reads, {} as RecoveredStorage);
   status.commitIndex = 1;
-  readBarrier.update(node.context.raft.status());
+  readBarrier.runHousekeeping(node.context.raft.status());
   await node.pass(100);
   expect(save).not.toHaveBeenCalled();
   status.durableIndex = 1;
-  readBarrier.persisted();
+  readBarrier.onLogPersisted();
   await node.pass(100);
   expect(save.mock.calls).toEqual([[{ index: 1, term: 1 }, false, false]]);
 });

@@ -56,7 +56,7 @@ describe("a transfer of leadership", () => {
     await cluster.clock.advance(1);
     expect(cluster.node(0).status().transferTo).toBe(1);
     for (const id of [0, 1, 2]) {
-      expect(await cluster.finish(cluster.node(id).read())).toEqual({ kind: "ready" });
+      expect(await cluster.finish(cluster.node(id).awaitLinearizableRead())).toEqual({ kind: "ready" });
     }
     expect(cluster.node(0).status().transferTo).toBe(1);
     expect(await cluster.finish(transferred)).toEqual({ kind: "done", leaderId: 1 });

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { defined } from "../../../src/base/assert.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
-import { Durability } from "../../../src/engine/raft/durability.ts";
+import { DurabilityTracker } from "../../../src/engine/raft/durability.ts";
 import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { TestServer } from "./harness.ts";
 import { textCommand } from "../../../src/sim/scenario/text-command.ts";
@@ -88,7 +88,7 @@ describe("append replies", () => {
       server.submitRequest(raft, appendEntries(2, [1, 1], { terms: [2, 2] }));
       server.submitRequest(raft, requestVote(3, 2, [3, 2]));
     });
-    expect(server.batches.at(-1)?.persist).toEqual({
+    expect(server.batches.at(-1)?.diskWrites).toEqual({
       sequence: 1,
       hardState: hardState(3, 2),
       writes: [{ kind: "append", entries: [...entriesOf(0, 1), ...entriesOf(1, 2, 2)] }],
@@ -173,7 +173,7 @@ describe("durability compared with a simple model", () => {
   test("R8: durableIndex is the length of the prefix that log and disk share, and sequenceFor makes it cover an entry", () => {
     fc.assert(
       fc.property(fc.array(anyStep, { maxLength: 40 }), (steps) => {
-        const durability = new Durability(0);
+        const durability = new DurabilityTracker(0);
         const disk = new ManualDisk({
           hardState: hardState(0),
           log: { base: LOG_ORIGIN, entries: [] },
@@ -199,17 +199,17 @@ describe("durability compared with a simple model", () => {
           } else if (kind === "take") {
             const group = durability.takePendingWrites();
             if (group !== null) disk.write(group);
-          } else if (kind === "persist" && disk.pendingCount > 0) {
-            durability.persisted(disk.flush(1 + (amount % disk.pendingCount)));
+          } else if (kind === "persist" && disk.pendingBatchCount > 0) {
+            durability.markPersisted(disk.flush(1 + (amount % disk.pendingBatchCount)));
           }
           expect(durability.durableIndex).toBe(commonLength(log, disk.entries));
         }
         const awaited = log.length === 0 ? 0 : durability.writeSequenceCovering(log.length);
         const rest = durability.takePendingWrites();
         if (rest !== null) disk.write(rest);
-        while (!durability.isPersisted(awaited)) durability.persisted(disk.flush(1));
+        while (!durability.isPersisted(awaited)) durability.markPersisted(disk.flush(1));
         expect(commonLength(log, disk.entries)).toBe(log.length);
-        expect(durability.hardStateIsDurable || disk.pendingCount > 0).toBe(true);
+        expect(durability.hardStateIsDurable || disk.pendingBatchCount > 0).toBe(true);
       }),
       { numRuns: 500 },
     );
@@ -218,18 +218,18 @@ describe("durability compared with a simple model", () => {
   test("P1: it is an error to report a group as durable twice, or before it was taken", () => {
     const server = new TestServer().lead();
     server.propose("a");
-    const sequence = defined(server.batches.at(-1)?.persist, "the proposal's group").sequence;
+    const sequence = defined(server.batches.at(-1)?.diskWrites, "the proposal's group").sequence;
     server.persist();
-    expect(() => server.runTurn((raft) => raft.persisted(sequence))).toThrow("persisted before");
-    expect(() => server.runTurn((raft) => raft.persisted(sequence + 1))).toThrow("never taken");
+    expect(() => server.runTurn((raft) => raft.reportPersisted(sequence))).toThrow("persisted before");
+    expect(() => server.runTurn((raft) => raft.reportPersisted(sequence + 1))).toThrow("never taken");
   });
 });
 
-test.each<[string, (durability: Durability) => void]>([
+test.each<[string, (durability: DurabilityTracker) => void]>([
   ["a hard state", (durability) => durability.saveHardState(hardState(2))],
   ["a compaction", (durability) => durability.compact({ index: 1, term: 1 }, 1)],
 ])("a group with %s has more than new entries, so its write cannot wait", (_, add) => {
-  const durability = new Durability(1);
+  const durability = new DurabilityTracker(1);
   durability.append(entriesOf(1, 1, 1));
   expect(durability.firstPendingAppendIndex).toBe(2);
   add(durability);

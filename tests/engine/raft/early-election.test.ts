@@ -14,7 +14,7 @@ function follower(): TestServer {
 }
 
 function withEvidence(server = follower()): TestServer {
-  server.runTurn((raft) => raft.leaderGone(LEADER, 1));
+  server.runTurn((raft) => raft.handleLeaderGone(LEADER, 1));
   return server;
 }
 
@@ -42,8 +42,8 @@ test("E12: evidence starts a pre-vote at once, which is repeated at every tick",
 
 test("E12: evidence about another server or an earlier term changes nothing", () => {
   const server = follower();
-  server.runTurn((raft) => raft.leaderGone(2, 1));
-  server.runTurn((raft) => raft.leaderGone(LEADER, 0));
+  server.runTurn((raft) => raft.handleLeaderGone(2, 1));
+  server.runTurn((raft) => raft.handleLeaderGone(LEADER, 0));
   expect(server.status).toMatchObject({ role: "follower", leaderId: LEADER });
   expect(grantsPreVote(server, 0, [2, 1])).toBe(false);
 });
@@ -119,9 +119,9 @@ test("P6, E12: a server with a full disk does not stand", () => {
 test("E12, E15: a server that gives way does not hold up a rival that comes after it", () => {
   const server = new TestServer().lead();
   server.runTurn((raft) => raft.resignLeadership("stepDown"));
-  server.runTurn((raft) => raft.peerReconnected());
+  server.runTurn((raft) => raft.handlePeerReconnected());
   expect(grantsPreVote(server, 2, [1, 1])).toBe(true);
   server.answerTo(appendEntries(2, [1, 1], { leaderId: 1 }));
-  server.runTurn((raft) => raft.leaderGone(1, 2));
+  server.runTurn((raft) => raft.handleLeaderGone(1, 2));
   expect(server.answerTo(requestVote(3, 2, [1, 1], { preVote: true }))).toEqual(voteReply(3, true));
 });

@@ -34,7 +34,7 @@ test.each([
   "E16: after a crash, a rival with %s gets the pre-vote: %p",
   (_, isGranted, rival, timeoutMs, lastIndex) => {
     const server = following();
-    server.runTurn((raft) => raft.leaderGone(3, 1));
+    server.runTurn((raft) => raft.handleLeaderGone(3, 1));
     expect(grants(server, rival, timeoutMs, lastIndex)).toBe(isGranted);
   },
 );
@@ -95,7 +95,7 @@ test.each([
         leader.receive(to, request, { ...accepted(1), electionTimeoutMs: to === 1 ? first : second });
     const { requests } = leader.runTurn((raft) => {
       raft.propose(textCommand("b"));
-      return raft.takeBatch({ followersToPipeline: [], highBandwidth: [], isThrottled: () => true });
+      return raft.takeBatch({ followersToPipeline: [], highBandwidthFollowers: [], isThrottled: () => true });
     });
     expect(requests.map(({ to }) => to)).toEqual(receivers);
   },

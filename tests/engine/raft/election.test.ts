@@ -54,7 +54,7 @@ describe("standing for election", () => {
       { to: 2, request },
     ]);
     expect(server.status).toMatchObject({ currentTerm: 4, votedFor: 1 });
-    expect(server.disk.pendingCount).toBe(0);
+    expect(server.disk.pendingBatchCount).toBe(0);
   });
 
   test("E1, Raft figure 2: a candidate requests votes once its new term and its vote for itself are durable", () => {

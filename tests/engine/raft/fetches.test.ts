@@ -23,7 +23,7 @@ const LOG = logOf(1, 1, 1, 1, 1, 1, 1, 1);
 function leaderWith(windowBytes: number): TestServer {
   const leader = new TestServer({ log: LOG, options: { windowBytes, maxBatchEntries: 3 } }).elect();
   leader.acceptAll(1);
-  leader.runTurn((raft) => raft.applied(9));
+  leader.runTurn((raft) => raft.reportApplied(9));
   return leader;
 }
 
@@ -38,15 +38,15 @@ function returnWith(leader: TestServer, lastIndex: number): void {
 }
 
 function fetchesOf(server: TestServer): readonly LogFetch[] {
-  return server.batches.flatMap(({ fetches }) => fetches);
+  return server.batches.flatMap(({ logFetches }) => logFetches);
 }
 
 function answer(leader: TestServer, isReadable = true): void {
   const fetch = defined(fetchesOf(leader).at(-1), "a fetch");
   const all = [...LOG, { index: 9, term: 2, payload: { kind: "noop" } } as const];
   const { index, term } = all[fetch.from - 2] ?? LOG_ORIGIN;
-  const read = { previous: { index, term }, entries: all.slice(fetch.from - 1, fetch.through) };
-  leader.runTurn((raft) => raft.fetched(fetch, isReadable ? read : null));
+  const read = { previousPosition: { index, term }, entries: all.slice(fetch.from - 1, fetch.through) };
+  leader.runTurn((raft) => raft.handleFetched(fetch, isReadable ? read : null));
 }
 
 function windowStartOf(server: TestServer): number {
@@ -61,9 +61,9 @@ function snapshotsIn(leader: TestServer): number {
 test("an entry leaves the memory only when it is applied and durable", () => {
   const leader = leaderWith(0);
   leader.propose("a", "b");
-  leader.runTurn((raft) => raft.applied(11));
+  leader.runTurn((raft) => raft.reportApplied(11));
   expect(windowStartOf(leader)).toBe(10);
-  leader.runTurn((raft) => raft.applied(10));
+  leader.runTurn((raft) => raft.reportApplied(10));
   leader.persist();
   expect([windowStartOf(leader), leader.termAt(3), leader.status.firstLogIndex]).toEqual([11, 1, 1]);
 });
@@ -74,7 +74,7 @@ test("a leader keeps entries for a follower that lags, but only as many as fit t
     leader.propose(...Array.from({ length: count }, () => "x"));
     leader.persist();
     leader.acceptAll(1);
-    leader.runTurn((raft) => raft.applied(raft.status().commitIndex));
+    leader.runTurn((raft) => raft.reportApplied(raft.status().commitIndex));
   };
   write(10);
   expect(windowStartOf(leader)).toBe(2);
@@ -178,12 +178,15 @@ test("a start replays the log in batches, and fetches the next one only when the
   const raft = restarted();
   const batches: number[][] = [];
   for (const through of [4, 7]) {
-    const fetch = defined(raft.takeBatch().fetches[0], "a fetch");
+    const fetch = defined(raft.takeBatch().logFetches[0], "a fetch");
     expect(raft.hasMoreCommitted).toBe(false);
-    raft.fetched(fetch, { previous: LOG_ORIGIN, entries: LOG.slice(fetch.from - 1, fetch.through) });
+    raft.handleFetched(fetch, {
+      previousPosition: LOG_ORIGIN,
+      entries: LOG.slice(fetch.from - 1, fetch.through),
+    });
     batches.push(raft.takeBatch().committed.map(({ index }) => index));
-    if (through === 4) expect([raft.hasMoreCommitted, raft.takeBatch().fetches]).toEqual([false, []]);
-    raft.applied(through);
+    if (through === 4) expect([raft.hasMoreCommitted, raft.takeBatch().logFetches]).toEqual([false, []]);
+    raft.reportApplied(through);
   }
   batches.push(raft.takeBatch().committed.map(({ index }) => index));
   expect(batches).toEqual([[1, 2, 3, 4], [5, 6, 7], [8]]);
@@ -193,9 +196,9 @@ test.each([false, true])(
   "a replay needs each entry, unless a snapshot has replaced the log (%p)",
   (isReplaced) => {
     const raft = restarted();
-    const fetch = defined(raft.takeBatch().fetches[0], "a fetch");
+    const fetch = defined(raft.takeBatch().logFetches[0], "a fetch");
     if (isReplaced) raft.handleRequest(1, installSnapshot(2, [20, 2]));
-    expect(raft.fetched(fetch, null)).toBe(isReplaced);
+    expect(raft.handleFetched(fetch, null)).toBe(isReplaced);
   },
 );
 
@@ -204,7 +207,7 @@ test("S7: one fetch fills all messages that may be in flight, so that a follower
   const options = { windowBytes: 0, maxBatchEntries: 10, maxBatchBytes, maxInflight: 3 };
   const leader = new TestServer({ log: LOG, options }).elect();
   leader.acceptAll(1);
-  leader.runTurn((raft) => raft.applied(9));
+  leader.runTurn((raft) => raft.reportApplied(9));
   returnWith(leader, 2);
   const rounds = [0, 1].map(() => {
     answer(leader);
@@ -222,7 +225,7 @@ test("entries leave the memory in bulk, not one at each write", () => {
     leader.propose("x");
     leader.persist();
     leader.acceptAll();
-    leader.runTurn((raft) => raft.applied(raft.status().commitIndex));
+    leader.runTurn((raft) => raft.reportApplied(raft.status().commitIndex));
     return leader.status.lastLogIndex + 1 - windowStartOf(leader);
   });
   expect(cachedCounts).toEqual([2, 3, 4, 5, 6, 7, 3, 4, 5, 6]);

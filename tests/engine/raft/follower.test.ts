@@ -29,7 +29,7 @@ describe("log matching", () => {
     expect(server.answerTo(appendEntries(1, [1, 1], { terms: [1] }))).toEqual(accepted(1));
     expect(server.answerTo(appendEntries(1, [1, 1]))).toEqual(accepted(1));
     expect(server.terms).toEqual([1, 1, 1, 1]);
-    expect(server.disk.pendingCount).toBe(0);
+    expect(server.disk.pendingBatchCount).toBe(0);
   });
 
   test("R3: a repeated AppendEntries writes nothing", () => {
@@ -38,7 +38,7 @@ describe("log matching", () => {
     server.answerTo(request);
     const rpc = server.ask(request);
     expect(server.replies.get(rpc)).toEqual(accepted(1));
-    expect(server.disk.pendingCount).toBe(0);
+    expect(server.disk.pendingBatchCount).toBe(0);
   });
 
   test("R10: a refusal says where the follower's log ends, or where the term of the conflicting entry begins", () => {
@@ -60,7 +60,7 @@ describe("the follower's commit index", () => {
     expect(commitAfter(appendEntries(1, [2, 1], { terms: [1, 1], leaderCommit: 3 }))).toBe(3);
     expect(commitAfter(appendEntries(1, [4, 1], { leaderCommit: 9 }))).toBe(4);
     expect(commitAfter(appendEntries(1, [4, 1], { leaderCommit: 2 }))).toBe(4);
-    expect(server.committed).toEqual([...logOf(1, 1, 1, 1)]);
+    expect(server.committedEntries).toEqual([...logOf(1, 1, 1, 1)]);
   });
 
   test("R4: entries after the last one of the request are not committed, since they may come from another leader", () => {
@@ -70,7 +70,7 @@ describe("the follower's commit index", () => {
     expect(server.answerTo(appendEntries(3, [2, 1], { terms: [3, 3], leaderCommit: 4 }))).toEqual(
       accepted(3),
     );
-    expect(server.committed).toEqual([...logOf(1, 1, 3, 3)]);
+    expect(server.committedEntries).toEqual([...logOf(1, 1, 3, 3)]);
   });
 
   test("R4: a refused AppendEntries commits nothing", () => {
@@ -85,7 +85,7 @@ describe("the follower's commit index", () => {
     server.answerTo(appendEntries(1, [2, 1], { leaderCommit: 2 }));
     server.restart();
     expect(server.status.commitIndex).toBe(0);
-    expect(server.committed).toEqual([]);
+    expect(server.committedEntries).toEqual([]);
   });
 });
 
@@ -162,7 +162,7 @@ describe("requests written by hand", () => {
       fc.property(fc.array(anyRequest, { maxLength: 12 }), (requests) => {
         const server = new TestServer({ log: logOf(1, 1, 2), term: 2 });
         for (const request of requests) {
-          const committed = [...server.committed];
+          const committed = [...server.committedEntries];
           expect(server.answerTo(request)).toMatchObject({ term: server.status.currentTerm });
           expect(server.log.slice(0, committed.length)).toEqual(committed);
         }

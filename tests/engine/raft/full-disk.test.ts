@@ -41,7 +41,7 @@ describe("P6: a server whose disk is full", () => {
     expect(server.replies.get(entries)).toEqual(refusedForSpace(1));
     expect(server.replies.get(heartbeat)).toEqual({ ...accepted(1), diskFull: true });
     expect(server.replies.get(snapshot)).toEqual(installReply(1, false));
-    expect(server.disk.pendingCount).toBe(2);
+    expect(server.disk.pendingBatchCount).toBe(2);
   });
 
   test("P6: refuses pending requests when the disk becomes full", () => {
@@ -108,7 +108,7 @@ describe("P6: a server whose disk is full", () => {
     server.compact(1);
     expect(server.disk.snapshot.index).toBe(0);
     server.freeDiskSpace();
-    expect(server.disk).toMatchObject({ snapshot: { index: 2 }, base: { index: 1 } });
+    expect(server.disk).toMatchObject({ snapshot: { index: 2 }, logBase: { index: 1 } });
   });
 });
 

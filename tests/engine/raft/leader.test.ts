@@ -61,7 +61,7 @@ describe("commitment", () => {
     expect(leader.status.commitIndex).toBe(0);
     leader.receive(1, theAppend(leader, 1), accepted(3));
     expect(leader.status.commitIndex).toBe(4);
-    expect(leader.committed.map(({ index }) => index)).toEqual([1, 2, 3, 4]);
+    expect(leader.committedEntries.map(({ index }) => index)).toEqual([1, 2, 3, 4]);
   });
 
   test("Raft §5.3: an entry is committed once a majority holds it", () => {
@@ -83,7 +83,7 @@ describe("commitment", () => {
     const leader = new TestServer().lead();
     leader.propose("a");
     const batch = defined(leader.batches.at(-1), "the proposal's batch");
-    expect(batch.persist?.writes).toHaveLength(1);
+    expect(batch.diskWrites?.writes).toHaveLength(1);
     expect(batch.requests.map(({ to }) => to)).toEqual([1, 2]);
   });
 
@@ -100,9 +100,9 @@ describe("commitment", () => {
     const leader = new TestServer().lead();
     leader.propose("a");
     leader.acceptAll();
-    expect(leader.disk.pendingCount).toBe(1);
+    expect(leader.disk.pendingBatchCount).toBe(1);
     expect(leader.status.commitIndex).toBe(2);
-    expect(leader.committed).toHaveLength(2);
+    expect(leader.committedEntries).toHaveLength(2);
   });
 
   test("I4: a batch returns a limited number of committed entries, and the next ones continue after them", () => {
@@ -110,14 +110,14 @@ describe("commitment", () => {
     const leader = new TestServer({ log: logOf(...terms), options: { maxCommittedPerBatch: 10 } }).lead();
     const portions = leader.batches.map(({ committed }) => committed.length).filter((count) => count > 0);
     expect(portions).toEqual([10, 10, 6]);
-    expect(leader.committed).toEqual([...leader.log]);
+    expect(leader.committedEntries).toEqual([...leader.log]);
   });
 
   test("I4: a batch returns a limited number of bytes of committed entries, but at least one entry", () => {
     const terms = Array.from({ length: 7 }, () => 1);
     const committedAtOnce = (maxBatchBytes: number): readonly number[] => {
       const leader = new TestServer({ log: logOf(...terms), options: { maxBatchBytes } }).lead();
-      expect(leader.committed).toEqual([...leader.log]);
+      expect(leader.committedEntries).toEqual([...leader.log]);
       return leader.batches.map(({ committed }) => committed.length).filter((count) => count > 0);
     };
     const entryBytes = entryByteLength(defined(logOf(1)[0], "an entry"));
@@ -130,13 +130,13 @@ describe("proposals", () => {
   test("Raft §5.3: all proposals of one turn share one write, and one AppendEntries per follower", () => {
     const leader = new TestServer().lead();
     leader.propose(...Array.from({ length: 50 }, (_, i) => `command ${i}`));
-    const { requests, persist } = defined(leader.batches.at(-1), "the proposals' batch");
+    const { requests, diskWrites } = defined(leader.batches.at(-1), "the proposals' batch");
     expect(requests.map(({ to }) => to)).toEqual([1, 2]);
     for (const request of appendsIn(requests)) expect(shapeOf(request)).toBe("1+50");
-    expect(persist?.sequence).toBe(leader.disk.hardState.currentTerm + 2);
+    expect(diskWrites?.sequence).toBe(leader.disk.hardState.currentTerm + 2);
     leader.persist();
     leader.acceptAll();
-    expect(leader.committed).toHaveLength(51);
+    expect(leader.committedEntries).toHaveLength(51);
   });
 
   test("dissertation §10.2.1: new proposals are sent before earlier ones are acknowledged", () => {
@@ -316,7 +316,7 @@ test("E11: a leader that was suspended sends heartbeats at once", () => {
 test("a leader reports the last entry that all its followers hold", () => {
   const leader = new TestServer().lead();
   leader.propose("x");
-  expect(leader.runTurn((raft) => raft.replicatedIndex)).toBe(1);
+  expect(leader.runTurn((raft) => raft.minFollowerMatchIndex)).toBe(1);
 });
 
 test("a reply of another kind than its request is an error", () => {

@@ -377,7 +377,7 @@ test("M5: a new member is probed at the end of the log, and no entries are kept 
   const leader = new TestServer().lead();
   leader.changeMembership(add(3));
   expect(appendsIn(leader.drainOutbox(), 3)).toMatchObject([{ prevLogIndex: 2, entries: [] }]);
-  expect(leader.runTurn((raft) => raft.replicatedIndex)).toBe(1);
+  expect(leader.runTurn((raft) => raft.minFollowerMatchIndex)).toBe(1);
 });
 
 test("M5: a non-voter gets the committed entries only, also when later ones would fit the batch", () => {

@@ -27,9 +27,9 @@ describe("elections in a cluster", () => {
       cluster.run(10 * TIMEOUT_TICKS);
       for (const server of cluster.servers) {
         expect(server.status).toMatchObject({ currentTerm, leaderId: leader.id, commitIndex: 3 });
-        expect(server.committed).toEqual([...leader.log]);
+        expect(server.committedEntries).toEqual([...leader.log]);
       }
-      expect(cluster.checker.leaderCount).toBe(1);
+      expect(cluster.safetyChecker.termsWithLeaderCount).toBe(1);
     });
   }
 
@@ -68,14 +68,14 @@ describe("partitions", () => {
     cluster.healLinks();
     cluster.run(5 * TIMEOUT_TICKS);
     expect(leader.status).toMatchObject({ role: "leader", currentTerm });
-    expect(cluster.server(away).committed).toEqual([...leader.log]);
+    expect(cluster.server(away).committedEntries).toEqual([...leader.log]);
   });
 
   const losses: readonly (readonly [string, (cluster: TestCluster, leader: number, peer: number) => void])[] =
     [
       ["can neither send nor receive", (cluster, leader) => cluster.isolate(leader)],
-      ["can send but not receive", (cluster, leader, peer) => cluster.cut(peer, leader)],
-      ["can receive but not send", (cluster, leader, peer) => cluster.cut(leader, peer)],
+      ["can send but not receive", (cluster, leader, peer) => cluster.cutLink(peer, leader)],
+      ["can receive but not send", (cluster, leader, peer) => cluster.cutLink(leader, peer)],
     ];
   for (const [what, cutOff] of losses) {
     test(`E8: a leader that ${what}: steps down within two election timeouts, and the others elect another`, () => {
@@ -87,10 +87,10 @@ describe("partitions", () => {
         const hasLeader = () => cluster.leader !== null && cluster.leader.id !== old.id;
         cluster.runUntil(hasLeader, 10 * TIMEOUT_TICKS);
         cluster.run(10 * TIMEOUT_TICKS);
-        expect(cluster.checker.leaderCount).toBe(2);
+        expect(cluster.safetyChecker.termsWithLeaderCount).toBe(2);
         cluster.healLinks();
         cluster.run(2 * TIMEOUT_TICKS);
-        expect(cluster.checker.leaderCount).toBe(2);
+        expect(cluster.safetyChecker.termsWithLeaderCount).toBe(2);
         expect(old.status).toMatchObject({ role: "follower", leaderId: cluster.leader?.id });
       }
     });
@@ -108,7 +108,7 @@ describe("partitions", () => {
     cluster.healLinks();
     cluster.run(2 * TIMEOUT_TICKS);
     expect(old.log).toEqual([...next.log]);
-    expect(old.committed).toEqual([...next.log]);
+    expect(old.committedEntries).toEqual([...next.log]);
     expect(old.log.map(({ payload }) => payload.kind)).toEqual(["noop", "noop", "command"]);
   });
 
@@ -116,10 +116,10 @@ describe("partitions", () => {
     const cluster = new TestCluster({ size: 3 });
     const leader = cluster.elect();
     const [blind] = othersOf(cluster, leader);
-    cluster.cut(leader.id, blind);
-    cluster.cut(blind, leader.id);
+    cluster.cutLink(leader.id, blind);
+    cluster.cutLink(blind, leader.id);
     cluster.run(20 * TIMEOUT_TICKS);
-    expect(cluster.checker.leaderCount).toBe(1);
+    expect(cluster.safetyChecker.termsWithLeaderCount).toBe(1);
     expect(leader.status.role).toBe("leader");
   });
 
@@ -127,13 +127,13 @@ describe("partitions", () => {
     const cluster = new TestCluster({ size: 5 });
     const leader = cluster.elect();
     for (const blind of othersOf(cluster, leader).slice(0, 2)) {
-      cluster.cut(leader.id, blind);
-      cluster.cut(blind, leader.id);
+      cluster.cutLink(leader.id, blind);
+      cluster.cutLink(blind, leader.id);
     }
     cluster.run(10 * TIMEOUT_TICKS);
     cluster.propose(leader.id, "a");
     cluster.run(10 * TIMEOUT_TICKS);
-    expect(cluster.checker.leaderCount).toBe(1);
+    expect(cluster.safetyChecker.termsWithLeaderCount).toBe(1);
     expect(leader.status.commitIndex).toBe(2);
   });
 
@@ -143,13 +143,13 @@ describe("partitions", () => {
       for (let seed = 1; seed <= 20; seed += 1) {
         const cluster = new TestCluster({ size: 5, seed });
         for (const { id } of cluster.servers) {
-          for (const distance of [2, 3]) cluster.cut(id, (id + distance) % 5);
+          for (const distance of [2, 3]) cluster.cutLink(id, (id + distance) % 5);
         }
         cluster.elect();
         cluster.run(20 * TIMEOUT_TICKS);
-        const leaders = cluster.checker.leaderCount;
+        const leaders = cluster.safetyChecker.termsWithLeaderCount;
         cluster.run(20 * TIMEOUT_TICKS);
-        expect(cluster.checker.leaderCount).toBe(leaders);
+        expect(cluster.safetyChecker.termsWithLeaderCount).toBe(leaders);
         expect(cluster.leader?.status.role).toBe("leader");
       }
     },
@@ -180,14 +180,15 @@ function figure8c(): { readonly cluster: TestCluster; readonly held: () => reado
     !isBehind(to) &&
     request.kind === "appendEntries" &&
     request.entries.some(({ term }) => term === 4);
-  const held = () => cluster.messages.filter(takesEffect);
+  const held = () => cluster.inFlightMessages.filter(takesEffect);
   for (let turn = 0; (isBehind(1) || isBehind(2)) && turn < 1000; turn += 1) {
-    const next = cluster.messages.find((message) => !takesEffect(message));
+    const next = cluster.inFlightMessages.find((message) => !takesEffect(message));
     if (next === undefined) cluster.tick(0);
     else cluster.deliver(next);
-    for (const { id, disk } of cluster.servers) if (disk.pendingCount > 0) cluster.persist(id);
+    for (const { id, disk } of cluster.servers) if (disk.pendingBatchCount > 0) cluster.persist(id);
   }
-  for (const message of cluster.messages.filter((message) => !takesEffect(message))) cluster.deliver(message);
+  for (const message of cluster.inFlightMessages.filter((message) => !takesEffect(message)))
+    cluster.deliver(message);
   return { cluster, held };
 }
 
@@ -211,7 +212,7 @@ describe("Raft figure 8", () => {
     expect([0, 1, 2].map((id) => cluster.server(id).termAt(2))).toEqual([2, 2, 2]);
     expect(cluster.servers.map(({ status }) => status.commitIndex)).toEqual([0, 0, 0, 0, 0]);
     cluster.crash(0);
-    cluster.messages = [];
+    cluster.inFlightMessages = [];
     cluster.healLinks();
     forgetLeader(cluster);
     stand(cluster, 4);

@@ -4,32 +4,43 @@ import { appendEntries, installSnapshot, refused } from "./raft-values.ts";
 
 test("R5: only a reply that covers the probe ends probing", () => {
   const progress = new Progress(5, 0);
-  progress.matched(2);
+  progress.recordMatch(2);
   expect(progress.state).toBe("probe");
-  progress.sent(appendEntries(1, [4, 1], { terms: [1] }));
-  progress.matched(4);
+  progress.recordSent(appendEntries(1, [4, 1], { terms: [1] }));
+  progress.recordMatch(4);
   expect([progress.state, progress.canSend(8)]).toEqual(["probe", false]);
-  progress.matched(5);
-  expect(progress).toMatchObject({ state: "replicate", probe: null, nextIndex: 6 });
+  progress.recordMatch(5);
+  expect(progress).toMatchObject({ state: "replicate", inflightProbe: null, nextIndex: 6 });
 });
 
 test("R5: a request is finished once, and one without entries takes no place in the window", () => {
   const progress = new Progress(5, 0);
   const [probe, next] = [appendEntries(1, [4, 1]), appendEntries(1, [4, 1], { terms: [1] })];
-  progress.sent(probe);
-  expect([progress.inflight, progress.finish(probe), progress.finish(probe)]).toEqual([0, "probe", "other"]);
-  progress.matched(4);
-  progress.sent(next);
-  expect([progress.inflight, progress.finish(next), progress.finish(next)]).toEqual([1, "inflight", "other"]);
+  progress.recordSent(probe);
+  expect([progress.inflightCount, progress.finishAppend(probe), progress.finishAppend(probe)]).toEqual([
+    0,
+    "probe",
+    "other",
+  ]);
+  progress.recordMatch(4);
+  progress.recordSent(next);
+  expect([progress.inflightCount, progress.finishAppend(next), progress.finishAppend(next)]).toEqual([
+    1,
+    "inflight",
+    "other",
+  ]);
 });
 
 test("S6: only the outcome of the outstanding snapshot ends its transfer", () => {
   const progress = new Progress(1, 0);
   const [entries, snapshot] = [appendEntries(1, [0, 0], { terms: [1] }), installSnapshot(1, [9, 1])];
-  progress.sent(entries);
-  progress.sentSnapshot(snapshot);
-  progress.matched(1);
-  expect([progress.finish(entries), progress.finishSnapshot({ ...snapshot })]).toEqual(["other", false]);
+  progress.recordSent(entries);
+  progress.recordSnapshotSent(snapshot);
+  progress.recordMatch(1);
+  expect([progress.finishAppend(entries), progress.finishSnapshot({ ...snapshot })]).toEqual([
+    "other",
+    false,
+  ]);
   expect([progress.state, progress.matchOrSnapshotIndex]).toEqual(["snapshot", 9]);
   expect([progress.finishSnapshot(snapshot), progress.state, progress.matchOrSnapshotIndex]).toEqual([
     true,
@@ -41,23 +52,23 @@ test("S6: only the outcome of the outstanding snapshot ends its transfer", () =>
 test("P4: a follower has lost entries if the last heartbeat conflicts at or before matchIndex", () => {
   const progress = new Progress(1, 0);
   const heartbeat = appendEntries(1, [5, 1]);
-  progress.matched(5);
+  progress.recordMatch(5);
   progress.lastHeartbeat = heartbeat;
   const replies = [refused(1), refused(1, [6, 0]), refused(1, [5, 0])];
-  expect(replies.map((reply) => progress.firstLostEntry(heartbeat, reply))).toEqual([null, null, 5]);
+  expect(replies.map((reply) => progress.firstLostAckedIndex(heartbeat, reply))).toEqual([null, null, 5]);
   progress.rollBackMatchIndex(4);
   expect(progress).toMatchObject({ state: "probe", matchIndex: 4, nextIndex: 5 });
 });
 
 test("M5: a follower has caught up while neither its last round nor the present one reaches the limit", () => {
-  const { catchUp } = new Progress(6, 100);
-  catchUp.advance(4, 8, 101);
-  expect(catchUp.areRoundsShorterThan(10, 101)).toBe(false);
-  catchUp.advance(5, 8, 109);
-  catchUp.advance(7, 8, 115);
+  const { catchUpTracker } = new Progress(6, 100);
+  catchUpTracker.advance(4, 8, 101);
+  expect(catchUpTracker.areRoundsShorterThan(10, 101)).toBe(false);
+  catchUpTracker.advance(5, 8, 109);
+  catchUpTracker.advance(7, 8, 115);
   expect([
-    catchUp.areRoundsShorterThan(9, 115),
-    catchUp.areRoundsShorterThan(10, 118),
-    catchUp.areRoundsShorterThan(10, 119),
+    catchUpTracker.areRoundsShorterThan(9, 115),
+    catchUpTracker.areRoundsShorterThan(10, 118),
+    catchUpTracker.areRoundsShorterThan(10, 119),
   ]).toEqual([false, true, false]);
 });

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { hasMajority, majority, reachedByMajority } from "../../../src/engine/raft/quorum.ts";
+import { hasMajority, majority, valueReachedByMajority } from "../../../src/engine/raft/quorum.ts";
 
 const anyVoters = fc.uniqueArray(fc.nat(8), { minLength: 1, maxLength: 9 });
 
@@ -23,7 +23,7 @@ describe("quorums", () => {
     );
   });
 
-  test("Raft §5.3: reachedByMajority returns the largest value that more than half of the voters have reached", () => {
+  test("Raft §5.3: valueReachedByMajority returns the largest value that more than half of the voters have reached", () => {
     fc.assert(
       fc.property(anyVoters, fc.array(fc.nat(10), { minLength: 9, maxLength: 9 }), (voters, values) => {
         const valueOf = (voter: number): number => values[voter] ?? 0;
@@ -33,7 +33,7 @@ describe("quorums", () => {
           for (const voter of voters) if (valueOf(voter) >= candidate) reached += 1;
           if (reached > voters.length / 2) expected = candidate;
         }
-        expect(reachedByMajority(voters, valueOf)).toBe(expected);
+        expect(valueReachedByMajority(voters, valueOf)).toBe(expected);
       }),
     );
   });

@@ -20,7 +20,7 @@ function answerHeartbeats(leader: TestServer, count: number, from: MemberId): vo
 }
 
 function indexFor(server: TestServer, id: MemberId, term = 1) {
-  return server.runTurn((raft) => raft.readIndexFor({ id, term }));
+  return server.runTurn((raft) => raft.readIndexWithoutHeartbeat({ id, term }));
 }
 
 function askedIn(sent: readonly OutgoingRequest[]): readonly MemberId[] {
@@ -54,7 +54,7 @@ describe("linearizable reads", () => {
   test("L1: only a leader accepts a read", () => {
     const server = new TestServer({ term: 1 });
     server.answerTo(appendEntries(1, [0, 0]));
-    expect(server.runTurn((raft) => raft.read(1))).toEqual({ kind: "notLeader", leaderId: 1 });
+    expect(server.runTurn((raft) => raft.requestReadIndex(1))).toEqual({ kind: "notLeader", leaderId: 1 });
   });
 
   test("L1: a deposed leader confirms no read, even if replies arrive later", () => {
@@ -180,12 +180,12 @@ describe("linearizable reads", () => {
   test("L3: all reads of one turn share one round", () => {
     const leader = new TestServer().lead();
     leader.runTurn((raft) => {
-      for (let read = 1; read <= 100; read += 1) raft.read(read);
+      for (let read = 1; read <= 100; read += 1) raft.requestReadIndex(read);
       // The batch is taken here instead of by the test server, to count the outcomes.
-      const { requests, reads } = raft.takeBatch();
-      expect([requests.length, reads.length]).toEqual([1, 0]);
+      const { requests, readOutcomes } = raft.takeBatch();
+      expect([requests.length, readOutcomes.length]).toEqual([1, 0]);
       for (const { to, request } of requests) raft.handleReply(to, request, accepted(1));
-      expect(raft.takeBatch().reads).toHaveLength(100);
+      expect(raft.takeBatch().readOutcomes).toHaveLength(100);
     });
   });
 

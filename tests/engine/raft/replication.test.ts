@@ -2,9 +2,9 @@ import { describe, expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import type { MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
-import { COMMAND_BYTES, textCommand } from "../../../src/sim/scenario/text-command.ts";
+import { PADDED_COMMAND_BYTES, textCommand } from "../../../src/sim/scenario/text-command.ts";
 import { accepted, appendEntries, appendsIn, entriesOf, logOf, refused, shapeOf } from "./raft-values.ts";
-import { DEFAULT_LINKS } from "../../../src/engine/raft/links.ts";
+import { DEFAULT_LINK_STATE } from "../../../src/engine/raft/links.ts";
 import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
@@ -67,7 +67,7 @@ describe("a follower that lags behind", () => {
     propose("d");
     expect(durable()).toBe(4);
     for (const { to, request } of [defined(second, "a batch"), ...leader.drainOutbox()])
-      leader.runTurn((raft) => raft.handleLost(to, request));
+      leader.runTurn((raft) => raft.handleLostRequest(to, request));
     expect(durable()).toBe(5);
   });
 
@@ -82,14 +82,14 @@ describe("a follower that lags behind", () => {
     const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
     leader.runTurn((raft) => {
       for (let n = 0; n < 6; n++) raft.propose(textCommand("key", 800));
-      const { requests } = raft.takeBatch({ ...DEFAULT_LINKS, highBandwidth: [1] });
+      const { requests } = raft.takeBatch({ ...DEFAULT_LINK_STATE, highBandwidthFollowers: [1] });
       expect(appendsIn(requests, 1).map(shapeOf)).toEqual(["1+4", "5+2"]);
       expect(appendsIn(requests, 2).map(shapeOf).slice(0, 2)).toEqual(["1+1", "2+1"]);
     });
   });
 
   test("R7: gets batches of limited bytes, but a larger entry is still sent, alone", () => {
-    const fourEntries = 4 * (COMMAND_BYTES + 40);
+    const fourEntries = 4 * (PADDED_COMMAND_BYTES + 40);
     const [batch] = sentTo(withEmptyFollower({ maxBatchBytes: fourEntries }), 1);
     expect(batch?.entries).toHaveLength(4);
     const [single] = sentTo(withEmptyFollower({ maxBatchBytes: 1 }), 1);
@@ -326,7 +326,7 @@ test.each([
     const leader = new TestServer({ options }).lead();
     const { requests } = leader.runTurn((raft) => {
       raft.propose(textCommand("a"));
-      return raft.takeBatch({ followersToPipeline: [], highBandwidth: [], isThrottled: () => true });
+      return raft.takeBatch({ followersToPipeline: [], highBandwidthFollowers: [], isThrottled: () => true });
     });
     expect(requests).toHaveLength(receivers);
   },

@@ -43,14 +43,14 @@ function withServer(take: (cluster: TestCluster, server: ManualServer, number: n
 
 function withMessage(take: (cluster: TestCluster, message: Message) => void): Step[1] {
   return (cluster) => {
-    const message = pickOrNull(cluster.random, cluster.messages);
+    const message = pickOrNull(cluster.random, cluster.inFlightMessages);
     if (message !== null) take(cluster, message);
   };
 }
 
 /** Delivers the message, sometimes together with others for the same server in one turn. */
 function deliverSome(cluster: TestCluster, message: Message): void {
-  const others = cluster.messages.filter((other) => other !== message && other.to === message.to);
+  const others = cluster.inFlightMessages.filter((other) => other !== message && other.to === message.to);
   const count = cluster.random.chance(0.3) ? cluster.random.int(1, 4) : 0;
   cluster.deliver(message, ...others.slice(0, count));
 }
@@ -89,7 +89,9 @@ function loseDisk(cluster: TestCluster, { id }: ManualServer): void {
   const configuration = cluster.configurationAgreedByOthers(id);
   if (configuration === null || votersOf(configuration).length < 3) return;
   cluster.crash(id);
-  cluster.messages = cluster.messages.filter(({ call }) => call.from !== id || !carriesChange(call.request));
+  cluster.inFlightMessages = cluster.inFlightMessages.filter(
+    ({ call }) => call.from !== id || !carriesChange(call.request),
+  );
   for (const server of cluster.runningServers) cluster.tick(server.id, ELECTION_TIMEOUT_MAX_TICKS);
   if (cluster.configurationAgreedByOthers(id) === null) return;
   cluster.replaceDisk(id);
@@ -107,7 +109,7 @@ function changeLinks(cluster: TestCluster, server: ManualServer): void {
   if (random.chance(0.4))
     return cluster.partition(servers.map(({ id }) => id).filter(() => random.chance(0.5)));
   const peer: MemberId = random.int(0, servers.length - 1);
-  return cluster.cut(server.id, peer);
+  return cluster.cutLink(server.id, peer);
 }
 
 /** Requests some change, valid or not, mostly from the leader. */
@@ -168,7 +170,7 @@ const steps: readonly Step[] = [
   [5, withServer(changeMembers)],
   [1, join],
   [0.5, withServer(transfer)],
-  [6, withServer((cluster, { id }) => cluster.read(id))],
+  [6, withServer((cluster, { id }) => cluster.startLinearizableRead(id))],
 ];
 const totalWeight = steps.reduce((sum, [weight]) => sum + weight, 0);
 
@@ -190,7 +192,7 @@ function converge(cluster: TestCluster): void {
   cluster.run(2 * ELECTION_TIMEOUT_MAX_TICKS);
   const leader = cluster.elect();
   cluster.propose(leader.id, "after the storm");
-  const read = cluster.read(leader.id);
+  const read = cluster.startLinearizableRead(leader.id);
   const { lastLogIndex, configuration } = leader.status;
   const members = cluster.servers.filter(({ id }) => memberOf(configuration, id) !== null);
   const agree = () => members.every(({ appliedIndex }) => appliedIndex === lastLogIndex);
@@ -228,10 +230,10 @@ for (const [size, seeds, declare] of [
       const happened = new Map<string, number>();
       for (let seed = 1; seed <= seeds; seed += 1) {
         const cluster = runSchedule(size, seed);
-        const { checker, servers } = cluster;
+        const { safetyChecker, servers } = cluster;
         fullLeaders += cluster.fullLeaders;
-        leaders += checker.leaderCount;
-        committed += checker.committed.length;
+        leaders += safetyChecker.termsWithLeaderCount;
+        committed += safetyChecker.committedEntries.length;
         for (const { readIndices } of servers) {
           for (const readIndex of readIndices.values()) if (readIndex !== null) reads += 1;
         }

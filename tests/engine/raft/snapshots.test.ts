@@ -53,7 +53,7 @@ describe("compaction", () => {
       raft.propose(textCommand("a"));
       raft.compact({ index: 1, term: 1 }, 1);
     });
-    expect(server.batches.at(-1)?.persist?.writes).toMatchObject([
+    expect(server.batches.at(-1)?.diskWrites?.writes).toMatchObject([
       { kind: "append" },
       { kind: "compact", snapshot: { index: 1, term: 1 }, through: 1 },
     ]);
@@ -77,7 +77,7 @@ describe("compaction", () => {
     server.compact(-4096, 4);
     server.persist();
     expect(server.status).toMatchObject({ snapshotIndex: 4, firstLogIndex: 3 });
-    expect(server.batches.at(-2)?.persist?.writes).toMatchObject([{ kind: "compact", through: 2 }]);
+    expect(server.batches.at(-2)?.diskWrites?.writes).toMatchObject([{ kind: "compact", through: 2 }]);
     expect(server.disk.entries).toEqual([...entriesOf(2, 1, 1)]);
   });
 
@@ -233,7 +233,7 @@ describe("a follower that receives a snapshot", () => {
   test("S4, Raft figure 13: replaces its state and its whole log, and replies once the snapshot is durable", () => {
     const server = new TestServer({ log: logOf(1, 1, 1), term: 1 });
     const rpc = server.ask(installSnapshot(2, [7, 2]));
-    expect(server.batches.at(-1)).toMatchObject({ install: { index: 7, term: 2 }, committed: [] });
+    expect(server.batches.at(-1)).toMatchObject({ snapshotToInstall: { index: 7, term: 2 }, committed: [] });
     expect(server.status).toMatchObject({
       leaderId: 1,
       commitIndex: 7,
@@ -256,7 +256,10 @@ describe("a follower that receives a snapshot", () => {
       server.submitRequest(raft, installSnapshot(1, [7, 1]));
       server.submitRequest(raft, appendEntries(1, [7, 1], { terms: [1, 1], leaderCommit: 8 }));
     });
-    expect(server.batches.at(-1)).toMatchObject({ install: { index: 7 }, committed: [{ index: 8 }] });
+    expect(server.batches.at(-1)).toMatchObject({
+      snapshotToInstall: { index: 7 },
+      committed: [{ index: 8 }],
+    });
     expect(server.appliedIndex).toBe(8);
     server.persist();
     expect(server.disk.entries).toEqual([...entriesOf(7, 1, 1)]);
@@ -292,7 +295,10 @@ describe("a follower that receives a snapshot", () => {
     const server = new TestServer({ term: 1 });
     server.ask(appendEntries(1, [0, 0], { terms: [1, 1, 1] }));
     const rpc = server.ask(installSnapshot(1, [2, 1]));
-    expect(server.batches.at(-1)).toMatchObject({ install: null, committed: [{ index: 1 }, { index: 2 }] });
+    expect(server.batches.at(-1)).toMatchObject({
+      snapshotToInstall: null,
+      committed: [{ index: 1 }, { index: 2 }],
+    });
     expect(server.status).toMatchObject({ lastLogIndex: 3, commitIndex: 2, snapshotIndex: 0 });
     expect(server.replies.get(rpc)).toBeUndefined();
     server.persist();
@@ -373,7 +379,7 @@ test("S2: the log is kept for followers that can continue at its base, and not f
     leader.persist();
     leader.acceptAll(1);
     leader.compact(through);
-    expect(leader.runTurn((raft) => raft.replicatedIndex)).toBe(replicated);
+    expect(leader.runTurn((raft) => raft.minFollowerMatchIndex)).toBe(replicated);
   }
 });
 

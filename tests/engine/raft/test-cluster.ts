@@ -26,9 +26,9 @@ export class TestCluster extends ManualCluster {
   settle(): void {
     for (let round = 0; round < 1000; round += 1) {
       for (const { id, disk } of this.runningServers) if (disk.canFlush) this.persist(id);
-      const [next] = this.messages;
+      const [next] = this.inFlightMessages;
       if (next === undefined && this.runningServers.every(({ disk }) => !disk.canFlush)) return;
-      for (const message of this.messages) this.deliver(message);
+      for (const message of this.inFlightMessages) this.deliver(message);
     }
     assert(false, "the servers keep sending messages without any time passing");
   }

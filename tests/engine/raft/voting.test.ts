@@ -209,7 +209,7 @@ describe("pre-votes", () => {
     expect(server.answerTo(requestVote(9, 1, [0, 0], { preVote: true }))).toEqual(voteReply(9, true));
     expect(server.answerTo(requestVote(4, 1, [9, 4], { preVote: true }))).toEqual(voteReply(5, false));
     expect(server.status).toMatchObject({ currentTerm: 5, votedFor: null });
-    expect(server.disk.pendingCount).toBe(0);
+    expect(server.disk.pendingBatchCount).toBe(0);
   });
 });
 

@@ -26,11 +26,11 @@ async function sample() {
   for (const command of [RAISE, put("a", "1")]) await member.write(command);
   await member.checkpoint();
   for (const key of ["b", "c"]) await member.write(put(key, "2"));
-  await member.storage.saveCommitted({ index: 4, term: 1 }, false);
+  await member.storage.saveCommitIndex({ index: 4, term: 1 }, false);
   const scrubber = defined(member.storage.fileScrubber, "real storage has one");
   const save = (): Promise<void> => saveUsers(member.fs, STATE_DIR, IDENTITY, new AuthState());
   await save();
-  scrubber.add(usersFileForScrubber(member.fs, USERS, save));
+  scrubber.addRewritableFile(usersFileForScrubber(member.fs, USERS, save));
   const found: string[] = [];
   scrubber.onDamage = ({ path }) => void found.push(path);
   return { disk, member, scrubber, found };
@@ -46,7 +46,7 @@ async function flip(member: Member, path: string, at: number): Promise<void> {
 }
 
 async function pass(scrubber: FileScrubber): Promise<void> {
-  while (!(await scrubber.step()));
+  while (!(await scrubber.checkNextChunk()));
 }
 
 longTest.each([4096, 1024 * 1024])(
@@ -56,7 +56,7 @@ longTest.each([4096, 1024 * 1024])(
     for (let size = 0; size < 2 * 1024 * 1024; size += bytes) await member.write(put("a", "x".repeat(bytes)));
     await member.write(put("a", "last"));
     let pauses = 0;
-    while (!(await scrubber.step())) pauses += 1;
+    while (!(await scrubber.checkNextChunk())) pauses += 1;
     expect(pauses).toBe(16);
   },
 );
@@ -80,7 +80,7 @@ longTest.each([FILES.stateFile, CHECKPOINT, LOG])(
       expect(scrubber.compactionIndexForRepair(4)).toBe(path === LOG ? 4 : 0);
       await member.checkpoint();
       expect(scrubber.takeRepairedFiles()).toMatchObject([{ path }]);
-      disk.killAll();
+      disk.killAllProcesses();
       expect((await Member.start(disk.mount())).machine.get("c")).toBe("2");
     }
   },

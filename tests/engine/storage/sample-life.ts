@@ -9,7 +9,7 @@ import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { LogWrite, PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import type { Entry, LogIndex } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type { MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { RecoveredStorage, Storage } from "../../../src/engine/storage/storage.ts";
@@ -36,9 +36,9 @@ export const OPTIONS = { maxLogFileBytes: 900 };
 type Step =
   | { readonly kind: "persist"; readonly persist: PendingDiskWrites }
   /** Finishes a snapshot of the server's own state. A later `compact` uses it. */
-  | { readonly kind: "prepare"; readonly position: SnapshotPosition }
+  | { readonly kind: "prepare"; readonly position: LogPosition }
   /** Receives a leader's snapshot. A later `install` uses it. */
-  | { readonly kind: "receive"; readonly position: SnapshotPosition }
+  | { readonly kind: "receive"; readonly position: LogPosition }
   /** Abandons all snapshots that are not in use. */
   | { readonly kind: "abandon" }
   | { readonly kind: "restart" };
@@ -94,11 +94,11 @@ export const SNAPSHOT_LIFE: Life = [
 /** What a server has on its disk. */
 export interface Durable {
   readonly hardState: HardState;
-  readonly snapshot: SnapshotPosition;
+  readonly snapshot: LogPosition;
   /** The digest of the state in the snapshot; null if there is none. */
   readonly digest: string | null;
   /** The entry before the first of `entries`. */
-  readonly base: SnapshotPosition;
+  readonly base: LogPosition;
   readonly entries: readonly Entry[];
 }
 
@@ -156,7 +156,7 @@ export async function live(fs: MemoryFileSystem, life: Life): Promise<Progress> 
   return progress;
 }
 
-async function receiveSnapshot(store: Storage, position: SnapshotPosition) {
+async function receiveSnapshot(store: Storage, position: LogPosition) {
   const { info, bytes } = await leaderSnapshotOnce(position);
   const incoming = await store.receiveSnapshot(info);
   for (let from = 0; from < bytes.length; from += 700)
@@ -168,7 +168,7 @@ async function receiveSnapshot(store: Storage, position: SnapshotPosition) {
 
 const leaderSnapshots = new Map<LogIndex, ReturnType<typeof leaderSnapshot>>();
 
-function leaderSnapshotOnce(position: SnapshotPosition): ReturnType<typeof leaderSnapshot> {
+function leaderSnapshotOnce(position: LogPosition): ReturnType<typeof leaderSnapshot> {
   const snapshot = leaderSnapshots.get(position.index) ?? leaderSnapshot(position);
   leaderSnapshots.set(position.index, snapshot);
   return snapshot;
@@ -245,7 +245,7 @@ export function wholeDigest({ snapshot, log }: RecoveredStorage): string {
   for (const { index, payload } of log.entries) {
     if (index <= machine.appliedIndex) continue;
     if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
-    else machine.skip(index);
+    else machine.skipNonCommandEntry(index);
   }
   return stateDigest(machine);
 }

@@ -117,7 +117,7 @@ export async function killedServer(
   await createServerStorage(mount, "raft_state", IDENTITY);
   const { storage } = await openServerStorage(mount, "raft_state", IDENTITY.serverId, options);
   for (const persist of groups) await storage.persist(persist);
-  disk.kill(mount);
+  disk.killProcess(mount);
   return disk.mount();
 }
 

@@ -7,7 +7,7 @@ import { KvStateMachine, type ApplyResult } from "../../../src/engine/kv/state-m
 import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
 import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
-import { serverFiles, valueFileName } from "../../../src/engine/storage/server-files.ts";
+import { serverPaths, segmentFileName } from "../../../src/engine/storage/server-files.ts";
 import {
   createServerStorage,
   openServerStorage,
@@ -19,7 +19,7 @@ import { append, compact, group, IDENTITY, install, MEMBERS, term } from "./samp
 import { readRequiredFile } from "../../../src/engine/storage/recovery/log-recovery.ts";
 
 export const STATE_DIR = "raft_state";
-export const FILES = serverFiles(STATE_DIR, IDENTITY.serverId);
+export const FILES = serverPaths(STATE_DIR, IDENTITY.serverId);
 export const NO_IDS = { request: null, routed: null };
 export const RAISE: Command = { kind: "clusterInfo", change: { kind: "version", version: 2 }, ...NO_IDS };
 
@@ -64,7 +64,7 @@ export class Member {
     for (const { index, payload } of recovered.log.entries) {
       if (index <= machine.appliedIndex) continue;
       if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
-      else machine.skip(index);
+      else machine.skipNonCommandEntry(index);
     }
     member.durableIndex = machine.appliedIndex;
     return member;
@@ -76,8 +76,8 @@ export class Member {
     const payload = { kind: "command", command: encodeCommand(command) } as const;
     await this.storage.persist(group(null, append({ index, term: this.#term, payload })));
     this.durableIndex = index;
-    let result = this.machine.begin(index, decodeCommand(payload.command));
-    for (; result === null; result = this.machine.resume()) await pause();
+    let result = this.machine.beginApply(index, decodeCommand(payload.command));
+    for (; result === null; result = this.machine.resumeApply()) await pause();
     return result;
   }
 
@@ -126,10 +126,10 @@ export class Member {
       const incoming = await this.storage.receiveSnapshot(source.info);
       let unsent = source.info.totalBytes;
       try {
-        while (incoming.size < source.info.totalBytes) {
-          const piece = await source.read(incoming.size, pieceBytes);
+        while (incoming.nextOffset < source.info.totalBytes) {
+          const piece = await source.read(incoming.nextOffset, pieceBytes);
           unsent -= piece.length;
-          await incoming.append(onTheWay(piece, incoming.size));
+          await incoming.append(onTheWay(piece, incoming.nextOffset));
         }
         const { state } = await incoming.finish();
         const { segments } = this.machine.store;
@@ -192,8 +192,8 @@ export async function snapshotFiles(fs: FileSystem): Promise<Record<"found" | "n
     await readRequiredFile(fs, FILES.stateFile),
   );
   const parts = segments.flatMap((number) => [
-    valueFileName(number, "keys"),
-    valueFileName(number, "values"),
+    segmentFileName(number, "keys"),
+    segmentFileName(number, "values"),
   ]);
   const names = (await fs.listDirectory(FILES.directory)) ?? [];
   return {

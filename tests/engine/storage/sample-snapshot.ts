@@ -6,7 +6,7 @@ import { encodeStateSections, type KvState } from "../../../src/engine/kv/state/
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { Entry, LogIndex } from "../../../src/engine/raft/entry.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import type { SnapshotHeader } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
@@ -34,7 +34,7 @@ export function sampleMachine(): KvStateMachine {
     ["\xfe\n\0", '"]\n,["'],
     ["a", "2"],
   ] as const;
-  machine.skip(1);
+  machine.skipNonCommandEntry(1);
   for (const [key, value] of writes) {
     const index = machine.appliedIndex + 1;
     const request = { clientId: 1, requestId: index };
@@ -49,16 +49,12 @@ export function sampleMachine(): KvStateMachine {
  * Returns a machine that has applied a log up to `index`. The log consists of the entries of LEADER_LOG up to `base`, and
  * then of `entries`.
  */
-export function machineAt(
-  base: SnapshotPosition,
-  entries: readonly Entry[],
-  index: LogIndex,
-): KvStateMachine {
+export function machineAt(base: LogPosition, entries: readonly Entry[], index: LogIndex): KvStateMachine {
   const machine = new KvStateMachine();
   for (const entry of [...LEADER_LOG.slice(0, base.index), ...entries]) {
     if (entry.index > index) break;
     if (entry.payload.kind === "command") machine.apply(entry.index, decodeCommand(entry.payload.command));
-    else machine.skip(entry.index);
+    else machine.skipNonCommandEntry(entry.index);
   }
   return machine;
 }
@@ -85,7 +81,7 @@ export async function snapshotBytes(machine = sampleMachine(), header = HEADER):
 /** Lets a server finish a snapshot of its own log, which consists of `entries` after `base`. */
 export async function prepareSnapshot(
   store: Storage,
-  position: SnapshotPosition,
+  position: LogPosition,
   entries: readonly Entry[],
   base = LOG_ORIGIN,
 ): Promise<SnapshotWriter> {
@@ -106,7 +102,7 @@ async function writeSections(
 
 /** Returns a snapshot file as a leader sends it. */
 export async function leaderSnapshot(
-  position: SnapshotPosition,
+  position: LogPosition,
   clusterId = IDENTITY.clusterId,
 ): Promise<{ readonly info: SnapshotInfo; readonly bytes: Buffer }> {
   const fs = new MemoryDisk().mount();

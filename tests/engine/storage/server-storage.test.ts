@@ -46,7 +46,7 @@ onBothFileSystems((fresh) => {
       hardState: term(0),
       snapshot: null,
       log: { base: LOG_ORIGIN, entries: [] },
-      repairs: [],
+      repairMessages: [],
     });
     expect(await fs.listDirectory(stateDir)).toEqual(["server_1", "server_1.json"]);
     expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual(["lock", "state-copy.json", "synced-end"]);
@@ -74,7 +74,7 @@ onBothFileSystems((fresh) => {
       ...puts(5, 7, 3, 60),
       ...puts(12, 3, 3),
     ]);
-    expect(found.repairs).toEqual([]);
+    expect(found.repairMessages).toEqual([]);
     const names = (await fs.listDirectory(`${directory}/server_1`)) ?? [];
     expect(names.length).toBeGreaterThan(4);
   });
@@ -274,7 +274,7 @@ test("P5, P6: a server that was killed on a full disk starts with everything ack
     expect((await refusal(storage.persist(group(null, append(...puts(4, 2, 1)))))).message).toContain(
       "ENOSPC",
     );
-    disk.kill(mount);
+    disk.killProcess(mount);
     const found = await readServer(disk.mount(), "raft_state");
     expect(found.log.entries.slice(0, 3)).toEqual(puts(1, 3, 1));
     expect(found.log.entries.length).toBeLessThan(5);
@@ -334,9 +334,11 @@ test("P5: creating or opening a storage that fails at any operation leaves no fi
 test("P2: the directories of a new server are durable, even if a killed process had created some of them", async () => {
   for (const dies of [0, 1, 2, 3, 4, 5, 6, 7, 8]) {
     const disk = new MemoryDisk();
-    const first = disk.mount(({ number }) => (number === dies ? { kind: "die", when: "after" } : null));
+    const first = disk.mount(({ sequenceNumber }) =>
+      sequenceNumber === dies ? { kind: "die", when: "after" } : null,
+    );
     await makeDirectoryDurably(first, "a/b/c").catch(() => {});
-    disk.kill(first);
+    disk.killProcess(first);
     await makeDirectoryDurably(disk.mount(), "a/b/c/d");
     await createServerStorage(disk.mount(), "a/b/c/d", IDENTITY);
     disk.crash();
@@ -422,7 +424,7 @@ async function killedAfter(name: FileOperation["name"], path: string) {
 test("E2, P2: a vote that a starting server has read survives a power loss", async () => {
   const { disk, mount, storage } = await killedAfter("rename", ".json.tmp");
   await refusal(storage.persist(group(term(2, 0))));
-  disk.kill(mount);
+  disk.killProcess(mount);
   const { recovered } = await openServerStorage(disk.mount(), "raft_state", 1);
   expect(recovered.hardState).toEqual(term(2, 0));
   disk.crash();

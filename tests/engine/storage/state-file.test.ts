@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
 
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { BASE_FILE_FORMAT } from "../../../src/engine/storage/server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT } from "../../../src/engine/storage/server-files.ts";
 import {
   decodeStateFile,
   encodeStateFile,
   type ServerState,
 } from "../../../src/engine/storage/state-file.ts";
 import { IDENTITY, SPREAD, term } from "./sample-log.ts";
-import { NEWEST_FORMAT } from "../../../src/engine/storage/raised-format.ts";
+import { NEWEST_FILE_FORMAT } from "../../../src/engine/storage/raised-format.ts";
 import { longTest } from "../../long-test.ts";
 
 const PATH = "raft_state/server_1.json";
@@ -84,17 +84,17 @@ test("P7: an empty, cut, edited or garbage state file is corruption, with the fi
 });
 
 test("P10: a state file of another format is refused", () => {
-  for (const format of [BASE_FILE_FORMAT - 1, NEWEST_FORMAT + 1]) {
+  for (const format of [CLUSTER_V1_FILE_FORMAT - 1, NEWEST_FILE_FORMAT + 1]) {
     const error = refused(Buffer.from(JSON.stringify({ format, somethingElse: true })));
     expect(error?.code).toBe("failedPrecondition");
     expect(error?.message).toBe(
-      `${PATH}: has format ${format}; this version of raftkv reads format ${NEWEST_FORMAT}${format > BASE_FILE_FORMAT ? ". A newer raftkv wrote it: use that version or a later one" : ""}`,
+      `${PATH}: has format ${format}; this version of raftkv reads format ${NEWEST_FILE_FORMAT}${format > CLUSTER_V1_FILE_FORMAT ? ". A newer raftkv wrote it: use that version or a later one" : ""}`,
     );
   }
 });
 
 test("P4: a damaged format number is corruption, and not another format", () => {
   const text = Buffer.from(encodeStateFile(STATE)).toString();
-  for (const format of [0, BASE_FILE_FORMAT - 1, NEWEST_FORMAT + 1])
+  for (const format of [0, CLUSTER_V1_FILE_FORMAT - 1, NEWEST_FILE_FORMAT + 1])
     expect(refused(Buffer.from(text.replace(/\d+/, String(format))))?.code).toBe("corruption");
 });

@@ -1,6 +1,6 @@
 import { fullGC, heapStats } from "bun:jsc";
 import { expect, mock, test } from "bun:test";
-import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { RangeWatch, type WatchReceiver } from "../../../src/engine/watch/range-watch.ts";
 import { WatchHub, type HubWatch } from "../../../src/engine/watch/watch-hub.ts";
@@ -47,11 +47,11 @@ class Fixture {
       },
       send: (changes) =>
         this.got.push([...changes].map(({ key, modRevision }) => `${key}@${modRevision}`).join()),
-      caughtUp: () => this.got.push("caught up"),
-      compacted: (revision) => this.got.push(`compacted at ${revision}`),
+      onCaughtUp: () => this.got.push("caught up"),
+      onCompacted: (revision) => this.got.push(`compacted at ${revision}`),
     };
     Object.defineProperty(receiver, "isDrained", { get: () => this.isDrained });
-    const watch = new RangeWatch(this.hub, keysWithPrefix(prefix), startRevision, receiver);
+    const watch = new RangeWatch(this.hub, prefixKeyRange(prefix), startRevision, receiver);
     watch.start();
     return watch;
   }
@@ -138,13 +138,13 @@ test("a watch that is removed and added again while it is told of a change is to
   const { machine, hub } = new Fixture();
   let calls = 0;
   const watch: HubWatch = {
-    range: keysWithPrefix("a"),
-    changed: () => {
+    range: prefixKeyRange("a"),
+    onChanges: () => {
       calls += 1;
       hub.remove(watch);
       if (calls < 5) hub.add(watch);
     },
-    fellBehind: () => {},
+    onFellBehind: () => {},
   };
   hub.add(watch);
   machine.apply(1, { kind: "put", key: "a1", value: "", ...NO_IDS });
@@ -170,7 +170,7 @@ longTest("I3: ranges that are not watched any more take no memory", () => {
 test("W1: the watch of a single key gets its changes when no range is watched", () => {
   const fixture = new Fixture();
   const changed = mock();
-  fixture.hub.add({ range: singleKey("a"), changed, fellBehind: () => {} });
+  fixture.hub.add({ range: singleKey("a"), onChanges: changed, onFellBehind: () => {} });
   fixture.put("a", "b");
   expect(changed.mock.calls.map(([changes, revision]) => [[...changes], revision])).toMatchObject([
     [[{ key: "a" }], 3],
@@ -205,7 +205,7 @@ test("a watch without a start begins after the present revision, and knows no re
   const [now, later] = [fixture.watch("a", 0), fixture.watch("b", 4)];
   expect([now.isSyncedTo(2), later.isSyncedTo(2), later.isSyncedTo(3)]).toEqual([true, false, true]);
   fixture.put("a2");
-  expect([fixture.got, fixture.hub.revision]).toEqual([["caught up", "caught up", "a2@3"], 3]);
+  expect([fixture.got, fixture.hub.deliveredRevision]).toEqual([["caught up", "caught up", "a2@3"], 3]);
 });
 
 test("a closed watch gets nothing more, in step or behind, and others of the same range go on", () => {
@@ -253,7 +253,7 @@ test.each([
   [4, ["compacted at 4"]],
 ])("W1: a watch that knows revision 2 meets a snapshot that is compacted at %d", (revision, got) => {
   const [leader, follower] = [new Fixture(), new Fixture()];
-  const single = { range: singleKey("b"), changed: mock(), fellBehind: mock() };
+  const single = { range: singleKey("b"), onChanges: mock(), onFellBehind: mock() };
   follower.hub.add(single);
   follower.watch("a", 0);
   follower.put("a1");
@@ -264,8 +264,8 @@ test.each([
   follower.put("a3", "b");
   const isInStep = revision === 3;
   expect(follower.got.slice(2)).toEqual(isInStep ? [...got, "a3@5"] : got);
-  expect(single.changed).toHaveBeenCalledTimes(Number(isInStep));
-  expect(single.fellBehind).toHaveBeenCalledTimes(Number(!isInStep));
+  expect(single.onChanges).toHaveBeenCalledTimes(Number(isInStep));
+  expect(single.onFellBehind).toHaveBeenCalledTimes(Number(!isInStep));
 });
 
 test("W1: ranges with the same start and different ends get their own changes", () => {
@@ -274,8 +274,8 @@ test("W1: ranges with the same start and different ends get their own changes", 
   for (const end of ["b", "c", null]) {
     fixture.hub.add({
       range: { start: "a", end },
-      changed: ({ length }) => counts.push(length),
-      fellBehind: () => {},
+      onChanges: ({ length }) => counts.push(length),
+      onFellBehind: () => {},
     });
   }
   fixture.put("a", "b", "c");
@@ -288,8 +288,8 @@ test("a watch that is closed as soon as it has caught up gets no change", () => 
     isDrained: true,
     whenDrained: mock(),
     send: mock(),
-    compacted: mock(),
-    caughtUp: () => watch.close(),
+    onCompacted: mock(),
+    onCaughtUp: () => watch.close(),
   };
   const watch: RangeWatch = new RangeWatch(fixture.hub, singleKey("a"), 0, receiver);
   watch.start();
@@ -300,10 +300,10 @@ test("a watch that is closed as soon as it has caught up gets no change", () => 
 test("a watch is counted until it is closed, however often", () => {
   const fixture = new Fixture();
   const [watch] = [fixture.watch("a", 0), fixture.watch("b", 0)];
-  expect(fixture.hub.counts.watches).toBe(2);
+  expect(fixture.hub.metricCounts.watches).toBe(2);
   watch.close();
   watch.close();
-  expect(fixture.hub.counts.watches).toBe(1);
+  expect(fixture.hub.metricCounts.watches).toBe(1);
 });
 
 test("W1: a watch that is in step sends again what its receiver has dropped", () => {

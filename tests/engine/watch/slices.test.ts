@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { CommandContent } from "../../../src/engine/kv/commands/command.ts";
-import { isInRange, keysWithPrefix, type KeyRange } from "../../../src/engine/kv/key-range.ts";
+import { isInRange, prefixKeyRange, type KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { RangeIndex } from "../../../src/engine/watch/range-index.ts";
 import { RangeWatch } from "../../../src/engine/watch/range-watch.ts";
@@ -23,7 +23,7 @@ test("the index finds exactly the ranges that contain a key, as they come and go
         index.add(range, name);
       }
       const found: string[] = [];
-      index.find(probe, (each) => found.push(each));
+      index.forEachContaining(probe, (each) => found.push(each));
       const expected = [...model].filter(([, each]) => isInRange(probe, each)).map(([each]) => each);
       expect(found.toSorted()).toEqual(expected.toSorted());
     }
@@ -61,7 +61,7 @@ class Fixture {
 
   watch(): RangeWatch {
     const isDrained = (): boolean => this.isDrained;
-    const watch = new RangeWatch(this.hub, keysWithPrefix("a"), 0, {
+    const watch = new RangeWatch(this.hub, prefixKeyRange("a"), 0, {
       get isDrained() {
         return isDrained();
       },
@@ -73,8 +73,8 @@ class Fixture {
         });
         this.got.push(`${changes.length} with ${formers.length}`);
       },
-      caughtUp: () => {},
-      compacted: () => this.got.push("compacted"),
+      onCaughtUp: () => {},
+      onCompacted: () => this.got.push("compacted"),
     });
     watch.start();
     return watch;
@@ -98,12 +98,12 @@ test.each([true, false])(
     fixture.isDrained = isDrained;
     fixture.apply({
       kind: "operation",
-      operation: { kind: "delete", range: keysWithPrefix("a"), wantsFormer: false },
+      operation: { kind: "delete", range: prefixKeyRange("a"), wantsFormer: false },
     });
     fixture.put("b");
     fixture.compact();
-    expect([hub.revision, fixture.got]).toEqual([10_001, []]);
-    hub.whenDelivered(() => expect(hub.revision).toBe(10_003));
+    expect([hub.deliveredRevision, fixture.got]).toEqual([10_001, []]);
+    hub.whenCurrentRevisionDelivered(() => expect(hub.deliveredRevision).toBe(10_003));
     expect(fixture.finish()).toBeGreaterThan(4);
     expect([fixture.got, watch.isSyncedTo(10_003)]).toEqual([["10000 with 10000"], true]);
     expect(machine.store.segments.pins.oldestRevision).toBe(Infinity);

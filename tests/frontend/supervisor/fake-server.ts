@@ -4,7 +4,7 @@
  */
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
-import { parseMembers } from "../../../src/base/config/peers.ts";
+import { parsePeersOrBareIds } from "../../../src/base/config/peers.ts";
 import { fillDefaultAddresses } from "../../../src/leader-proxy/cluster.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
@@ -88,7 +88,7 @@ async function serve(): Promise<void> {
   });
   if (plan.failing === id) fail(`server ${id} was told to fail`);
   const newId = values["cluster-id"];
-  const peers = parseMembers(values.peers ?? "") ?? [];
+  const peers = parsePeersOrBareIds(values.peers ?? "") ?? [];
   const members = peers.map(({ id: peer, address }) => ({ id: peer, address, voter: true }));
   const joined = values.join === undefined ? null : await clusterAt(values.join);
   const created = newId === undefined ? null : { clusterId: newId, members };
@@ -111,7 +111,7 @@ async function serve(): Promise<void> {
   let timesAsked = 0;
   const server = new RpcServer();
   const store = new Map<string, Buffer>();
-  server.add("KeyValueStore", {
+  server.addService("KeyValueStore", {
     ping: async () => ({ success: true }),
     Status: async () => {
       if (plan.dying === id && ++timesAsked > 1) fail(JSON.stringify(LAST_LINE));

@@ -37,9 +37,9 @@ async function expectOnlySurvivor(supervised: Supervised, clusterId: string | un
 
 test("B5, B6: a frontend forces the most complete server once, and sets the others aside", async () => {
   await using supervised = await stoppedCluster();
-  const forced = await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
+  const forced = await (await supervised.supervisor()).adoptExistingCluster({ revisionBump: 0 });
   expect(forced?.clusterId).not.toBe("old");
-  await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
+  await (await supervised.supervisor()).adoptExistingCluster({ revisionBump: 0 });
   await expectOnlySurvivor(supervised, forced?.clusterId);
 });
 
@@ -47,8 +47,8 @@ test("B5: a frontend without the flag completes a change that was interrupted, o
   await using supervised = await stoppedCluster();
   await forceNewClusterOnDisk(fs, supervised.stateDirectory, 1, {
     clusterId: "new",
-    bump: 0,
-    check: async () => {},
+    revisionBump: 0,
+    checkBeforeRewrite: async () => {},
   });
   await (await supervised.supervisor()).adoptExistingCluster();
   await expectOnlySurvivor(supervised, "new");
@@ -61,7 +61,7 @@ test.each(["destroyed", "deleted"])(
     const stateFile = `${supervised.stateDirectory}/server_1.json`;
     if (how === "deleted") rmSync(stateFile);
     else await Bun.write(stateFile, "{");
-    const forced = await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
+    const forced = await (await supervised.supervisor()).adoptExistingCluster({ revisionBump: 0 });
     await expectOnlySurvivor(supervised, forced?.clusterId);
   },
 );
@@ -69,10 +69,10 @@ test.each(["destroyed", "deleted"])(
 test("B6: a frontend repeats a refusal until it has started without the flag", async () => {
   await using supervised = await stoppedCluster();
   await new ForcedStartMarker(fs, supervised.stateDirectory, "frontend").set("server 3 leads the cluster");
-  await expect((await supervised.supervisor()).adoptExistingCluster({ bump: 0 })).rejects.toThrow(
+  await expect((await supervised.supervisor()).adoptExistingCluster({ revisionBump: 0 })).rejects.toThrow(
     "waits for an operator",
   );
   await (await supervised.supervisor()).adoptExistingCluster();
-  const forced = await (await supervised.supervisor()).adoptExistingCluster({ bump: 0 });
+  const forced = await (await supervised.supervisor()).adoptExistingCluster({ revisionBump: 0 });
   await expectOnlySurvivor(supervised, forced?.clusterId);
 });

@@ -34,13 +34,13 @@ function serverArguments(id: number, directory = DIRECTORY): readonly string[] {
 test("F5: a server of the state directory is found until its process is gone, even while it is paused", async () => {
   const child = start("raftserver3", ...serverArguments(2), "--bootstrap", "3");
   const expected = { pid: child.pid, id: 2 };
-  expect(await waitFor("the server", async () => (await table.find())[0])).toEqual(expected);
+  expect(await waitFor("the server", async () => (await table.listRunningServers())[0])).toEqual(expected);
   child.kill("SIGSTOP");
-  expect(await table.find()).toEqual([expected]);
+  expect(await table.listRunningServers()).toEqual([expected]);
   expect(await table.hasFullyExited(expected)).toBe(false);
   child.kill("SIGKILL");
   await waitFor("its end", () => table.hasFullyExited(expected));
-  expect(await table.find()).toEqual([]);
+  expect(await table.listRunningServers()).toEqual([]);
 });
 
 test("F5: processes with a similar command line are not found and get no signal", async () => {
@@ -53,8 +53,8 @@ test("F5: processes with a similar command line are not found and get no signal"
     start("raftserver1", ...serverArguments(0).slice(0, 4)),
   ];
   const proof = start("raftserver2", ...serverArguments(1));
-  await waitFor("the server", async () => (await table.find()).length > 0);
-  expect(await table.find()).toEqual([{ pid: proof.pid, id: 1 }]);
+  await waitFor("the server", async () => (await table.listRunningServers()).length > 0);
+  expect(await table.listRunningServers()).toEqual([{ pid: proof.pid, id: 1 }]);
   for (const { pid } of strangers) {
     expect(await table.signal({ pid, id: 0 }, "SIGKILL")).toBe(false);
     // While it starts, a process has no command line.
@@ -65,7 +65,7 @@ test("F5: processes with a similar command line are not found and get no signal"
 
 test("F5: another process with a reused pid gets no signal", async () => {
   const child = start("raftserver1", ...serverArguments(0));
-  await waitFor("the server", async () => (await table.find()).length > 0);
+  await waitFor("the server", async () => (await table.listRunningServers()).length > 0);
   expect(await table.signal({ pid: child.pid, id: 4 }, "SIGKILL")).toBe(false);
   expect(await table.signal({ pid: child.pid, id: 0 }, "SIGKILL")).toBe(true);
   await child.exited;
@@ -94,7 +94,7 @@ needs("root", process.getuid?.() === 0).test(
     const impostor = Bun.spawn(["/bin/sh", "-c", "echo; read line", ...serverArguments(0)], options);
     children.push(impostor);
     await impostor.stdout.getReader().read();
-    expect(await table.find()).toEqual([]);
+    expect(await table.listRunningServers()).toEqual([]);
   },
 );
 
@@ -107,7 +107,7 @@ test.each([
   await Bun.write(`${directory.path}/${name}`, "");
   start("raftserver1", ...serverArguments(0, directory.path));
   const itsTable = new ProcessTable(directory.path);
-  const server = await waitFor("the server", async () => (await itsTable.find())[0]);
+  const server = await waitFor("the server", async () => (await itsTable.listRunningServers())[0]);
   expect(await table.belongsToOtherFrontend(server)).toBe(isForeign);
   expect(await itsTable.belongsToOtherFrontend(server)).toBe(false);
 });

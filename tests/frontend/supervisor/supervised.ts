@@ -1,13 +1,13 @@
 import { mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import type { Cluster } from "../../../src/leader-proxy/cluster.ts";
 import { deadlineIn, type Deadline } from "../../../src/base/deadline.ts";
 import { parseConfig, type Config } from "../../../src/base/config/config.ts";
 import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
 import { frontEndService } from "../../../src/api/native/frontend-service.ts";
-import { Membership } from "../../../src/leader-proxy/membership.ts";
+import { MembershipProxy } from "../../../src/leader-proxy/membership.ts";
 import { routerKeyHandlers, Router } from "../../../src/frontend/router.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
@@ -37,7 +37,7 @@ export class Supervised implements AsyncDisposable {
   readonly processes: ProcessTable;
   /** What the supervisors have reported, in order. */
   readonly states: (Cluster | "changing" | null)[] = [];
-  readonly membership: Membership;
+  readonly membership: MembershipProxy;
   readonly #config: Config;
   readonly #current: CurrentCluster;
   #supervisor: Supervisor | null = null;
@@ -59,10 +59,10 @@ active = 0,1,2
 `,
       "config.ini",
     );
-    this.#current = new CurrentCluster(NO_AUTHENTICATOR, {
+    this.#current = new CurrentCluster(PLAIN_AUTHENTICATOR, {
       onMembers: (cluster) => this.#supervisor?.recordMembers(cluster),
     });
-    this.membership = new Membership(this.#current);
+    this.membership = new MembershipProxy(this.#current);
   }
 
   static async create(): Promise<Supervised> {
@@ -87,10 +87,10 @@ active = 0,1,2
     timings: Partial<SupervisorTimings> = {},
     fs: FileSystem = new OsFileSystem(),
   ): Promise<Supervisor> {
-    await this.#supervisor?.release();
+    await this.#supervisor?.releaseLock();
     this.#current.set(null);
     this.#supervisor = new Supervisor({
-      authenticator: NO_AUTHENTICATOR,
+      authenticator: PLAIN_AUTHENTICATOR,
       config: this.#config,
       fs,
       command: FAKE_COMMAND,
@@ -99,7 +99,7 @@ active = 0,1,2
         this.states.push(cluster);
         this.#current.set(cluster);
       },
-      timings: { startRaftMs: PATIENT_MS, ...timings },
+      timings: { startRaftTimeoutMs: PATIENT_MS, ...timings },
     });
     return this.#supervisor;
   }
@@ -116,9 +116,9 @@ active = 0,1,2
         new Router({ currentCluster: current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS }),
       ),
       membership: this.membership,
-      servers: this.#supervisor,
+      serverManager: this.#supervisor,
       version: "test",
-      authorizeStart: async () => {},
+      authorizeServerControl: async () => {},
       rightsFromUserFiles: () => Promise.reject(new Error("unexpected call")),
     });
     return (await service.StartServer({ arg: id }, anonymousCall(PATIENT_MS))).error ?? "";
@@ -131,7 +131,7 @@ active = 0,1,2
 
   /** Returns the pids of all running servers, by id. */
   async pids(): Promise<ReadonlyMap<number, readonly number[]>> {
-    const byId = Map.groupBy(await this.processes.find(), ({ id }) => id);
+    const byId = Map.groupBy(await this.processes.listRunningServers(), ({ id }) => id);
     return new Map(Array.from(byId, ([id, found]) => [id, found.map(({ pid }) => pid)]));
   }
 
@@ -163,7 +163,7 @@ active = 0,1,2
   async close(beforeRemoval: () => void = () => {}): Promise<void> {
     this.#current.set(null);
     await this.processes.terminateAll(0);
-    await this.#supervisor?.release();
+    await this.#supervisor?.releaseLock();
     beforeRemoval();
     await rm(this.root, { recursive: true, force: true });
   }

@@ -4,7 +4,7 @@ import { createServer } from "node:net";
 import { join } from "node:path";
 import { defined } from "../../../src/base/assert.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
-import { MEMBER_RUNTIME_SETTINGS } from "../../../src/base/config/runtime-settings.ts";
+import { MEMBER_BUN_TUNING } from "../../../src/base/config/runtime-settings.ts";
 import { FrontendLock } from "../../../src/frontend/supervisor/frontend-lock.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
@@ -43,7 +43,7 @@ describe("StartRaft", () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(1);
     const environment = await readFile(`/proc/${await supervised.pid(0)}/environ`, "utf8");
-    for (const [name, value] of Object.entries(MEMBER_RUNTIME_SETTINGS)) {
+    for (const [name, value] of Object.entries(MEMBER_BUN_TUNING)) {
       expect(environment.split("\0")).toContain(`${name}=${process.env[name] ?? value}`);
     }
   });
@@ -85,7 +85,7 @@ describe("StartRaft", () => {
 
   longTest("F2: names a port that is in use, and leaves the old cluster running", async () => {
     await using supervised = await Supervised.create();
-    const supervisor = await supervised.supervisor({ portMs: 200 });
+    const supervisor = await supervised.supervisor({ portReleaseTimeoutMs: 200 });
     await supervisor.startRaft(1);
     const pid = await supervised.pid(0);
     const files = await supervised.files();
@@ -169,7 +169,9 @@ describe("StartRaft", () => {
   longTest("names a server that does not answer in time", async () => {
     await using supervised = await Supervised.create();
     supervised.plan({ mute: 1 });
-    await expect((await supervised.supervisor({ startRaftMs: 1500 })).startRaft(2)).rejects.toMatchObject({
+    await expect(
+      (await supervised.supervisor({ startRaftTimeoutMs: 1500 })).startRaft(2),
+    ).rejects.toMatchObject({
       code: "unavailable",
       message: expect.stringMatching(/^no leader was elected in time: .*server 1 does not answer/),
     });
@@ -340,7 +342,7 @@ describe("the next frontend", () => {
   longTest("F4: kills servers that ignore SIGTERM", async () => {
     await using supervised = await Supervised.create();
     supervised.plan({ deaf: 0 });
-    const supervisor = await supervised.supervisor({ graceMs: 300 });
+    const supervisor = await supervised.supervisor({ sigtermGraceMs: 300 });
     await supervisor.startRaft(2);
     await supervisor.stopAll();
     expect((await supervised.pids()).size).toBe(0);

@@ -16,7 +16,7 @@ function named(...ips: readonly string[]) {
     new RpcClient(
       "KeyValueStore",
       `m${id}.test:2380`,
-      peers.server.authenticator.dialer.to({ clusterId: "c", id }),
+      peers.server.authenticator.dialer.expectingMember({ clusterId: "c", id }),
     );
   const first = clientOf(1);
   /** Resolves to the machine that answers, or to the error. */

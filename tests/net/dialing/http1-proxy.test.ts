@@ -26,9 +26,9 @@ test("both members name a proxy between them that forwards calls as HTTP/1.1", a
 
   expect((await fetch(`http://127.0.0.1:${port}/other`, { method: "POST" })).status).toBe(404);
   expect(logged).toEqual([]);
-  for (const dialer of [PLAIN_DIALER, PLAIN_DIALER.to({ clusterId: "c", id: 1 })])
+  for (const dialer of [PLAIN_DIALER, PLAIN_DIALER.expectingMember({ clusterId: "c", id: 1 })])
     expect(await callMemberOnce(dialer, address, "Status", {}, 30_000).catch(String)).toContain(ADVICE);
-  expect(PLAIN_DIALER.network.peers.at(address)?.failure?.detail).toContain(ADVICE);
+  expect(PLAIN_DIALER.network.peers.getByAddress(address)?.lastDialFailure?.detail).toContain(ADVICE);
   expect(logged[0]).toContain(ADVICE);
 });
 

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { listenByName } from "../../../src/net/dialing/own-hosts.ts";
+import { resolveAndListen } from "../../../src/net/dialing/own-hosts.ts";
 import { Resolver, type LookupResult } from "../../../src/net/dialing/resolver.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 
@@ -20,7 +20,7 @@ test.each<[LookupResult[], number | string, number]>([
     const time = new VirtualTime();
     const source = { isAddress: () => false, lookUp: async () => answers.shift() ?? "no such name" };
     const network = { resolver: new Resolver(source, time.clock), clock: time.clock };
-    expect(await time.outcomeOf(listenByName(network, ["m0"], time.log, listen), 31_000)).toBe(outcome);
+    expect(await time.outcomeOf(resolveAndListen(network, ["m0"], time.log, listen), 31_000)).toBe(outcome);
     expect(time.lines).toHaveLength(warnings);
   },
 );

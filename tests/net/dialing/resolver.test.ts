@@ -36,7 +36,7 @@ test("N1: a name has one lookup in flight, whose result counts for half a second
 test("N1: the last address serves while lookups hang or fail, except for decisions that need a fresh one", async () => {
   const { time, lookups, resolver } = scripted();
   resolver.seedCache("a", "1");
-  const fresh = resolver.resolveWithoutFallback("a");
+  const fresh = resolver.resolveFresh("a");
   expect(await time.outcomeOf(resolver.resolve("a"), 201)).toEqual(["1"]);
   expect(await time.outcomeOf(resolver.resolve("a"))).toEqual(["1"]);
   lookups[0]?.("the name does not exist");

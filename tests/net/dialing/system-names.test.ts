@@ -78,11 +78,11 @@ test("N1: the hosts file comes first, and search domains are tried in order", as
     ["127.0.0.9"],
     ["127.0.0.1"],
   ]);
-  expect([await names.namesOf("127.0.0.9"), server.queries]).toEqual([["listed"], []]);
+  expect([await names.reverseLookUp("127.0.0.9"), server.queries]).toEqual([["listed"], []]);
   expect(await names.lookUp("m0.raftkv")).toEqual(["127.0.0.2", "127.0.0.3"]);
   expect(await names.lookUp("six.test")).toEqual(["::1"]);
   expect(await names.lookUp("m9.raftkv")).toBe("the name does not exist");
-  expect(await names.namesOf("127.0.0.3")).toEqual([POD]);
+  expect(await names.reverseLookUp("127.0.0.3")).toEqual([POD]);
   server.records.set(POD, ["127.0.0.4"]);
   expect(await names.lookUp(POD)).toEqual(["127.0.0.4"]);
 });

@@ -46,7 +46,9 @@ test("a borrowed request stays as it is until its call has ended, and then its b
   const hold = unary((request, served) => {
     held.push({ buffer: request.buffer, answer: () => served.reply(Buffer.from(request)) });
   });
-  const { port } = await startServer({ [path]: (served) => ((served.borrowsRequest = true), hold(served)) });
+  const { port } = await startServer({
+    [path]: (served) => ((served.canReuseRequestBuffer = true), hold(served)),
+  });
   const client = await connectedClient(port);
   const buffers = new Set<ArrayBufferLike>();
   const sizes = [1024, 4096, 4096, 16_380, 20_000, 100_000, 100_000];
@@ -79,9 +81,9 @@ test("messages stream in both directions", async () => {
     await stream.send(text(message));
     expect((await answers.next()).value?.toString()).toBe(message);
   }
-  stream.call.finish();
+  stream.call.halfClose();
   expect((await answers.next()).done).toBe(true);
-  expect(stream.end?.error).toBeNull();
+  expect(stream.outcome?.error).toBeNull();
 });
 
 test("a client streams many messages, a server answers with one, and the reverse", async () => {
@@ -99,12 +101,12 @@ test("a client streams many messages, a server answers with one, and the reverse
   const client = newClient(port);
   const sum = new ClientStream(client, "/test.Service/Sum", { timeoutMs: 20_000 });
   for (let i = 1; i <= 1000; i++) await sum.send(text(String(i)));
-  sum.call.finish();
+  sum.call.halfClose();
   expect(await collect(sum)).toEqual(["500500"]);
 
   const count = new ClientStream(client, "/test.Service/Count", { timeoutMs: 20_000 });
   await count.send(text("1000"));
-  count.call.finish();
+  count.call.halfClose();
   const numbers = await collect(count);
   expect(numbers.length).toBe(1000);
   expect(numbers.at(-1)).toBe("1000");
@@ -125,10 +127,10 @@ test("metadata travels both ways, also binary", async () => {
       ["some-bin", Buffer.from([0, 255, 10, 13])],
     ],
   });
-  stream.call.finish();
+  stream.call.halfClose();
   stream.call.send(text(""));
   await collect(stream).catch(() => {});
-  expect(stream.end?.error?.message).toBe("no request message");
+  expect(stream.outcome?.error?.message).toBe("no request message");
 
   const answered = new ClientStream(newClient(port), "/test.Service/Metadata", {
     timeoutMs: 20_000,
@@ -214,7 +216,7 @@ test("a cancelled call aborts its handler", async () => {
   const stream = new ClientStream(newClient(port), "/test.Service/Wait", { timeoutMs: Infinity });
   await waitFor("the handler runs", () => events.length === 1);
   stream.call.cancel();
-  expect(stream.end?.error?.status).toBe(STATUS.cancelled);
+  expect(stream.outcome?.error?.status).toBe(STATUS.cancelled);
   await waitFor("the handler is told", () => events.length === 2);
   expect(events).toEqual(["begun", "the call was cancelled"]);
 });
@@ -280,7 +282,7 @@ test("an answer is made when there is room for it", async () => {
       call.end();
     }),
   });
-  const handler: ResponseHandler = { message: () => {}, ended: () => {}, drained: () => {} };
+  const handler: ResponseHandler = { onMessage: () => {}, onCallEnded: () => {}, onDrained: () => {} };
   const client = newClient(port);
   const calls: ClientCall[] = Array.from({ length: 3 }, () =>
     client.call("/test.Service/Large", { timeoutMs: Infinity }, handler),
@@ -321,7 +323,7 @@ const lazy = unary((_, each) => {
 longTest("an answer does not wait for large requests that are still arriving", async () => {
   const { port, server } = await startServer({ [LAZY]: lazy }, { maxHeldBytes: 8_000_000 });
   const client = await connectedClient(port);
-  const handler: ResponseHandler = { message: () => {}, ended: () => {}, drained: () => {} };
+  const handler: ResponseHandler = { onMessage: () => {}, onCallEnded: () => {}, onDrained: () => {} };
   // All of the first one arrives, and the beginning of the others.
   for (let i = 0; i < 20; i++) {
     const partial = frameMessage(Buffer.alloc(3_900_000)).subarray(0, -1);

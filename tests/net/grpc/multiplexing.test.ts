@@ -1,7 +1,7 @@
 import { afterEach, expect, test } from "bun:test";
 import type { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { multiplexed } from "../../../src/net/grpc/server/multiplexed-method.ts";
+import { withMultiplexing } from "../../../src/net/grpc/server/multiplexed-method.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
@@ -20,7 +20,7 @@ interface Held {
 /** Returns null if the call was not multiplexed. */
 function send(client: GrpcClient, text: string, timeoutMs = 60_000, path = PATH): Promise<Answer> | null {
   const { promise, resolve } = Promise.withResolvers<Answer>();
-  const isSent = client.multiplex(path, frameMessage(Buffer.from(text)), timeoutMs, (answer, end) =>
+  const isSent = client.tryMultiplexedCall(path, frameMessage(Buffer.from(text)), timeoutMs, (answer, end) =>
     resolve({ ...end, message: answer?.toString() ?? null }),
   );
   return isSent ? promise : null;
@@ -29,7 +29,7 @@ function send(client: GrpcClient, text: string, timeoutMs = 60_000, path = PATH)
 /** The server echoes requests, and holds those that begin with "hold". `synced` resolves when both ends have read what was sent. */
 async function connected(options = {}) {
   const held: Held[] = [];
-  const method = multiplexed(
+  const method = withMultiplexing(
     unary((_, each) => each.reply(Buffer.from("ordinary"))),
     (request, stream, answer) => {
       const text = request.toString();

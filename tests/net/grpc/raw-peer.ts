@@ -86,7 +86,7 @@ export class RawPeer {
   }
 
   data(streamId: number, payload: Uint8Array, isLast = false): void {
-    this.out.frame(FRAME.data, isLast ? FLAG.endStream : 0, streamId, payload);
+    this.out.appendFrame(FRAME.data, isLast ? FLAG.endStream : 0, streamId, payload);
   }
 
   /** Adds the frames of a gRPC call with one message. */
@@ -133,7 +133,7 @@ export function rawClient(
   settings: readonly (readonly [id: number, value: number])[] = [],
 ): RawPeer {
   const peer = new RawPeer(connect({ port, host: "127.0.0.1", allowHalfOpen: true }));
-  peer.out.raw(PREFACE);
+  peer.out.appendBytes(PREFACE);
   peer.out.settings(settings);
   peer.flush();
   return peer;

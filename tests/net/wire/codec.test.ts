@@ -51,7 +51,7 @@ function overTheWire(args: Outgoing<AppendEntriesArgs>): AppendEntriesArgs {
 }
 
 function encodedEntries(args: Outgoing<AppendEntriesArgs>): Buffer[] {
-  return overTheWire(args).entries.map(({ bytes, at, end }) => bytes.subarray(at, end));
+  return overTheWire(args).entries.map(({ bytes, offset, end }) => bytes.subarray(offset, end));
 }
 
 function replyOverTheWire(reply: Outgoing<WireAppendEntriesReply>): WireAppendEntriesReply {

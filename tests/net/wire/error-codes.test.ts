@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
 import { isStateMachineError, shouldRetryForwardedCall } from "../../../src/leader-proxy/attempt-outcome.ts";
 import { CORRUPT_MEMBER_ERROR, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
-import { codeOfReply, codeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
+import { errorCodeFromWire, errorCodeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {
-  DISKS_FULL,
+  DISKS_FULL_ERROR,
   grpcErrorWithReason,
   userFacingErrorText,
   ETCD_ERRORS,
   etcdError,
-  NOT_PROPOSED,
+  NOT_PROPOSED_ERROR,
   type EtcdErrorText,
 } from "../../../src/net/wire/etcd-errors.ts";
 
@@ -25,7 +25,11 @@ test("the reason decides, whatever the text is", () => {
 
 test("an error of an earlier release has the same reason as ours", () => {
   const texts = Object.keys(ETCD_ERRORS) as EtcdErrorText[];
-  for (const { status, message, reason } of [...texts.map(etcdError), CORRUPT_MEMBER_ERROR, NOT_PROPOSED])
+  for (const { status, message, reason } of [
+    ...texts.map(etcdError),
+    CORRUPT_MEMBER_ERROR,
+    NOT_PROPOSED_ERROR,
+  ])
     expect<string | null>(reasonOf(new GrpcError(status, message))).toBe(reason);
   expect(reasonOf(new GrpcError(STATUS.unavailable, "the connection was lost"))).toBeNull();
 });
@@ -42,15 +46,18 @@ test("a refusal that a member also gives before it proposes a write is no verdic
 
 test("full disks have etcd's exact error, and only the reason names them", () => {
   const { status, message, reason } = etcdError("mvcc: database space exceeded");
-  expect([DISKS_FULL.status, DISKS_FULL.message]).toEqual([status, message]);
-  expect(codeOfStatus(status, DISKS_FULL.reason)).toBe(codeOfStatus(status, reason));
-  expect(userFacingErrorText(message, reasonOf(DISKS_FULL))).toContain("exceeded: the disk is full");
+  expect([DISKS_FULL_ERROR.status, DISKS_FULL_ERROR.message]).toEqual([status, message]);
+  expect(errorCodeOfStatus(status, DISKS_FULL_ERROR.reason)).toBe(errorCodeOfStatus(status, reason));
+  expect(userFacingErrorText(message, reasonOf(DISKS_FULL_ERROR))).toContain("exceeded: the disk is full");
   expect(userFacingErrorText(message, "noSpace")).toBe("mvcc: database space exceeded");
 });
 
 test("a code or a status that several kinds of errors share is read as the general one", () => {
-  expect([codeOfReply("UNAVAILABLE"), codeOfReply("INTERNAL")]).toEqual(["unavailable", "internal"]);
-  expect(codeOfStatus(STATUS.unavailable, null)).toBe("unknownOutcome");
-  expect(codeOfStatus(STATUS.resourceExhausted, "other")).toBe("invalidArgument");
-  expect(codeOfStatus(STATUS.resourceExhausted, "noSpace")).toBe("diskFull");
+  expect([errorCodeFromWire("UNAVAILABLE"), errorCodeFromWire("INTERNAL")]).toEqual([
+    "unavailable",
+    "internal",
+  ]);
+  expect(errorCodeOfStatus(STATUS.unavailable, null)).toBe("unknownOutcome");
+  expect(errorCodeOfStatus(STATUS.resourceExhausted, "other")).toBe("invalidArgument");
+  expect(errorCodeOfStatus(STATUS.resourceExhausted, "noSpace")).toBe("diskFull");
 });

@@ -8,7 +8,7 @@ import type { ListWriter } from "../../../src/net/wire/wire.ts";
 const BY_SCHEMA = { ...RAFT_PROTO_CODEC_OPTIONS, shortcuts: {} };
 
 const list: ListWriter = (out, number) => {
-  for (const bytes of [0, 3, 2000]) out.field(number, Buffer.alloc(bytes, 8));
+  for (const bytes of [0, 3, 2000]) out.writeField(number, Buffer.alloc(bytes, 8));
 };
 
 /** Returns values for a field. The first one is not its default. */

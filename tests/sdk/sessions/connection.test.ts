@@ -15,7 +15,7 @@ const write = (connection: FailoverConnection, options?: CallOptions) =>
 
 const OVERLOADED = { code: STATUS.resourceExhausted, details: "too many", reason: "overloaded" };
 const BAD_TOKEN = { code: STATUS.unauthenticated, details: "bad token", reason: "invalidToken" };
-const LOGIN = { login: { name: "u", password: "p" } };
+const LOGIN = { account: { name: "u", password: "p" } };
 
 test("C1: writes share a connection, and each names the oldest one without an answer", async () => {
   using servers = new ScriptedServers();
@@ -104,7 +104,7 @@ test.each(["WhoAmI", "MemberList"])("C2: a write whose time ends during %s is no
 test("a write waits for the watches that are starting", async () => {
   using servers = new ScriptedServers();
   const connection = servers.connect();
-  connection.startingWatches.add(pause(servers.clock, 100));
+  connection.pendingWatchStarts.add(pause(servers.clock, 100));
   const writing = write(connection);
   expect([await servers.codeOf(writing, 99), await servers.codeOf(writing)]).toEqual(["pending", "ok"]);
 });

@@ -67,7 +67,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
       grpc: grpc as never,
       addresses: ["a", "b"],
       firstAddressIndex: 0,
-      login: null,
+      account: null,
       timeoutMs: 10_000,
       dial: (address) => this.#newChannel(address === "a" ? "a" : "b"),
       metadataFor: () => ({}),

@@ -5,13 +5,13 @@ import { describeError } from "../../../src/base/errors.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
-import { Installation } from "../../../src/sim/resizing/installation.ts";
+import { StatefulSetInstallation } from "../../../src/sim/resizing/installation.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
-import { request } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { etcdRequest } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { longTest } from "../../long-test.ts";
 import { atSite } from "../recording/simulated-site.ts";
 
-class Story extends Installation {
+class Story extends StatefulSetInstallation {
   pod(ordinal: number): SimMachine {
     return defined(this.site.machines[ordinal], "the site has the machine");
   }
@@ -107,7 +107,7 @@ story(
     await it.statefulSet.delete(it.pod(0));
     await it.site.sleep(10_000);
     await it.logs("scale to 1");
-    expect([await it.members(), it.site.ledger.acknowledgedWrites]).toEqual(["0 1L", []]);
+    expect([await it.members(), it.site.writeLedger.acknowledgedWrites]).toEqual(["0 1L", []]);
     it.statefulSet.platform.onCompareAndSwap = () => {};
     it.site.isolatedHosts.clear();
     await it.awaitDesiredSize();
@@ -167,7 +167,7 @@ story("M8: files that the record does not name stop serving, and stay in place",
 
 story("a member that cannot read its files waits, does not count as lost, and tries again", async (it) => {
   await it.resize(1, 0);
-  it.pod(0).drive.injectedErrors.add({ code: "EIO", paths: /log-/, existing: new Set() });
+  it.pod(0).drive.injectedErrors.add({ code: "EIO", pathPattern: /log-/, filesAtInjection: new Set() });
   await it.statefulSet.scale(1);
   await it.logs("EIO");
   expect(await it.site.statusOf(it.pod(0))).toBeNull();
@@ -194,14 +194,14 @@ story(
     await it.resize(1, 0);
     const copy = it.pod(0).drive.volume.copy();
     await it.resize(3, 0);
-    const acknowledged = [...it.site.ledger.acknowledgedWrites];
+    const acknowledged = [...it.site.writeLedger.acknowledgedWrites];
     it.pod(0).drive.mount(copy);
     it.statefulSet.platform.isDown = true;
     await it.statefulSet.scale(1);
     await it.site.sleep(15_000);
     it.statefulSet.platform.isDown = false;
     await it.site.sleep(30_000);
-    expect(it.site.ledger.acknowledgedWrites).toEqual(acknowledged);
+    expect(it.site.writeLedger.acknowledgedWrites).toEqual(acknowledged);
     await it.resize(3);
   },
 );
@@ -250,7 +250,7 @@ story(
     await it.resize(3, 4);
     it.statefulSet.replaceVolume(it.pod(0), new Volume());
     await it.awaitDesiredSize();
-    await it.site.call(it.pod(0), request("Cluster/MemberRemove", [1, 4]));
+    await it.site.callEtcdApi(it.pod(0), etcdRequest("Cluster/MemberRemove", [1, 4]));
     await it.logs("To add it again");
     await it.site.sleep(10_000);
     expect(await it.members()).toBe("0 1 2");

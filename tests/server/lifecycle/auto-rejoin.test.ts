@@ -5,7 +5,7 @@ import { BOOTSTRAP, CONTACTS, IDENTITY, JOINED, REJOINED, startsWithoutServing }
 import { ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
 const start = startsWithoutServing();
-const AUTO_REJOIN = { creation: BOOTSTRAP, rejoinsIfListed: true };
+const AUTO_REJOIN = { creationMethod: BOOTSTRAP, rejoinsIfListed: true };
 const WAITING = { clusterId: "", members: [], peers: formatPeers(BOOTSTRAP.members) };
 
 test.each<[string, (peers: ScriptedPeers) => unknown, object]>([
@@ -22,7 +22,7 @@ test.each<[string, (peers: ScriptedPeers) => unknown, object]>([
     { incarnation: 5 },
   ],
 ])("a member %s", async (_, prepare, identity) => {
-  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
   await prepare(peers);
   expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toMatchObject(identity);
 });
@@ -36,13 +36,13 @@ test.each<[string, (peers: ScriptedPeers) => void]>([
   ["with 2 voters", (peers) => peers.setBoth({ members: voters(0, 1) })],
   ["it is already running", (peers) => peers.set(0, {})],
 ])("P9: the start does not wait after %p", async (why, prepare) => {
-  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
   prepare(peers);
   expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toContain(why);
 });
 
 test("a cluster that responds late is rejoined, and a refusal is waited out", async () => {
-  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
   peers.down(1, 2);
   const started = start(peers, AUTO_REJOIN);
   await peers.pass(100);
@@ -54,7 +54,7 @@ test("a cluster that responds late is rejoined, and a refusal is waited out", as
 });
 
 test("the wait ends with a stop", async () => {
-  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
   peers.down(2);
   const code = start(peers, AUTO_REJOIN).catch((error: { code: string }) => error.code);
   await peers.pass(100);

@@ -22,7 +22,7 @@ const MISDIRECTED = {
 
 function bootstrapping(intent: Partial<ManualIntent> = {}) {
   const peers = new ScriptedPeers();
-  return { peers, created: start(peers, { creation: ALONE, rejoinsIfListed: true, ...intent }) };
+  return { peers, created: start(peers, { creationMethod: ALONE, rejoinsIfListed: true, ...intent }) };
 }
 
 test("N2: a new single member at a reused IP address ignores the calls for its former owner", async () => {
@@ -33,7 +33,7 @@ test("N2: a new single member at a reused IP address ignores the calls for its f
 });
 
 test("P19: a new single member yields to a claim for its own name", async () => {
-  const { peers, created } = bootstrapping({ addresses: ["other.test:2380"] });
+  const { peers, created } = bootstrapping({ ownAddresses: ["other.test:2380"] });
   peers.setBoth({ members: MISDIRECTED.members });
   await peers.pass(2500);
   await call(peers, "Claim", MISDIRECTED);
@@ -65,7 +65,7 @@ test("P19: a valid claim ends the bootstrap", async () => {
 test.each(["added", "lost"] as const)(
   "P19: a member that was %s and reaches no peer can be claimed",
   async (kind) => {
-    const { peers, created } = bootstrapping({ creation: { kind } });
+    const { peers, created } = bootstrapping({ creationMethod: { kind } });
     await peers.pass(5000);
     // A cluster claims only a server that answers Status.
     expect(await call(peers, "Status", {})).toMatchObject({ clusterId: "" });
@@ -75,7 +75,10 @@ test.each(["added", "lost"] as const)(
 );
 
 test("an added member that no cluster claims exits, and does not take its own answer for a peer's", async () => {
-  const { peers, created } = bootstrapping({ creation: { kind: "added" }, addresses: ["m0:1", "m0:2380"] });
+  const { peers, created } = bootstrapping({
+    creationMethod: { kind: "added" },
+    ownAddresses: ["m0:1", "m0:2380"],
+  });
   expect(await peers.outcomeOf(created, 11_000)).toContain("no other member responds");
 });
 
@@ -99,7 +102,7 @@ test("P19: a single member restores no backup after a call, because it would not
   const backup = await openArchiveSource(source, 0, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const { peers, created } = bootstrapping({
-    creation: { ...ALONE, origin: { ...EMPTY_ORIGIN, backupPath: "archive" } },
+    creationMethod: { ...ALONE, origin: { ...EMPTY_ORIGIN, backupPath: "archive" } },
   });
   await call(peers, "RequestVote", { clusterId: "c" });
   expect([await peers.outcomeOf(created, 20_000), peers.linesWith(CALLED).length]).toEqual(["pending", 1]);
@@ -108,7 +111,7 @@ test("P19: a single member restores no backup after a call, because it would not
 });
 
 test("P19: a claimed server waits for the members of the claim, and never bootstraps again", async () => {
-  const { peers, created } = bootstrapping({ addresses: ["m0:1"] });
+  const { peers, created } = bootstrapping({ ownAddresses: ["m0:1"] });
   peers.down(1, 2);
   await call(peers, "Claim", CLAIM);
   expect(await peers.outcomeOf(created, 20_000)).toBe("pending");
@@ -164,6 +167,6 @@ test.each([[[]], [[1]], [[0, 2]]])("P19: a claim of member 1 that lists the memb
   expect([
     callers.takeMembershipNotice()?.id,
     callers.takeMembershipNotice(),
-    callers.receivedCallCount,
+    callers.relevantCallCount,
   ]).toEqual([1, null, 1]);
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { OtherHistoryError } from "../../../src/engine/storage/recovery/corrupt-mark.ts";
+import { DivergedHistoryError } from "../../../src/engine/storage/recovery/corrupt-mark.ts";
 import {
   appendOperatorAdvice,
   noFilesAdvice,
@@ -16,7 +16,7 @@ test.each([
   const { fs, process } = peers.server;
   await fs.makeDirectory("/state");
   for (const id of ids) await fs.writeFile(`/state/server_${id}.json`, new Uint8Array());
-  expect(await peers.outcomeOf(appendOperatorAdvice(process, new OtherHistoryError(0)), 5000)).toMatch(
+  expect(await peers.outcomeOf(appendOperatorAdvice(process, new DivergedHistoryError(0)), 5000)).toMatch(
     advice,
   );
 });

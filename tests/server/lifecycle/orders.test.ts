@@ -7,7 +7,7 @@ import { callMemberOnce } from "../../../src/net/probe.ts";
 import { takeBackup } from "../../../src/sim/lifecycle/disasters.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
-import { Installation } from "../../../src/sim/resizing/installation.ts";
+import { StatefulSetInstallation } from "../../../src/sim/resizing/installation.ts";
 import { awaitLogMatch } from "../../../src/sim/resizing/losses.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { atSite } from "../recording/simulated-site.ts";
@@ -21,14 +21,14 @@ const ORDER = /recover=([^\s"']+)/;
 
 /** Runs a story about a cluster. A cluster that the story does not expect, or a lost write, fails it. */
 function installed(
-  story: (it: Installation, clusterId: string) => Promise<void>,
+  story: (it: StatefulSetInstallation, clusterId: string) => Promise<void>,
   hasPlatform = true,
   size = 3,
 ): Promise<void> {
   return atSite(
     1,
     async (site) => {
-      const it = new Installation(site, { done: 0, unknown: 0, failed: 0 }, hasPlatform);
+      const it = new StatefulSetInstallation(site, { done: 0, unknown: 0, failed: 0 }, hasPlatform);
       await it.statefulSet.scale(size);
       await it.awaitDesiredSize();
       await story(it, await clusterOf(it));
@@ -38,27 +38,27 @@ function installed(
   );
 }
 
-async function clusterOf({ site }: Installation): Promise<string> {
+async function clusterOf({ site }: StatefulSetInstallation): Promise<string> {
   return defined(await site.statusOf(site.machines[0]), "the first member runs").clusterId;
 }
 
 /** Leaves only the last member its volume. */
-async function loseOthers({ site, statefulSet }: Installation): Promise<void> {
-  const kept = [...site.ledger.acknowledgedWrites];
+async function loseOthers({ site, statefulSet }: StatefulSetInstallation): Promise<void> {
+  const kept = [...site.writeLedger.acknowledgedWrites];
   await site.sleep(1000);
   for (const pod of statefulSet.pods.slice(0, -1)) statefulSet.replaceVolume(pod, new Volume());
   await site.sleep(2500);
-  site.ledger.acknowledgedWrites = kept;
+  site.writeLedger.acknowledgedWrites = kept;
 }
 
-async function restartWith({ statefulSet }: Installation, order: string): Promise<void> {
+async function restartWith({ statefulSet }: StatefulSetInstallation, order: string): Promise<void> {
   statefulSet.platform.recoveryOrder = order;
   await Promise.all(statefulSet.pods.map((pod) => statefulSet.delete(pod)));
 }
 
 /** Restarts the last member with a log that has lost its end, which a force accepts, or with a checkpoint that nothing can read. */
 async function damageLast(
-  { site, statefulSet, clients }: Installation,
+  { site, statefulSet, clients }: StatefulSetInstallation,
   what: "log" | "checkpoint",
 ): Promise<void> {
   const pod = defined(statefulSet.pods.at(-1), "there is a member");
@@ -76,7 +76,7 @@ async function damageLast(
   for (const { name, parent } of files) parent.remove(name);
   for (const other of statefulSet.pods.slice(0, -1)) statefulSet.replaceVolume(other, new Volume());
   await site.sleep(2500);
-  site.ledger.acknowledgedWrites = [];
+  site.writeLedger.acknowledgedWrites = [];
   clients.expectsNewCluster = true;
   pod.start();
 }
@@ -150,7 +150,7 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
   installed(async (it, id) => {
     const { site, statefulSet, clients } = it;
     const [first] = site.machines;
-    const kept = [...site.ledger.acknowledgedWrites];
+    const kept = [...site.writeLedger.acknowledgedWrites];
     const backup = defined(await takeBackup(site, first), "the cluster has a leader");
     for (const pod of statefulSet.pods) statefulSet.replaceVolume(pod, new Volume());
     statefulSet.platform.recoveryOrder = "none:restore";
@@ -175,7 +175,7 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
     expect(await send("none:restore", backup, site.authenticator.dialer)).toContain("only a member");
     expect(await send("none:restore", backup.subarray(0, -1))).toBe("");
     await awaitLogMatch(it, /(has failed)/);
-    site.ledger.acknowledgedWrites = kept;
+    site.writeLedger.acknowledgedWrites = kept;
     clients.expectsNewCluster = true;
     await site.requireEventually(
       "the backup is accepted",
@@ -216,14 +216,14 @@ longTest.each(["restore", "empty"])(
   (kind) =>
     installed(async (it, id) => {
       const { site, statefulSet, clients } = it;
-      const kept = kind === "restore" ? [...site.ledger.acknowledgedWrites] : [];
+      const kept = kind === "restore" ? [...site.writeLedger.acknowledgedWrites] : [];
       const backup = defined(await takeBackup(site, site.machines[0]), "the cluster has a leader");
       await loseOthers(it);
       for (const pod of kind === "restore" ? statefulSet.pods : []) {
         await pod.drive.disk.mount().writeFile("/backup", backup);
         pod.flags.restore = "/backup";
       }
-      site.ledger.acknowledgedWrites = kept;
+      site.writeLedger.acknowledgedWrites = kept;
       clients.expectsNewCluster = true;
       await restartWith(it, `${id}:${kind}`);
       await it.awaitDesiredSize();
@@ -263,10 +263,10 @@ longTest.each([
     async (it, id) => {
       const { site, statefulSet } = it;
       const [pod] = site.machines;
-      const kept = kind === "restore" ? [...site.ledger.acknowledgedWrites] : [];
+      const kept = kind === "restore" ? [...site.writeLedger.acknowledgedWrites] : [];
       const data = defined(await takeBackup(site, pod), "the cluster has a leader");
       await damageLast(it, what);
-      site.ledger.acknowledgedWrites = kept;
+      site.writeLedger.acknowledgedWrites = kept;
       // A loop of restarts would fail the story.
       await site.sleep(150_000);
       expect(await awaitLogMatch(it, ORDER)).toEndWith(advice);
@@ -331,7 +331,7 @@ longTest(
           statefulSet.replaceVolume(pod, new Volume());
         }
         await site.sleep(2500);
-        site.ledger.acknowledgedWrites = [];
+        site.writeLedger.acknowledgedWrites = [];
         clients.expectsNewCluster = true;
         await site.requireEventually("the founders serve", () => clients.put(site.machines[0]));
         for (const pod of late) pod.start();

@@ -1,5 +1,5 @@
 import { expect, setDefaultTimeout } from "bun:test";
-import type { Site } from "../../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { atSite } from "../recording/simulated-site.ts";
 import { longTest } from "../../long-test.ts";
@@ -10,7 +10,7 @@ setDefaultTimeout(600_000);
 const WITH_NAMES = { ...settingsFromSeed(1), lifecycle: ["namesUnknown"] } as const;
 
 /** Stops a cluster with the flags of the released manifest, and gives all members --force-new-cluster. */
-async function shareFlag(site: Site): Promise<void> {
+async function shareFlag(site: ClusterSite): Promise<void> {
   const initialCluster = site.machines.map(({ address }) => address);
   for (const machine of site.machines) {
     machine.flags = { ...machine.flags, initialCluster, autoRejoin: true };
@@ -24,7 +24,7 @@ async function shareFlag(site: Site): Promise<void> {
 }
 
 /** Resolves to how many members have served at any time. */
-async function servingWithin(site: Site, ms: number): Promise<number> {
+async function servingWithin(site: ClusterSite, ms: number): Promise<number> {
   const served = new Set<string>();
   for (let left = ms; left > 0; left -= 20) {
     for (const { host, isServing } of site.machines) if (isServing) served.add(host);

@@ -31,7 +31,7 @@ export const BOOTSTRAP: BootstrapStep = {
   kind: "bootstrap",
   id: 0,
   members: voters(0, 1, 2),
-  matchingFlagsText: "flags",
+  flagsThatMustMatch: "flags",
 };
 export const ALONE: BootstrapStep = { ...BOOTSTRAP, members: voters(0) };
 export const AUTOMATIC: AutomaticIntent = {
@@ -39,7 +39,7 @@ export const AUTOMATIC: AutomaticIntent = {
   self: { name: "m0", address: "m0:2380", url: "http://m0:2380" },
   peers: { initialMembers: async () => [], at: () => null, ordinalOf: () => null },
   platform: null,
-  order: "",
+  recoveryOrderText: "",
   origin: EMPTY_ORIGIN,
 };
 
@@ -88,12 +88,15 @@ export async function serve(
   const node = {
     status: () => peers.own,
     termAt: () => 1,
-    health: { damagedValues: 0 },
-    feed: { archive: { statuses: () => [] } },
+    health: { damagedValueCount: 0 },
+    logFeed: { archiveProgress: { statuses: () => [] } },
   };
   const parts = { files: { fs, identity }, node, members: { list: () => [] } };
   const loop = new ServingLoop(process, local, parts as unknown as ServingParts);
-  return { running: loop.run(peers.stop), claim: membershipNoticeHandler(process, identity, peers.node) };
+  return {
+    running: loop.runUntilRestartNeeded(peers.stop),
+    claim: membershipNoticeHandler(process, identity, peers.node),
+  };
 }
 
 /** Calls the member as another one does. Resolves as `outcomeOf`. */
@@ -120,7 +123,7 @@ export function optionsOf(
     intent:
       intent.kind === "automatic"
         ? intent
-        : { ...EXISTING_FILES_ONLY_INTENT, addresses: ["m0:2380"], ...intent },
+        : { ...EXISTING_FILES_ONLY_INTENT, ownAddresses: ["m0:2380"], ...intent },
   };
 }
 

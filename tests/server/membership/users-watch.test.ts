@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
-import type { Site } from "../../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
-import { nestedField, request } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { nestedField, etcdRequest } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
@@ -13,8 +13,8 @@ import { atSite } from "../recording/simulated-site.ts";
 const NEEDS_LOGIN = "etcdserver: user name is empty";
 
 /** Runs a story with five members, so that `late` and `witness` are no majority. */
-function withKey(story: (site: Site, late: SimMachine, witness: SimMachine) => Promise<void>) {
-  const run = async (site: Site) => {
+function withKey(story: (site: ClusterSite, late: SimMachine, witness: SimMachine) => Promise<void>) {
+  const run = async (site: ClusterSite) => {
     const [witness] = site.machines;
     for (const machine of site.machines) {
       machine.flags.initialCluster = site.machines.map(({ address }) => address);
@@ -22,30 +22,30 @@ function withKey(story: (site: Site, late: SimMachine, witness: SimMachine) => P
       machine.start();
     }
     await site.learnClusterIdFrom(witness);
-    await site.call(witness, request("KV/Put", [1, "key"], [2, "value"]));
+    await site.callEtcdApi(witness, etcdRequest("KV/Put", [1, "key"], [2, "value"]));
     await site.sleep(2000);
     await story(site, defined(site.machines[4], "the fifth member"), witness);
   };
   return atSite(1, run, settingsFromSeed(1), 5);
 }
 
-function loseMajority(site: Site): void {
+function loseMajority(site: ClusterSite): void {
   for (const machine of site.machines.slice(1, 4)) machine.kill();
 }
 
-async function start(site: Site, machine: SimMachine): Promise<void> {
+async function start(site: ClusterSite, machine: SimMachine): Promise<void> {
   machine.start();
   while (!site.network.ports.has(machine.address)) await site.sleep(1);
 }
 
 /** Resolves to the number of keys in a serializable read, or to its error. */
-async function read(site: Site, machine: SimMachine, dialer = site.authenticator.dialer) {
-  const answer = await site.call(machine, request("KV/Range", [1, "key"], [7, 1]), dialer);
+async function read(site: ClusterSite, machine: SimMachine, dialer = site.authenticator.dialer) {
+  const answer = await site.callEtcdApi(machine, etcdRequest("KV/Range", [1, "key"], [7, 1]), dialer);
   return typeof answer === "string" ? answer : answer.messages(2).length;
 }
 
-const asUser = (site: Site, name: string) =>
-  site.authenticator.dialer.with(() => [
+const asUser = (site: ClusterSite, name: string) =>
+  site.authenticator.dialer.withCredentials(() => [
     ["raftkv-as", `user ${name}`],
     ["raftkv-proof", "proof"],
   ]);
@@ -98,12 +98,12 @@ longTest("a running member that was cut off learns of AuthEnable without a leade
 
 longTest("a member refuses a user that was deleted while it was down", () =>
   withKey(async (site, late, witness) => {
-    await site.call(witness, request("Auth/UserAdd", [1, "ann"], nestedField(3, [1, 1])));
-    await site.call(witness, request("Auth/UserGrantRole", [1, "ann"], [2, "root"]));
+    await site.callEtcdApi(witness, etcdRequest("Auth/UserAdd", [1, "ann"], nestedField(3, [1, 1])));
+    await site.callEtcdApi(witness, etcdRequest("Auth/UserGrantRole", [1, "ann"], [2, "root"]));
     await site.enableAuthentication();
     expect(await read(site, late, asUser(site, "ann"))).toBe(1);
     await late.stop();
-    await site.call(witness, request("Auth/UserDelete", [1, "ann"]));
+    await site.callEtcdApi(witness, etcdRequest("Auth/UserDelete", [1, "ann"]));
     loseMajority(site);
     await site.sleep(2000);
     await start(site, late);
@@ -133,7 +133,7 @@ test.each(["sends", "withholds"])(
     withKey(async (site, late, witness) => {
       await site.enableAuthentication();
       await late.stop();
-      await site.call(witness, request("Auth/AuthDisable"));
+      await site.callEtcdApi(witness, etcdRequest("Auth/AuthDisable"));
       await witness.stop();
       loseMajority(site);
       if (how === "withholds") withoutProof(witness);
@@ -218,7 +218,7 @@ test("a member that has caught up with AuthDisable forgets that a stopped member
     for (const machine of site.machines.slice(1, 4)) machine.start();
     const second = defined(site.machines[1], "the second member");
     await site.requireEventually("AuthDisable", async () =>
-      site.isFromExpectedCluster(await site.call(second, request("Auth/AuthDisable"))),
+      site.isFromExpectedCluster(await site.callEtcdApi(second, etcdRequest("Auth/AuthDisable"))),
     );
     expect(await site.pollUntil(async () => (await read(site, late)) === 1, 10_000)).toBe(true);
   }));

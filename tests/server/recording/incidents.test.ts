@@ -8,7 +8,7 @@ import { systemClock } from "../../../src/server/system.ts";
 
 function member(timeOfDay: () => number) {
   const system = { clock: { ...systemClock, nowMs: () => 0 }, timeOfDay };
-  const journal = new Journal({ ...system, id: 0, processId: "p", log: { info() {}, warn() {} } });
+  const journal = new Journal({ ...system, memberId: 0, processId: "p", log: { info() {}, warn() {} } });
   const incidents = new Incidents(journal, system);
   return { journal, incidents, status: () => ({ clusterId: "a", vitals: incidents.vitals }) as ServerStatus };
 }

@@ -44,14 +44,14 @@ async function truncateLog(cluster: Deployment, signal: NodeJS.Signals, isInReco
   await cluster.stop([0], signal);
   const data = cluster.dataDirectory(0);
   const path = `${data}/server_0/${logFileName(1)}`;
-  const { offsets } = readLogFile(path, Buffer.from(await Bun.file(path).bytes()), {
+  const { entryOffsets } = readLogFile(path, Buffer.from(await Bun.file(path).bytes()), {
     clusterId,
     serverId: 0,
   });
-  const end = defined(offsets.at(-10), "the log has the writes");
+  const end = defined(entryOffsets.at(-10), "the log has the writes");
   const inRecord = [5, 6, 7]
     .map((bytes) => end + bytes)
-    .find((size) => !isPossibleLogFileSize(size, offsets));
+    .find((size) => !isPossibleLogFileSize(size, entryOffsets));
   await truncate(path, isInRecord ? defined(inRecord, "most sizes are impossible") : end);
   await $`mv ${data} ${data}.original`;
 }

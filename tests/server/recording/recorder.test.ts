@@ -1,17 +1,17 @@
 import { expect, test } from "bun:test";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
-import { nestedField, request } from "../../../src/sim/world/clients/etcd-messages.ts";
-import { statusEvents } from "../../../src/api/journal/journal-service.ts";
+import { nestedField, etcdRequest } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { toStatusReplyEvents } from "../../../src/api/journal/journal-service.ts";
 import { mergeJournals } from "../../../src/api/journal/merge.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
-import type { Site } from "../../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { longTest, testSeeds } from "../../long-test.ts";
 import { trueTimeMs } from "../../../src/sim/world/rpc/system.ts";
 import { atSite } from "./simulated-site.ts";
 
-const nowOf = (site: Site) => Math.floor(trueTimeMs(site.environment.timeline));
+const nowOf = (site: ClusterSite) => Math.floor(trueTimeMs(site.environment.timeline));
 
-async function eventsOf(site: Site, sinceMs: number) {
+async function eventsOf(site: ClusterSite, sinceMs: number) {
   const journals = [];
   for (const [to, { address, isServing }] of site.machines.entries()) {
     if (!isServing) continue;
@@ -21,21 +21,21 @@ async function eventsOf(site: Site, sinceMs: number) {
   return mergeJournals(journals);
 }
 
-async function leaderOf(site: Site): Promise<[number, SimMachine]> {
+async function leaderOf(site: ClusterSite): Promise<[number, SimMachine]> {
   for (const [id, machine] of site.machines.entries())
     if (!site.isolatedHosts.has(machine.host) && (await site.statusOf(machine))?.role === "leader")
       return [id, machine];
   throw new Error("no leader");
 }
 
-async function begin(site: Site) {
+async function begin(site: ClusterSite) {
   await site.bootstrap();
   if (!site.isAuthEnabled) await site.enableAuthentication();
   await site.sleep(2000);
   return nowOf(site);
 }
 
-const addUser = (name: string) => request("Auth/UserAdd", [1, name], nestedField(3, [1, 1]));
+const addUser = (name: string) => etcdRequest("Auth/UserAdd", [1, name], nestedField(3, [1, 1]));
 const kindsOf = (events: readonly { kind: string; cause: string }[]) =>
   events.map(({ kind, cause }) => `${kind} ${cause}`.trim());
 
@@ -59,14 +59,18 @@ testSeeds(
       await step(() => site.isolatedHosts.clear(), "reachable");
       const [thirdId, third] = await leaderOf(site);
       third.drive.disk.capacityBytes = 0;
-      await step(() => site.call(second, request("KV/Put", [1, "key"])), "diskFull", "elected diskFull");
+      await step(
+        () => site.callEtcdApi(second, etcdRequest("KV/Put", [1, "key"])),
+        "diskFull",
+        "elected diskFull",
+      );
       await step(() => (third.drive.disk.capacityBytes = Infinity), "diskHasSpace");
       await step(
         async () => {
-          await site.call(first, addUser("eve"));
-          await site.call(first, addUser("eve"));
-          await site.call(second, request("Auth/UserGrantRole", [1, "eve"], [2, "root"]));
-          await site.call(third, request("Auth/UserDelete", [1, "eve"]));
+          await site.callEtcdApi(first, addUser("eve"));
+          await site.callEtcdApi(first, addUser("eve"));
+          await site.callEtcdApi(second, etcdRequest("Auth/UserGrantRole", [1, "eve"], [2, "root"]));
+          await site.callEtcdApi(third, etcdRequest("Auth/UserDelete", [1, "eve"]));
         },
         "userChanged addUser",
         "userChanged grantRole",
@@ -103,7 +107,7 @@ longTest("a clean stop is known while the member is down, and without a majority
     await site.sleep(3000);
     const events = await eventsOf(site, sinceMs);
     expect(kindsOf(events)).toEqual(["stopped", "elected stopped", "unreachable gone", "noLeader"]);
-    expect(statusEvents(events, new Map())).toMatchObject([
+    expect(toStatusReplyEvents(events, new Map())).toMatchObject([
       { kind: "unreachable", id },
       { kind: "elected" },
       { kind: "unreachable" },
@@ -117,9 +121,9 @@ test("a change of members through a follower has its author, and a jump of a clo
     site.machines[0].systemOverrides = { timeOfDay: () => nowOf(site) + aheadMs };
     const sinceMs = await begin(site);
     const [id] = await leaderOf(site);
-    await site.call(
+    await site.callEtcdApi(
       site.machines[(id + 1) % 3] ?? expect.unreachable(),
-      request("Cluster/MemberAdd", [1, "http://spare:1"]),
+      etcdRequest("Cluster/MemberAdd", [1, "http://spare:1"]),
     );
     await site.sleep(2000);
     aheadMs = -3 * 86_400_000;
@@ -176,8 +180,9 @@ test("a client's compaction is one event with its author, and a refused one is n
   atSite(1, async (site) => {
     const sinceMs = await begin(site);
     const [, leader] = await leaderOf(site);
-    await site.call(leader, request("KV/Put", [1, "key"]));
-    for (const revision of [2, 2, 999]) await site.call(leader, request("KV/Compact", [1, revision]));
+    await site.callEtcdApi(leader, etcdRequest("KV/Put", [1, "key"]));
+    for (const revision of [2, 2, 999])
+      await site.callEtcdApi(leader, etcdRequest("KV/Compact", [1, revision]));
     await site.sleep(1000);
     expect(await eventsOf(site, sinceMs)).toMatchObject([
       {

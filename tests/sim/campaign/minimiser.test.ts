@@ -50,15 +50,15 @@ const COMPLEX: SimulationSettings = {
   disk: { latencyMinUs: 50, latencyMaxUs: 20_000, fsyncError: 0.1, slow: 0.1, slowMaxUs: 50_000 },
 };
 
-const FAILING = { seed: 100, settings: COMPLEX, property: "Log Matching" } as const;
+const FAILING = { seed: 100, settings: COMPLEX, violatedProperty: "Log Matching" } as const;
 const CONSTANT = { latencyMinUs: 1000, latencyMaxUs: 1000 };
 
 test("the minimised run keeps only the settings that the violation needs", async () => {
   const attempt = async (_: number, settings: SimulationSettings) => {
     const fails = settings.servers >= 3 && settings.faults.includes("kill") && settings.network.loss > 0;
-    return fails && settings.faultPhaseUs >= 2_000_000 ? FAILING.property : null;
+    return fails && settings.faultPhaseUs >= 2_000_000 ? FAILING.violatedProperty : null;
   };
-  const { seed, settings, attempts } = await minimise(FAILING, attempt);
+  const { seed, settings, attemptCount } = await minimise(FAILING, attempt);
   expect(seed).toBe(FAILING.seed);
   expect(settings).toEqual({
     ...COMPLEX,
@@ -91,12 +91,12 @@ test("the minimised run keeps only the settings that the violation needs", async
     network: { ...COMPLEX.network, ...CONSTANT, duplication: 0, delay: 0 },
     disk: { ...COMPLEX.disk, ...CONSTANT, fsyncError: 0, slow: 0 },
   });
-  expect(await minimise(FAILING, attempt)).toEqual({ seed, settings, attempts });
+  expect(await minimise(FAILING, attempt)).toEqual({ seed, settings, attemptCount });
 });
 
 test("a following seed may replace the failing one, but only with the same violation", async () => {
   const neighbour = await minimise(FAILING, async (seed, { servers }) =>
-    servers === 7 || seed === 103 ? FAILING.property : "Convergence",
+    servers === 7 || seed === 103 ? FAILING.violatedProperty : "Convergence",
   );
   expect(neighbour).toMatchObject({ seed: 103, settings: { servers: 1 } });
   const alone = await minimise(FAILING, async () => "Convergence");
@@ -106,12 +106,12 @@ test("a following seed may replace the failing one, but only with the same viola
 test("the number of attempts is limited", async () => {
   let calls = 0;
   const options = { maxAttempts: 7, extraSeedCount: 2 };
-  const { attempts } = await minimise(
+  const { attemptCount } = await minimise(
     FAILING,
-    async () => (calls++ % 3 === 0 ? FAILING.property : null),
+    async () => (calls++ % 3 === 0 ? FAILING.violatedProperty : null),
     options,
   );
-  expect([attempts, calls]).toEqual([7, 7]);
+  expect([attemptCount, calls]).toEqual([7, 7]);
 });
 
 /** The first violation in the output of `--json`. */

@@ -29,12 +29,14 @@ test("sums, hash and failures do not depend on the order in which runs end", () 
   const violation = { property: "Log Matching", message: "differ" } as const;
   const reports = [1, 2, 3, 4, 5].map((seed) => report(seed, seed % 2 === 0 ? { violation } : {}));
   const [tally, reversed] = [tallyOf(reports), tallyOf(reports.toReversed())];
-  expect(reversed.hash).toBe(tally.hash);
+  expect(reversed.combinedTraceHash).toBe(tally.combinedTraceHash);
   expect(reversed.totals).toEqual({ ...tally.totals });
   expect(reversed.violations.map(({ seed }) => seed)).toEqual([2, 4]);
-  expect(tally.totals).toMatchObject({ events: 15, done: 10, unknown: 5 });
+  expect(tally.totals).toMatchObject({ events: 15, doneOperations: 10, unknownOutcomeOperations: 5 });
   expect(tally.passed).toBe(false);
-  expect(tallyOf([...reports.slice(1), report(1, { hash: "another" })]).hash).not.toBe(tally.hash);
+  expect(tallyOf([...reports.slice(1), report(1, { hash: "another" })]).combinedTraceHash).not.toBe(
+    tally.combinedTraceHash,
+  );
 });
 
 function seedsWith(count: number, faults: SeedReport["faults"]): readonly SeedReport[] {
@@ -43,15 +45,15 @@ function seedsWith(count: number, faults: SeedReport["faults"]): readonly SeedRe
 
 test("a fault that no seed injected fails the campaign only when 500 seeds had it enabled", () => {
   const short = tallyOf(seedsWith(499, { kill: 0, pause: 1 }));
-  expect(short).toMatchObject({ neverInjected: ["kill"], missingFaults: [], passed: true });
+  expect(short).toMatchObject({ neverInjectedFaults: ["kill"], overdueFaults: [], passed: true });
   const long = tallyOf(seedsWith(500, { kill: 0, pause: 1 }));
-  expect(long).toMatchObject({ neverInjected: ["kill"], missingFaults: ["kill"], passed: false });
+  expect(long).toMatchObject({ neverInjectedFaults: ["kill"], overdueFaults: ["kill"], passed: false });
   expect(long.faults).toContainEqual({ kind: "pause", seeds: 500, injected: 500 });
 });
 
 test("the summary mentions a rare fault that did not happen, and still says that every property held", () => {
   const tally = tallyOf(seedsWith(60, { kill: 3, replacedRemoved: 0 }));
-  const lines = describeCampaign({ tally, from: 0, seeds: 60, seconds: 7 });
+  const lines = describeCampaign({ tally, firstSeed: 0, requestedSeedCount: 60, elapsedSeconds: 7 });
   expect(lines[0]).toBe("seeds 0 to 59: every property held");
   expect(lines.join("\n")).toContain("No seed injected replacedRemoved. That is normal for so few seeds.");
   expect(lines.join("\n")).not.toContain("FAILED");
@@ -69,7 +71,7 @@ test("the summary lists the faults that happened together in the fewest seeds", 
     { pair: "stop + kill", seeds: 1 },
     { pair: "partition + oneWayPartition", seeds: 3 },
   ]);
-  const text = describeCampaign({ tally, from: 1, seeds: 3, seconds: 1 }).join("\n");
+  const text = describeCampaign({ tally, firstSeed: 1, requestedSeedCount: 3, elapsedSeconds: 1 }).join("\n");
   expect(text).toContain("in the fewest seeds:\n     0  kill + diskFull\n     1  stop + kill\n");
 });
 

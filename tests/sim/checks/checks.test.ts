@@ -3,7 +3,7 @@ import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
-import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
+import type { RaftStatus } from "../../../src/engine/raft/status.ts";
 import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { Checks } from "../../../src/sim/checks/checks.ts";
 import type { ObservedNode } from "../../../src/sim/checks/raft/raft-invariants.ts";
@@ -14,8 +14,8 @@ function newChecks(initial: Configuration): Checks {
   return new Checks({
     timeline: new Timeline(),
     initialConfiguration: initial,
-    retryWindow: 9,
-    leaseSpeed: 1,
+    retryWindowCalls: 9,
+    leaseClockSpeedup: 1,
   });
 }
 
@@ -75,7 +75,7 @@ function recovered(serverId: number, members: Configuration): RecoveredStorage {
     hardState: INITIAL_HARD_STATE,
     snapshot: null,
     log: { base: LOG_ORIGIN, entries: [] },
-    repairs: [],
+    repairMessages: [],
   };
 }
 
@@ -96,7 +96,7 @@ function afterTermSeven(): Checks {
   checks.onServerStarted(1, recovered(1, initialConfiguration([1])), false);
   const first = leader(0, { currentTerm: 7, entries: [[7, NOOP]], commitIndex: 1 }, ALONE);
   makeDurable(checks, 0, first);
-  checks.afterStep(first);
+  checks.checkAfterEvent(first);
   return checks;
 }
 
@@ -109,36 +109,36 @@ function ofTerm(checks: Checks, term: number): ObservedNode {
 
 test("Leader Completeness: a leader of a later term must have every committed entry", () => {
   const checks = afterTermSeven();
-  expect(() => checks.afterStep(ofTerm(checks, 8))).toThrow("without entry 1 of term 7");
+  expect(() => checks.checkAfterEvent(ofTerm(checks, 8))).toThrow("without entry 1 of term 7");
 });
 
 test("E11: a server that was paused may win an earlier term without the entries committed since", () => {
   const checks = afterTermSeven();
-  expect(() => checks.afterStep(ofTerm(checks, 6))).not.toThrow();
+  expect(() => checks.checkAfterEvent(ofTerm(checks, 6))).not.toThrow();
 });
 
 test("G11: a snapshot may lack only the answers that were reported as lost", () => {
-  const { stateMachine } = newChecks(ALONE);
+  const { stateMachineChecker } = newChecks(ALONE);
   const routed = { routerId: 5, routerCall: 1, pending: 1 };
   const put = { kind: "put", key: "k", value: "v", request: null, routed } as const;
-  stateMachine.onApplyBegin(1, put);
+  stateMachineChecker.onApplyBegin(1, put);
   const without = new KvStateMachine(9);
   without.apply(1, { ...put, routed: null });
-  without.retries.sessions.remember(1, routed, null);
-  stateMachine.onResponseLost(2);
-  expect(() => stateMachine.checkState(0, without)).toThrow("is not the state after");
-  stateMachine.onResponseLost(1);
-  expect(() => stateMachine.checkState(0, without)).not.toThrow();
+  without.retryWindow.sessions.remember(1, routed, null);
+  stateMachineChecker.onCachedResponseLost(2);
+  expect(() => stateMachineChecker.checkState(0, without)).toThrow("is not the state after");
+  stateMachineChecker.onCachedResponseLost(1);
+  expect(() => stateMachineChecker.checkState(0, without)).not.toThrow();
 });
 
 test("State Machine Safety: a snapshot must have the committed position, state and members", () => {
   const checks = afterTermSeven();
-  checks.stateMachine.onEntrySkipped(1);
+  checks.stateMachineChecker.onEntrySkipped(1);
   const [empty, other] = [new KvStateMachine(9), new KvStateMachine(9)];
-  empty.skip(1);
+  empty.skipNonCommandEntry(1);
   other.apply(1, { kind: "put", key: "k", value: "v", request: null, routed: null });
-  expect(() => checks.stateMachine.checkState(1, empty)).not.toThrow();
-  expect(() => checks.stateMachine.checkState(1, other)).toThrow("is not the state after");
+  expect(() => checks.stateMachineChecker.checkState(1, empty)).not.toThrow();
+  expect(() => checks.stateMachineChecker.checkState(1, other)).toThrow("is not the state after");
   expect(() => checks.checkSnapshot(1, { index: 1, term: 7 }, ALONE)).not.toThrow();
   expect(() => checks.checkSnapshot(1, { index: 1, term: 6 }, ALONE)).toThrow("of term 6");
   expect(() => checks.checkSnapshot(1, { index: 2, term: 7 }, ALONE)).toThrow("committed there: nothing");
@@ -208,8 +208,8 @@ function changing(commitIndex: number, ...changes: readonly Configuration[]): ()
     });
     checks.checkReply(id, { ...request, preVote: false }, granted, 1);
   }
-  checks.afterStep(before);
-  return () => checks.afterStep(leader(0, log(changes), changes.at(-1) ?? THREE));
+  checks.checkAfterEvent(before);
+  return () => checks.checkAfterEvent(leader(0, log(changes), changes.at(-1) ?? THREE));
 }
 
 const FOURTH = { id: 3, address: "", voter: false };
@@ -232,22 +232,22 @@ test("M5: a change affects one server, which joins as a non-voter and votes only
 test("M3: a server must use the latest configuration in its log", () => {
   const checks = afterTermSeven();
   const log = { currentTerm: 7, entries: [[7, NOOP]] as const, commitIndex: 1 };
-  expect(() => checks.afterStep(leader(0, log, THREE))).toThrow("the latest in its log, at 0, is [0]");
+  expect(() => checks.checkAfterEvent(leader(0, log, THREE))).toThrow("the latest in its log, at 0, is [0]");
 });
 
 test("L1 to L4: a read must see every write that was acknowledged before it", () => {
   const checks = afterTermSeven();
   const command = { kind: "put", key: "k", value: "v", request: null, routed: null } as const;
-  checks.stateMachine.onEntrySkipped(1);
+  checks.stateMachineChecker.onEntrySkipped(1);
   const result = { kind: "applied", answer: { revision: 2, response: "" } } as const;
   checks.onApplied(0, 2, command, result);
-  checks.clientResponses.checkWriteAck(0, command, result, 2);
+  checks.clientResponseChecker.checkWriteAck(0, command, result, 2);
   expect(() =>
-    checks.clientResponses.checkRead(1, checks.clientResponses.acknowledgedIndex, 2),
+    checks.clientResponseChecker.checkRead(1, checks.clientResponseChecker.acknowledgedIndex, 2),
   ).not.toThrow();
-  expect(() => checks.clientResponses.checkRead(1, checks.clientResponses.acknowledgedIndex, 1)).toThrow(
-    "entry 2 was acknowledged before the read",
-  );
+  expect(() =>
+    checks.clientResponseChecker.checkRead(1, checks.clientResponseChecker.acknowledgedIndex, 1),
+  ).toThrow("entry 2 was acknowledged before the read");
 });
 
 test("L1, L3: a leader confirms a read index when a majority has replied to messages that it sent after the request", () => {
@@ -271,20 +271,22 @@ test("L1, L3: a leader confirms a read index when a majority has replied to mess
     diskFull: false,
     diskStalled: false,
   } as const;
-  const onEarlierReply = checks.reads.onSend(0, 1, request);
-  const { sentRequestCount } = checks.reads;
-  const onReply = checks.reads.onSend(0, 1, request);
+  const onEarlierReply = checks.readIndexChecker.onSend(0, 1, request);
+  const { sentRequestCount } = checks.readIndexChecker;
+  const onReply = checks.readIndexChecker.onSend(0, 1, request);
   onEarlierReply(reply);
-  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, true)).toThrow(
+  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, true)).toThrow(
     "no majority of 0 1 2 has replied",
   );
   onReply({ ...reply, term: 2 });
-  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, true)).toThrow(
+  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, true)).toThrow(
     "no majority of 0 1 2 has replied",
   );
   onReply(reply);
-  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, true)).not.toThrow();
-  expect(() => checks.reads.checkConfirmation(status, sentRequestCount, false)).toThrow("does not lead");
+  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, true)).not.toThrow();
+  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, false)).toThrow(
+    "does not lead",
+  );
 });
 
 /** Returns a function that starts server 1 after a repair has cut off its committed entry 2. Server 0 has `held` entries. */

@@ -7,7 +7,7 @@ import type { PendingDiskWrites } from "../../../src/engine/raft/batch.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import { ExpectedDisk } from "../../../src/sim/checks/expected-disk.ts";
 import type { RecoveredStorage } from "../../../src/engine/storage/storage.ts";
 
@@ -25,13 +25,13 @@ function group(hardState: HardState | null, writes: PendingDiskWrites["writes"])
 function recovered(
   hardState: HardState,
   entries: readonly Entry[],
-  { snapshot = LOG_ORIGIN, base = LOG_ORIGIN }: { snapshot?: SnapshotPosition; base?: SnapshotPosition } = {},
+  { snapshot = LOG_ORIGIN, base = LOG_ORIGIN }: { snapshot?: LogPosition; base?: LogPosition } = {},
 ): RecoveredStorage {
   const info = { position: snapshot, totalBytes: 1, checksum: "00000000" };
   const state = {
     appliedIndex: snapshot.index,
     store: new RevisionStore(),
-    retries: new RetryWindow(1),
+    retryWindow: new RetryWindow(1),
     auth: new AuthState(),
     clusterInfo: new ClusterInfo(),
   };
@@ -47,10 +47,10 @@ function recovered(
             configuration: initialConfiguration([0]),
             state,
             segmentList: null,
-            file: { size: 1, checksum: 0 },
+            fileSizeAndChecksum: { size: 1, checksum: 0 },
           },
     log: { base, entries: [...entries] },
-    repairs: [],
+    repairMessages: [],
   };
 }
 
@@ -120,8 +120,8 @@ test("P4: when the end of the log was lost, the server recovers the entries befo
   );
 });
 
-const SECOND: SnapshotPosition = { index: 2, term: 3 };
-const NINTH: SnapshotPosition = { index: 9, term: 3 };
+const SECOND: LogPosition = { index: 2, term: 3 };
+const NINTH: LogPosition = { index: 9, term: 3 };
 
 /** Returns the same disk with a snapshot of both entries. */
 function compacted(): ExpectedDisk {
@@ -194,7 +194,7 @@ test("P9: entries of a lost disk count for earlier commits until the server has 
 
 test("P14: a rebuild may change the entries before a snapshot only if the snapshot contradicted the log", () => {
   const committed = [noop(1, 1), noop(2, 2), noop(3, 2)];
-  const rebuiltAfter = (snapshot: SnapshotPosition) => {
+  const rebuiltAfter = (snapshot: LogPosition) => {
     const disk = newDisk();
     persist(disk, group(null, [{ kind: "append", entries: [noop(3, 3)] }]));
     disk.onRebuilt(HARD_STATE, snapshot);

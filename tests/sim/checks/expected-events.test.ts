@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { WatchEventChecker, type ReceivedWatchEvent } from "../../../src/sim/checks/expected-events.ts";
 import { StoreModel } from "../../../src/sim/model/store-model.ts";
 
@@ -15,9 +15,9 @@ function someChanges(): {
     const writes = keys.map((key) => ({ key, value: "v" }));
     model.apply(i + 1, { kind: "putMany", writes, request: null, routed: null });
   }
-  const filter = { range: keysWithPrefix("a"), wantsPuts: true, wantsDeletions: true, wantsFormer: true };
+  const filter = { range: prefixKeyRange("a"), wantsPuts: true, wantsDeletions: true, wantsFormer: true };
   const changes = model.history.changes.filter(({ key }) => key !== "b1");
-  const all = changes.map((pair) => ({ isDeletion: false, pair, former: pair.former }));
+  const all = changes.map((pair) => ({ isDeletion: false, keyValue: pair, prevKv: pair.previousVersion }));
   return { expected: new WatchEventChecker(model, filter, 1), all };
 }
 
@@ -54,6 +54,6 @@ test("a watch that gets every change is complete", () => {
 
 test("an event without the version that it has replaced is a violation", () => {
   const { expected, all } = someChanges();
-  const events = all.map(({ isDeletion, pair }) => ({ isDeletion, pair, former: null }));
+  const events = all.map(({ isDeletion, keyValue }) => ({ isDeletion, keyValue: keyValue, prevKv: null }));
   expect(() => expected.checkEvents(events, LAST_REVISION)).toThrow("has replaced nothing instead of a1@2");
 });

@@ -10,13 +10,13 @@ import { engineSettingsFromSeed } from "../../../src/sim/settings.ts";
 test("faults form a pair if one follows the other within half a second, in either order", () => {
   const timeline = { nowUs: 0 };
   const faults = new FaultCounter(timeline);
-  faults.count("stop");
-  faults.count("messageLost");
+  faults.increment("stop");
+  faults.increment("messageLost");
   timeline.nowUs = 500_000;
-  faults.count("partition");
-  faults.count("partition");
+  faults.increment("partition");
+  faults.increment("partition");
   timeline.nowUs = 900_000;
-  faults.count("snapshotTaken");
+  faults.increment("snapshotTaken");
   expect(new Set(faults.overlappingPairs)).toEqual(
     new Set(["partition + stop", "partition + snapshotTaken"]),
   );

@@ -4,13 +4,13 @@ import { isLogFile } from "../../../src/engine/storage/server-files.ts";
 import { Clients } from "../../../src/sim/lifecycle/clients.ts";
 import { recreateLostValueFiles } from "../../../src/sim/lifecycle/disk-faults.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
-import type { Site } from "../../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { longTest } from "../../long-test.ts";
 
 function loseOldestValues(
-  { ledger }: Site,
+  { writeLedger }: ClusterSite,
   { drive: { volume } }: SimMachine,
   what: "file" | "content",
 ): void {
@@ -19,7 +19,7 @@ function loseOldestValues(
     "values were written",
   );
   const { parent, name, file } = found;
-  ledger.damageFile(volume, found, () =>
+  writeLedger.damageFile(volume, found, () =>
     what === "file" ? parent.remove(name) : file.overwrite(0, new Uint8Array(file.size)),
   );
 }
@@ -30,7 +30,7 @@ function heldLogFilesOf({ drive: { volume } }: SimMachine) {
   return volume.files().filter(({ name }) => isLogFile(name) && !state.includes(name));
 }
 
-async function loseLastCopy(site: Site): Promise<void> {
+async function loseLastCopy(site: ClusterSite): Promise<void> {
   const [behind, ...others] = site.machines;
   const clients = new Clients(site, { done: 0, unknown: 0, failed: 0 });
   const write = async (): Promise<void> => {
@@ -49,7 +49,7 @@ async function loseLastCopy(site: Site): Promise<void> {
   }
   await site.requireEventually("a write", () => clients.put(others[0] ?? behind));
   loseOldestValues(site, behind, "file");
-  expect(site.ledger.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
+  expect(site.writeLedger.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
   for (const machine of others) loseOldestValues(site, machine, "content");
   behind.start();
   expect(await site.pollUntil(() => clients.put(behind), 5000)).toBe(false);

@@ -19,11 +19,11 @@ test("a last copy counts as lost only if it is set aside, and its damaged keys f
   const faults = new FaultCounter(timeline);
   const ledger = new WriteLedger({
     timeline,
-    faults,
+    faultCounter: faults,
     fail: () => {},
     settings: settingsFromSeed(1),
     random: new Random(1, 2),
-    record: () => {},
+    recordTraceEvent: () => {},
   });
   const [own, other] = [new Volume(), new Volume()];
   const [before, after] = [new MemoryDirectory(), new MemoryDirectory()];
@@ -37,9 +37,9 @@ test("a last copy counts as lost only if it is set aside, and its damaged keys f
     [1, 2, 3, 4].map((write) => `key${write}`.padStart(48)).join(""),
   );
   ledger.damageFile(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
-  expect([...ledger.lostWrites()]).toEqual([]);
+  expect([...ledger.unreadableWrites()]).toEqual([]);
   after.set("set-aside-1", before);
   own.root.set("server_0", after);
-  expect([...ledger.lostWrites()]).toEqual([2]);
+  expect([...ledger.unreadableWrites()]).toEqual([2]);
   expect([...ledger.destroyedWrites]).toEqual([]);
 });

@@ -37,7 +37,7 @@ function effect(store: Store, operation: HistoryOperation): Store | null {
   if (outcome.kind === "failed" || outcome.kind === "unanswered") return store;
   if (kind === "get") return "value" in outcome && outcome.value === held ? store : null;
   if (kind === "put") return new Map(store).set(key, operation.value);
-  const swaps = held === operation.expected;
+  const swaps = held === operation.expectedValue;
   const right = outcome.kind === "unknown" || swaps === (outcome.kind === "swapped");
   if (!right || (outcome.kind === "notSwapped" && outcome.value !== held)) return null;
   return swaps ? new Map(store).set(key, operation.value) : store;

@@ -74,11 +74,11 @@ describe("an explanation", () => {
 
   test("I1: prints values with newlines, and long values, on one short line", () => {
     const history = new OperationHistory();
-    history.put(
+    history.beginPut(
       { client: "a", key: "x\n", invokedAt: 0 },
       `\n"${"long".repeat(100)}`,
     )({ kind: "ok", completedAt: 1 });
-    history.get({ client: "a", key: "x\n", invokedAt: 2 })({ kind: "ok", completedAt: 3, value: null });
+    history.beginGet({ client: "a", key: "x\n", invokedAt: 2 })({ kind: "ok", completedAt: 3, value: null });
     const lines = explanationOf(checkLinearizability(history.operations));
     expect(lines.length).toBeGreaterThan(4);
     for (const line of lines) expect(line).toMatch(/^.{1,120}$/);
@@ -144,14 +144,14 @@ describe("the step budget", () => {
 
   test("is enough for hundreds of concurrent unknown puts of a few values", () => {
     const history = new OperationHistory();
-    const put = (i: number) => history.put({ client: `u${i}`, key: "x", invokedAt: 0 }, String(i % 3));
+    const put = (i: number) => history.beginPut({ client: `u${i}`, key: "x", invokedAt: 0 }, String(i % 3));
     for (let i = 0; i < 300; i += 1) put(i);
     for (let i = 0; i < 300; i += 1) {
-      const get = history.get({ client: "r", key: "x", invokedAt: 2 * i });
+      const get = history.beginGet({ client: "r", key: "x", invokedAt: 2 * i });
       get({ kind: "ok", completedAt: 2 * i + 1, value: String((i * 7) % 3) });
     }
     expect(checkLinearizability(history.operations)).toEqual({ kind: "linearizable" });
-    const last = history.get({ client: "r", key: "x", invokedAt: 1_000 });
+    const last = history.beginGet({ client: "r", key: "x", invokedAt: 1_000 });
     last({ kind: "ok", completedAt: 1_001, value: null });
     expect(checkLinearizability(history.operations).kind).toBe("violation");
   });
@@ -169,7 +169,7 @@ describe("visited states", () => {
     const isNew = (placed: readonly number[], held: RegisterValue | null = null): boolean => {
       pending.rewindTo(0);
       for (const i of placed) pending.linearize(defined(accesses[i], "an access"));
-      return states.add(pending, held);
+      return states.addIfUnexplored(pending, held);
     };
     expect(isNew([one])).toBe(true);
     expect(isNew([one])).toBe(false);
@@ -184,9 +184,9 @@ describe("visited states", () => {
 describe("a history", () => {
   test("has unknown and unanswered operations until their result is recorded", () => {
     const history = new OperationHistory();
-    history.put({ client: "a", key: "x", invokedAt: 0 }, "1");
-    history.get({ client: "b", key: "x", invokedAt: 1 });
-    history.compareAndSwap({ client: "c", key: "x", invokedAt: 2 }, null, "2");
+    history.beginPut({ client: "a", key: "x", invokedAt: 0 }, "1");
+    history.beginGet({ client: "b", key: "x", invokedAt: 1 });
+    history.beginCompareAndSwap({ client: "c", key: "x", invokedAt: 2 }, null, "2");
     expect(history.operations.map(describeOperation)).toEqual([
       `a: put "1" unknown [0, …)`,
       `b: get unanswered [1, …)`,
@@ -196,7 +196,7 @@ describe("a history", () => {
 
   test("refuses a second result, and the checker a result before the invocation", () => {
     const history = new OperationHistory();
-    const settle = history.put({ client: "a", key: "x", invokedAt: 5 }, "1");
+    const settle = history.beginPut({ client: "a", key: "x", invokedAt: 5 }, "1");
     settle({ kind: "ok", completedAt: 4 });
     expect(() => settle({ kind: "failed" })).toThrow("two results");
     expect(() => checkLinearizability(history.operations)).toThrow("impossible times");

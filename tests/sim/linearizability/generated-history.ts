@@ -63,12 +63,12 @@ function effectsOf(add: Addition, random: Random, options: HistoryOptions): read
   const lost = random.chance(0.5);
   const at = completedAt === null ? add.at + late : add.at;
   if (draw < options.putShare) {
-    const settle = history.put(invocation, value);
+    const settle = history.beginPut(invocation, value);
     if (completedAt !== null) settle({ kind: "ok", completedAt });
     return completedAt === null && lost ? [] : [{ at, happen: () => value }];
   }
   if (draw >= options.putShare + options.swapShare) {
-    const settle = history.get(invocation);
+    const settle = history.beginGet(invocation);
     if (completedAt === null) return [];
     const happen = (held: Value): Value => {
       settle({ kind: "ok", completedAt, value: held });
@@ -77,7 +77,7 @@ function effectsOf(add: Addition, random: Random, options: HistoryOptions): read
     return [{ at, happen }];
   }
   const expected = options.valueCount === null ? null : String(random.int(1, options.valueCount));
-  const settle = history.compareAndSwap(invocation, expected, value);
+  const settle = history.beginCompareAndSwap(invocation, expected, value);
   const happen = (held: Value): Value => {
     if (completedAt !== null && held === expected) settle({ kind: "swapped", completedAt });
     else if (completedAt !== null) settle({ kind: "notSwapped", completedAt, value: held });

@@ -36,7 +36,7 @@ export function parseHistory(text: string): readonly HistoryOperation[] {
   return history.operations;
 }
 
-type Invocation = Parameters<OperationHistory["get"]>[0];
+type Invocation = Parameters<OperationHistory["beginGet"]>[0];
 
 function addPut(
   history: OperationHistory,
@@ -44,7 +44,7 @@ function addPut(
   values: readonly string[],
   to: string,
 ): void {
-  const settle = history.put(invocation, textOf(values[0]));
+  const settle = history.beginPut(invocation, textOf(values[0]));
   if (to === "!") settle({ kind: "failed" });
   else if (to !== "?") settle({ kind: "ok", completedAt: Number(to) });
 }
@@ -55,7 +55,7 @@ function addGet(
   values: readonly string[],
   to: string,
 ): void {
-  const settle = history.get(invocation);
+  const settle = history.beginGet(invocation);
   if (to !== "?") settle({ kind: "ok", completedAt: Number(to), value: valueOf(values[0]) });
 }
 
@@ -65,7 +65,7 @@ function addSwap(
   [expected, value, seen]: readonly string[],
   to: string,
 ): void {
-  const settle = history.compareAndSwap(invocation, valueOf(expected), textOf(value));
+  const settle = history.beginCompareAndSwap(invocation, valueOf(expected), textOf(value));
   const completedAt = Number(to);
   if (to === "!") settle({ kind: "failed" });
   else if (to !== "?" && seen === undefined) settle({ kind: "swapped", completedAt });

@@ -61,15 +61,16 @@ function anyHistory(
     const value = String(random.int(1, 3));
     const seen: Value = random.chance(0.15) ? null : String(random.int(1, 3));
     const draw = random.int(1, swaps ? 14 : 10);
-    if (draw <= 4) history.get(invocation)({ kind: "ok", completedAt, value: seen });
-    else if (draw <= 7) history.put(invocation, value)({ kind: "ok", completedAt });
-    else if (draw <= 9) history.put(invocation, value);
-    else if (draw === 10) history.put(invocation, value)({ kind: "failed" });
-    else if (draw === 11) history.compareAndSwap(invocation, seen, value);
-    else if (draw <= 13) history.compareAndSwap(invocation, seen, value)({ kind: "swapped", completedAt });
+    if (draw <= 4) history.beginGet(invocation)({ kind: "ok", completedAt, value: seen });
+    else if (draw <= 7) history.beginPut(invocation, value)({ kind: "ok", completedAt });
+    else if (draw <= 9) history.beginPut(invocation, value);
+    else if (draw === 10) history.beginPut(invocation, value)({ kind: "failed" });
+    else if (draw === 11) history.beginCompareAndSwap(invocation, seen, value);
+    else if (draw <= 13)
+      history.beginCompareAndSwap(invocation, seen, value)({ kind: "swapped", completedAt });
     else {
       const answer = { kind: "notSwapped", completedAt, value: String(random.int(1, 3)) } as const;
-      history.compareAndSwap(invocation, seen, value)(answer);
+      history.beginCompareAndSwap(invocation, seen, value)(answer);
     }
   }
   return history.operations;

@@ -66,8 +66,8 @@ export const backupMutants: readonly Mutant[] = [
     violates: "Histories stay apart",
     what: "Two histories that begin the same term at the same index have the same waypoints.",
     file: "src/engine/kv/state/lineage.ts",
-    find: "this.#samplesNextEntry = !isCommand;",
-    replace: "this.#samplesNextEntry = false;",
+    find: "this.#shouldSampleNextEntry = !isCommand;",
+    replace: "this.#shouldSampleNextEntry = false;",
     focus: among(3, "allRolledBack"),
   },
 ];

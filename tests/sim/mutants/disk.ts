@@ -53,8 +53,8 @@ export const diskMutants: readonly Mutant[] = [
     violates: "Recovery",
     what: "A failed fsync is repeated, and its success is trusted.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "    await this.#file?.sync();\n",
-    replace: "    await this.#file?.sync().catch(() => this.#file?.sync());\n",
+    find: "    await this.#appendFile?.sync();\n",
+    replace: "    await this.#appendFile?.sync().catch(() => this.#appendFile?.sync());\n",
     focus: FAILING_FSYNCS,
   },
 ];

@@ -39,7 +39,7 @@ export const electionMutants: readonly Mutant[] = [
     file: "src/engine/raft/election.ts",
     find: 'state.replyWhenDurable(rpc, { kind: "requestVoteReply", term: state.currentTerm, voteGranted });',
     replace:
-      'state.replies.push({ rpc, reply: { kind: "requestVoteReply", term: state.currentTerm, voteGranted } });',
+      'state.outgoingReplies.push({ rpc, reply: { kind: "requestVoteReply", term: state.currentTerm, voteGranted } });',
   },
   {
     name: "denied-vote-resets-timer",
@@ -102,8 +102,8 @@ export const electionMutants: readonly Mutant[] = [
     violates: "Leader without a majority steps down",
     what: "A leader that reaches no other server stays leader.",
     file: "src/engine/raft/leader.ts",
-    find: "if (!reachesMajority(state, leader)) {",
-    replace: "if (!reachesMajority(state, leader) && state.commitIndex < 0) {",
+    find: "if (!isMajorityReachable(state, leader)) {",
+    replace: "if (!isMajorityReachable(state, leader) && state.commitIndex < 0) {",
     focus: PARTITIONS,
   },
   {

@@ -22,7 +22,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     violates: "Last copy is kept",
     what: "A values file that cannot be read is replaced with zeros.",
     file: "src/engine/kv/store/segment-set.ts",
-    find: "if (error instanceof UnreadableError) return null;",
+    find: "if (error instanceof UnreadableValueError) return null;",
     replace: "",
     also: [
       {

@@ -8,7 +8,7 @@ const UNKNOWN_TO_MAJORITY: Patch = {
   replace: "  void isMajorityCaughtUp;\n",
 };
 
-const QUORUM = "const reached = reachedByMajority(state.configurations.voters, (voter) =>";
+const QUORUM = "const reached = valueReachedByMajority(state.configurations.voters, (voter) =>";
 
 /** Rules M1 to M5: membership changes. */
 export const membershipMutants: readonly Mutant[] = [
@@ -45,7 +45,7 @@ export const membershipMutants: readonly Mutant[] = [
     file: "src/engine/raft/leader.ts",
     find: QUORUM,
     replace:
-      "const { voters, latest } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latest.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = reachedByMajority(counted, (voter) =>",
+      "const { voters, latest } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latest.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = valueReachedByMajority(counted, (voter) =>",
     // A non-voter that gets only committed entries has nothing that could be counted.
     also: [
       {

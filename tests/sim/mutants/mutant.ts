@@ -2,7 +2,7 @@
  * A planted bug, or mutant: a text in the source that is replaced when the module is loaded (mutant-loader.ts). The campaign
  * hunts each one in a process of its own, to show that the simulator would find such a bug.
  */
-import type { Property } from "../../../src/sim/checks/violation.ts";
+import type { CheckedProperty } from "../../../src/sim/checks/violation.ts";
 import {
   engineSettingsFromSeed,
   lifecycleSettingsFromSeed,
@@ -25,7 +25,7 @@ export interface Mutant extends Patch {
   /** The rule that it breaks; src/RULES.md lists the rules. */
   readonly rule: string;
   /** The check that must find it. Other violations do not count. */
-  readonly violates: Property;
+  readonly violates: CheckedProperty;
   /** What the mutant does, in one sentence. */
   readonly what: string;
   /** More changes, if a second safeguard hides the first one. */

@@ -42,8 +42,8 @@ export const replicationMutants: readonly Mutant[] = [
     violates: "Bounded queues",
     what: "Any number of AppendEntries is in flight to one follower.",
     file: "src/engine/raft/progress.ts",
-    find: "this.inflight < maxInflight",
-    replace: "this.inflight < maxInflight * 1000",
+    find: "this.inflightCount < maxInflight",
+    replace: "this.inflightCount < maxInflight * 1000",
     focus: {
       ...PLAIN,
       clients: 30,
@@ -92,9 +92,9 @@ export const replicationMutants: readonly Mutant[] = [
     violates: "Leader Append-Only",
     what: "A leader removes the last of its uncommitted entries.",
     file: "src/engine/raft/leader.ts",
-    find: "  const finished = progress.finish(request);\n  if (reply.term < state.currentTerm) return;",
+    find: "  const finished = progress.finishAppend(request);\n  if (reply.term < state.currentTerm) return;",
     replace:
-      "  const finished = progress.finish(request);\n  if (state.log.lastIndex > state.commitIndex + 1) {\n    state.log.truncate(state.log.lastIndex);\n    return state.durability.truncate(state.log.lastIndex + 1);\n  }",
+      "  const finished = progress.finishAppend(request);\n  if (state.log.lastIndex > state.commitIndex + 1) {\n    state.log.truncate(state.log.lastIndex);\n    return state.durability.truncate(state.log.lastIndex + 1);\n  }",
     focus: PLAIN,
   },
   {

@@ -79,7 +79,7 @@ export const segmentMutants: readonly Mutant[] = [
     violates: "Damage is found",
     what: "Damage in data that nobody reads is not found.",
     file: "src/engine/node/repair/scrub-scheduler.ts",
-    find: "[{ step: () => node.storage.scrub(), pauseMs: SEGMENT_CHUNK_PAUSE_MS }]",
+    find: "[\n      { scrubNextChunk: () => node.storage.scrubNextChunk(), chunkPauseMs: SEGMENT_CHUNK_PAUSE_MS },\n    ]",
     replace: "[]",
     focus: DAMAGE,
   },

@@ -78,8 +78,8 @@ export const snapshotMutants: readonly Mutant[] = [
     violates: "Convergence",
     what: "A follower whose next entry cannot be read never gets the snapshot.",
     file: "src/engine/raft/snapshots.ts",
-    find: "if (nextIndex === needsSnapshotAt) return nextIndex <= snapshot.index;",
-    replace: "if (nextIndex === needsSnapshotAt) return false;",
+    find: "if (nextIndex === replicationFailedAtIndex) return nextIndex <= snapshot.index;",
+    replace: "if (nextIndex === replicationFailedAtIndex) return false;",
     focus: { ...LEFT_BEHIND, heldBytes: 0 },
   },
   {

@@ -12,8 +12,8 @@ export const stampMutants: readonly Mutant[] = [
     violates: "Stamps",
     what: "A revision gets the time of its leader, although an earlier one has a later time.",
     file: "src/engine/kv/store/stamps.ts",
-    find: "if (timeMs > this.#timeMs) this.#timeMs = timeMs;",
-    replace: "if (timeMs > 0) this.#timeMs = timeMs;",
+    find: "if (timeMs > this.#clusterTimeMs) this.#clusterTimeMs = timeMs;",
+    replace: "if (timeMs > 0) this.#clusterTimeMs = timeMs;",
     focus: DRIFTING,
   },
   {

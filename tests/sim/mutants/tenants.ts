@@ -19,8 +19,8 @@ export const tenantMutants: readonly Mutant[] = [
     violates: "Rights",
     what: "A serializable read needs no rights.",
     file: "src/api/etcd/store-access.ts",
-    find: "call.record.waitEndedMs;\n    this.#authorizer.check(call, needs);",
-    replace: "call.record.waitEndedMs;",
+    find: "call.record.raftWaitEndedAtMs;\n    this.#authorizer.check(call, needs);",
+    replace: "call.record.raftWaitEndedAtMs;",
     focus: TENANTS,
   },
   {
@@ -104,8 +104,8 @@ export const tenantMutants: readonly Mutant[] = [
     violates: "Sizes",
     what: "The sizes of prefixes include keys that the caller may not read.",
     file: "src/api/native/sizes-service.ts",
-    find: "query, ranges);",
-    replace: "query, [intersection(keysWithPrefix(query.prefix), query.range)]);",
+    find: "query, readableRanges);",
+    replace: "query, [intersection(prefixKeyRange(query.prefix), query.range)]);",
     focus: TENANTS,
   },
   {

@@ -44,7 +44,7 @@ test("a write to a leader without a majority is replaced, and rewinding shows it
   live.healAll();
   expect(distinctLogs(live, run(live))).toEqual(new Set(["no-op no-op x=kept"]));
   expect(live.keyValuesAt(3)).toEqual(["x=kept"]);
-  expect(distinctLogs(live, frameAt(live.recording, split.at))).toEqual(new Set(["no-op", "no-op x=lost"]));
+  expect(distinctLogs(live, frameAt(live.recording, split.atMs))).toEqual(new Set(["no-op", "no-op x=lost"]));
 });
 
 test("a write is refused by a follower, by a server that is down, and without a leader", () => {
@@ -74,7 +74,7 @@ longTest("whatever the user does, the servers agree after a repair, and old hist
     random.pick<() => unknown>([
       () => live.write(null, "x", `${i}`),
       () => live.setRunning(id, random.chance(0.7)),
-      () => live.setLink(id, (id + random.int(1, 4)) % 5, random.chance(0.7)),
+      () => live.setLinkUp(id, (id + random.int(1, 4)) % 5, random.chance(0.7)),
       () => live.fireElectionTimeout(id),
       () => live.takeSnapshot(id),
     ])();
@@ -106,6 +106,6 @@ test("a step runs the cluster to the next message, and a step back returns", () 
 test("a step ends although all servers are down", () => {
   const live = new LiveCluster(26);
   for (const id of [0, 1, 2, 3, 4]) live.setRunning(id, false);
-  live.runStep();
+  live.runToNextPausePoint();
   expect(describeClusterState(run(live, 0))).toBe("No server is running.");
 });

@@ -34,7 +34,7 @@ longTest("after each line of each scenario, the recording has the cluster's role
         .map(({ id, status, log }) => [id, status.role, log.map(({ term }) => term)])
         .join(" ");
       expect(recordedAt(recording, line.endsAt), name).toBe(actual);
-      expect(frameAt(recording, line.endsAt).messages, name).toHaveLength(cluster.messages.length);
+      expect(frameAt(recording, line.endsAt).messages, name).toHaveLength(cluster.inFlightMessages.length);
     }
   }
 });

@@ -12,7 +12,7 @@ function machine() {
   const timeline = new Timeline();
   const faults = new FaultCounter(timeline);
   const settings = { latencyMinUs: 50, latencyMaxUs: 100, fsyncError: 0, slow: 0, slowMaxUs: 100 };
-  const disk = new SimDisk({ random: new Random(1), faults }, settings, {
+  const disk = new SimDisk({ random: new Random(1), faultCounter: faults }, settings, {
     onOperation: () => {},
     onStateFileReplaced: () => {},
   });
@@ -20,7 +20,11 @@ function machine() {
   /** Runs everything that is scheduled and returns the result of the operation, or the code of its error. */
   const outcome = async <T>(operation: Promise<T>): Promise<T | string> => {
     const settled = operation.catch((error: unknown) => (error instanceof RaftKvError ? error.code : "?"));
-    for (let action = timeline.next(); action !== null; action = timeline.next()) {
+    for (
+      let action = timeline.advanceToNextAction();
+      action !== null;
+      action = timeline.advanceToNextAction()
+    ) {
       action();
       drainMicrotasks();
     }
@@ -53,37 +57,38 @@ test("P6: files can be damaged on a full disk", async () => {
   const { disk, files, outcome } = machine();
   await outcome(files.writeFile("f", new Uint8Array(5)));
   disk.fill(-1);
-  disk.ignoringCapacity(() => {
-    void disk.files.writeFile("f", new Uint8Array(4));
+  disk.withUnlimitedCapacity(() => {
+    void disk.directFileSystem.writeFile("f", new Uint8Array(4));
     drainMicrotasks();
   });
-  expect((await disk.files.readFile("f"))?.length).toBe(4);
+  expect((await disk.directFileSystem.readFile("f"))?.length).toBe(4);
   expect(await outcome(files.writeFile("g", new Uint8Array(5)))).toBe("diskFull");
 });
 
 test("P9: a replaced disk is empty", async () => {
   const { disk, files, outcome } = machine();
   await outcome(files.writeFile("f", new Uint8Array(5)));
-  expect(await disk.files.readFile("f")).not.toBeNull();
-  disk.replace();
-  expect(await disk.files.readFile("f")).toBeNull();
+  expect(await disk.directFileSystem.readFile("f")).not.toBeNull();
+  disk.replaceWithEmpty();
+  expect(await disk.directFileSystem.readFile("f")).toBeNull();
   expect(await outcome(files.readFile("f"))).toBe("io");
 });
 
 test("P1: a disk shows what a power loss would leave, and whether it would lose a file that a start needs", async () => {
   const { disk } = machine();
-  const write = async (path: string): Promise<void> => disk.files.writeFile(path, Buffer.from("new"));
+  const write = async (path: string): Promise<void> =>
+    disk.directFileSystem.writeFile(path, Buffer.from("new"));
   await write("log");
-  await disk.files.syncFile("log");
+  await disk.directFileSystem.syncFile("log");
   expect(disk.isDirty).toBe(true);
   expect(await disk.filesAfterPowerLoss.listDirectory("/")).toEqual([]);
-  await disk.files.syncDirectory("/");
+  await disk.directFileSystem.syncDirectory("/");
   for (const name of ["lock", "state.json.tmp", "snapshot-5.jsonl.part"]) await write(name);
   expect(disk.isDirty).toBe(false);
-  await (await disk.files.openAppend("log")).append("er");
+  await (await disk.directFileSystem.openAppend("log")).append("er");
   expect(disk.isDirty).toBe(true);
   expect(await disk.filesAfterPowerLoss.readFile("log")).toEqual(new Uint8Array(Buffer.from("new")));
-  expect((await disk.files.readFile("log"))?.length).toBe(5);
+  expect((await disk.directFileSystem.readFile("log"))?.length).toBe(5);
 });
 
 test("S1: each step of writing or receiving a snapshot is a crash point", () => {

@@ -108,7 +108,7 @@ test("a mount and its locks end with a crash, or at the operation that the fault
   expect(dying.operationCount).toBe(3);
   const next = disk.mount();
   expect(await next.lock("/lock")).toBeNull();
-  disk.kill(dying);
+  disk.killProcess(dying);
   const lock = await next.lock("/lock");
   expect(lock).not.toBeNull();
   disk.crash();

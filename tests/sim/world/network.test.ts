@@ -20,7 +20,7 @@ function network(settings: Partial<NetworkSettings> = {}) {
   const timeline = new Timeline();
   const faults = new FaultCounter(timeline);
   const network = new SimNetwork(
-    { timeline, random: new Random(1), faults, record: () => {} },
+    { timeline, random: new Random(1), faultCounter: faults, recordTraceEvent: () => {} },
     { ...RELIABLE, ...settings },
     () => null,
   );
@@ -28,7 +28,12 @@ function network(settings: Partial<NetworkSettings> = {}) {
   const arrivals = (count: number): number => {
     let arrived = 0;
     for (let i = 0; i < count; i += 1) network.send(0, 1, null, () => (arrived += 1));
-    for (let action = timeline.next(); action !== null; action = timeline.next()) action();
+    for (
+      let action = timeline.advanceToNextAction();
+      action !== null;
+      action = timeline.advanceToNextAction()
+    )
+      action();
     return arrived;
   };
   return { network, faults, arrivals, timeline };
@@ -46,7 +51,12 @@ test("a cut works in one direction, drops messages on their way, and can be heal
 test("a cut link holds messages back until it works again, even if it is cut once more before they arrive", () => {
   const { network: holding, arrivals, faults, timeline } = network({ holdBack: 1 });
   const runAll = (): void => {
-    for (let action = timeline.next(); action !== null; action = timeline.next()) action();
+    for (
+      let action = timeline.advanceToNextAction();
+      action !== null;
+      action = timeline.advanceToNextAction()
+    )
+      action();
   };
   holding.cut(0, 1);
   expect(arrivals(5)).toBe(0);
@@ -76,7 +86,8 @@ test("a delayed message arrives after messages that were sent later", () => {
   const { network: delaying, timeline } = network({ delay: 0.5 });
   const order: number[] = [];
   for (let i = 0; i < 20; i += 1) delaying.send(0, 1, null, () => order.push(i));
-  for (let action = timeline.next(); action !== null; action = timeline.next()) action();
+  for (let action = timeline.advanceToNextAction(); action !== null; action = timeline.advanceToNextAction())
+    action();
   expect(order).toHaveLength(20);
   expect(order).not.toEqual(order.toSorted((a, b) => a - b));
 });

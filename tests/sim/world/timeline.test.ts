@@ -10,10 +10,15 @@ test("actions run in the order of their time, and for the same time in the order
       delays.forEach((delay, order) =>
         timeline.schedule(delay, () => happened.push([timeline.nowUs, order])),
       );
-      for (let action = timeline.next(); action !== null; action = timeline.next()) action();
+      for (
+        let action = timeline.advanceToNextAction();
+        action !== null;
+        action = timeline.advanceToNextAction()
+      )
+        action();
       const expected = delays.map((delay, order) => [delay, order] as const);
       expect(happened).toEqual(expected.toSorted(([a, i], [b, j]) => a - b || i - j));
-      expect(timeline.next()).toBeNull();
+      expect(timeline.advanceToNextAction()).toBeNull();
     }),
   );
 });
@@ -21,9 +26,9 @@ test("actions run in the order of their time, and for the same time in the order
 test("a delay is rounded up, and never negative", () => {
   const timeline = new Timeline();
   timeline.schedule(10.2, () => timeline.schedule(-5, () => {}));
-  timeline.next()?.();
+  timeline.advanceToNextAction()?.();
   expect(timeline.nowUs).toBe(11);
-  timeline.next()?.();
+  timeline.advanceToNextAction()?.();
   expect(timeline.nowUs).toBe(11);
-  expect(timeline.next()).toBeNull();
+  expect(timeline.advanceToNextAction()).toBeNull();
 });

@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
-import { STATUS_CALL, USER_LIST_RPC, type RpcTarget } from "../../../src/standby/rpc/calls.ts";
+import { STATUS_RPC, USER_LIST_RPC, type RpcTarget } from "../../../src/standby/rpc/calls.ts";
 import { ClusterLink } from "../../../src/standby/rpc/link.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { dialerWith } from "../../harness/issued-certificates.ts";
@@ -125,7 +125,7 @@ export class FollowedEtcd implements AsyncDisposable {
   }
 
   async logIndex(): Promise<number> {
-    return Number((await clientOf(this.source).call(STATUS_CALL, {})).raftIndex);
+    return Number((await clientOf(this.source).call(STATUS_RPC, {})).raftIndex);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -142,7 +142,10 @@ export function poll(what: string, probe: () => Promise<unknown>): Promise<unkno
 export function linkTo(cluster: Deployment, name: string = "root"): ClusterLink {
   const dialer = cluster.options.tls ? dialerWith(join(cluster.directory, name)) : PLAIN_DIALER;
   const logins = async () => [{ name, password: name }];
-  return new ClusterLink({ name: "source", addresses: [], dialer, logins }, cluster.clientAddress(0));
+  return new ClusterLink(
+    { name: "source", addresses: [], dialer, loadAccounts: logins },
+    cluster.clientAddress(0),
+  );
 }
 
 /** Connects for each call, so it outlives restarts. */

@@ -13,21 +13,21 @@ function agentBudget(clock: VirtualClock = new VirtualClock()): SourceRateLimite
     maxThrottleDelayMs: HOUR_MS,
     maxWatchBacklogBytes: 0,
   });
-  budget.isThrottled = true;
+  budget.throttlesAllCalls = true;
   return budget;
 }
 
 /** Returns the seconds at which an agent may begin snapshots, if it is restarted after each. */
 function snapshotTimes(count: number, bytes: number, areUsed: boolean): number[] {
   const clock = new VirtualClock();
-  let saved = agentBudget().save();
+  let saved = agentBudget().saveState();
   return Array.from({ length: count }, () => {
     const budget = agentBudget(clock);
     budget.restoreState(saved, 0);
     clock.stall(Math.max(0, budget.snapshotWaitMs(bytes, "keys")));
     budget.chargeSnapshot(bytes);
     if (areUsed) budget.recordSnapshotUsed();
-    saved = budget.save();
+    saved = budget.saveState();
     return clock.nowMs() / 1000;
   });
 }
@@ -65,18 +65,18 @@ test.each([
   const budget = agentBudget();
   const waits = Array.from({ length: burst + 2 }, () => budget.chargeCall(isLogged));
   expect(waits.filter((ms) => ms > 0)).toEqual([eachMs, 2 * eachMs]);
-  budget.isThrottled = false;
+  budget.throttlesAllCalls = false;
   expect(budget.chargeCall(isLogged)).toBeLessThanOrEqual(0);
-  expect(budget.save()).toMatchObject({ calls: burst + 3, logEntries: isLogged ? burst + 3 : 0 });
+  expect(budget.saveState()).toMatchObject({ calls: burst + 3, logEntries: isLogged ? burst + 3 : 0 });
 });
 
 test("a new agent inherits the totals once, and what is left of the debts", () => {
   const [former, next] = [agentBudget(), agentBudget()];
   former.chargeCall(true);
   next.chargeCall(false);
-  next.restoreState(former.save(), 400);
-  next.restoreState(next.save(), 0);
-  expect(next.save()).toMatchObject({ calls: 2, logEntries: 1, logEntriesMs: 600 });
+  next.restoreState(former.saveState(), 400);
+  next.restoreState(next.saveState(), 0);
+  expect(next.saveState()).toMatchObject({ calls: 2, logEntries: 1, logEntriesMs: 600 });
 });
 
 test("sessions back off until one catches up", () => {
@@ -94,7 +94,7 @@ test("sessions back off until one catches up", () => {
 test("a comparison takes a tenth of the limits that its keys touch", () => {
   const budget = agentBudget();
   const none: Limit = raftCodecOf("raft.Limit").decode(Buffer.alloc(0));
-  budget.limits = [{ ...none, prefix: Buffer.from("b"), readBytesPerSecond: 1000 }];
+  budget.sourceRateLimits = [{ ...none, prefix: Buffer.from("b"), readBytesPerSecond: 1000 }];
   const rateOf = (key: string, end?: string): number =>
     budget.allowedReadRates({ key: Buffer.from(key), ...(end && { range_end: Buffer.from(end) }) }).bytes;
   expect([rateOf("b1"), rateOf("a", "b\0"), rateOf("a", "\0")]).toEqual([100, 100, 100]);

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { StandbyWriter } from "../../../src/standby/claim.ts";
 import { reloadStandbyFromSource } from "../../../src/standby/loading.ts";
 import { StandbyClient } from "../../../src/standby/standby-client.ts";
-import { planWithLostSource } from "../../../src/standby/takeover/exits.ts";
+import { planTakeoverOfLostSource } from "../../../src/standby/takeover/exits.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import { following, prepareRollback, refusalOf, run, standbyState } from "../simulated-pair.ts";
 import { longTest } from "../../long-test.ts";
@@ -12,13 +12,13 @@ longTest(
   () =>
     atSite(1, async (source) => {
       const pair = await following(source);
-      await pair.endAgents();
+      await pair.stopOrKillAgents();
       const rollBack = prepareRollback(pair);
       for (let count = 0; count < 5; count++)
         await source.requireEventually("a key", () => pair.workload.putPermanentKey());
-      await pair.catchUp();
+      await pair.waitForStandbyCatchUp();
       const highest = standbyState(pair).revision;
-      await pair.endAgents();
+      await pair.stopOrKillAgents();
       await rollBack();
       // The second load replaces a history that is shorter than the first one.
       expect([await run(pair, reloadStandbyFromSource), await run(pair, reloadStandbyFromSource)]).toEqual([
@@ -30,7 +30,7 @@ longTest(
       for (const machine of source.machines) machine.kill();
       pair.checker.isDataLossAccepted = true;
       await run(pair, async (parts) =>
-        (await planWithLostSource(parts, new StandbyClient(parts))).run(() => {}),
+        (await planTakeoverOfLostSource(parts, new StandbyClient(parts))).run(() => {}),
       );
       await pair.standby.learnClusterIdFrom(pair.standby.machines[0]);
       expect(standbyState(pair).revision).toBe(highest + 1_000_000_000);
@@ -40,15 +40,15 @@ longTest(
 test("a takeover without the source succeeds although the agent renews its claim at that moment", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    await pair.endAgents();
+    await pair.stopOrKillAgents();
     for (const machine of source.machines) machine.kill();
     pair.checker.isDataLossAccepted = true;
     const refusal = await refusalOf(pair, async (parts) => {
       const standby = new StandbyClient(parts);
-      const plan = await planWithLostSource(parts, standby);
-      const read = standby.read.bind(standby);
-      standby.read = async () => {
-        standby.read = read;
+      const plan = await planTakeoverOfLostSource(parts, standby);
+      const read = standby.readState.bind(standby);
+      standby.readState = async () => {
+        standby.readState = read;
         const reply = await read();
         await (await StandbyWriter.acquire(parts, standby, reply.state)).release();
         return reply;
@@ -63,13 +63,13 @@ test("a takeover without the source succeeds although the agent renews its claim
 longTest("a takeover without the source is refused if the agent has reached the source since the plan", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    await pair.endAgents();
+    await pair.stopOrKillAgents();
     for (const machine of source.machines) machine.kill();
     pair.checker.isDataLossAccepted = true;
     const refusal = await refusalOf(pair, async (parts) => {
-      const plan = await planWithLostSource(parts, new StandbyClient(parts));
+      const plan = await planTakeoverOfLostSource(parts, new StandbyClient(parts));
       for (const machine of source.machines) machine.start();
-      await pair.catchUp();
+      await pair.waitForStandbyCatchUp();
       for (const machine of source.machines) machine.kill();
       await plan.run(() => {});
     });

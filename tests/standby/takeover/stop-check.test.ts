@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { PortState } from "../../../src/net/dialing/port-probe.ts";
 import type { FollowDependencies } from "../../../src/standby/dependencies.ts";
 import {
-  RESTART_WAIT_MS,
+  MIN_REQUIRED_DOWNTIME_MS,
   SourceShutdownCheck,
   type NotStoppedReason,
 } from "../../../src/standby/takeover/stop-check.ts";
@@ -28,7 +28,7 @@ test.each<[PortState, PortState, string[], NotStoppedReason[]]>([
       vouched,
     );
     const first = await check.notStoppedReasons([MEMBER]);
-    nowMs += RESTART_WAIT_MS;
+    nowMs += MIN_REQUIRED_DOWNTIME_MS;
     expect([...first, ...(await check.notStoppedReasons([MEMBER]))]).toEqual(expected);
   },
 );

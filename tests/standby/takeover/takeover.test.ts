@@ -43,11 +43,11 @@ longTest(
   () =>
     atSite(1, async (source) => {
       const pair = await following(source);
-      await pair.endAgents();
+      await pair.stopOrKillAgents();
       await run(pair, reloadStandbyFromSource);
-      expect(pair.checker.storedProgress?.equalMs).toBe(0);
+      expect(pair.checker.storedNotes?.equalMs).toBe(0);
       await interruptTakeover(pair);
-      expect(pair.checker.storedProgress?.equalMs).toBeGreaterThan(0);
+      expect(pair.checker.storedNotes?.equalMs).toBeGreaterThan(0);
       for (const machine of source.machines) machine.kill();
       expect(await refusalOf(pair, takeOver)).toBe("");
     }),

@@ -1,4 +1,4 @@
-import { memberIdOf, type ClusterIds } from "../../../src/engine/storage/member-ids.ts";
+import { etcdMemberIdOf, type ClusterIds } from "../../../src/engine/storage/member-ids.ts";
 import type { Random } from "../../../src/base/random.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
@@ -51,7 +51,7 @@ export class EtcdLoad {
     this.#ids = ids;
     this.#log = log;
     this.#watchers = cluster.ids.map(
-      (id) => new EtcdWatcher(id, memberIdOf(ids, id), cluster.deployment.address(id)),
+      (id) => new EtcdWatcher(id, etcdMemberIdOf(ids, id), cluster.deployment.address(id)),
     );
     const servers = cluster.ids.flatMap((id) => Array<MemberId>(CLIENTS_PER_SERVER).fill(id));
     this.#clients = servers.map((server, id) => ({ id, server, api: null }));
@@ -121,9 +121,9 @@ export class EtcdLoad {
     const ended = Math.ceil(performance.now() * 1000);
     if (typeof answer !== "string") {
       const { reply, memberId } = answer;
-      if (memberId !== memberIdOf(this.#ids, server)) {
+      if (memberId !== etcdMemberIdOf(this.#ids, server)) {
         this.#errors.add(
-          `server ${server}, member ${memberIdOf(this.#ids, server)}, sent a header of member ${memberId}`,
+          `server ${server}, member ${etcdMemberIdOf(this.#ids, server)}, sent a header of member ${memberId}`,
         );
       }
       this.counts.ok += 1;

@@ -32,7 +32,7 @@ export class ChaosRecord {
   }
 
   async put(client: string, key: string, value: string, send: () => Promise<PutEnd>): Promise<PutEnd> {
-    const settle = this.#history.put({ client, key, invokedAt: performance.now() }, value);
+    const settle = this.#history.beginPut({ client, key, invokedAt: performance.now() }, value);
     const end = await send();
     const completedAt = performance.now();
     this.counts[end] += 1;
@@ -42,7 +42,7 @@ export class ChaosRecord {
   }
 
   async get(client: string, key: string, send: () => Promise<GetEnd>): Promise<GetEnd> {
-    const settle = this.#history.get({ client, key, invokedAt: performance.now() });
+    const settle = this.#history.beginGet({ client, key, invokedAt: performance.now() });
     const end = await send();
     this.counts[end === null ? "unanswered" : "ok"] += 1;
     settle(historyGet(end, performance.now()));

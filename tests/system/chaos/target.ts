@@ -9,7 +9,7 @@ import { rm } from "node:fs/promises";
 import { connect } from "node:net";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import type { ServerStatus, WireMember } from "../../../src/net/wire/wire.ts";
-import { serverFiles } from "../../../src/engine/storage/server-files.ts";
+import { serverPaths } from "../../../src/engine/storage/server-files.ts";
 import { FREQUENT_SNAPSHOTS } from "../../harness/settings.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { type LoggedProcess, processesIn } from "../../harness/processes.ts";
@@ -129,7 +129,7 @@ export class ChaosTarget {
 
   /** Deletes the files of a server that does not run and is not a member. */
   async erase(id: MemberId): Promise<void> {
-    const { stateFile, directory } = serverFiles(this.deployment.stateDirectory, id);
+    const { stateFile, directory } = serverPaths(this.deployment.stateDirectory, id);
     await rm(stateFile, { force: true });
     await rm(directory, { recursive: true, force: true });
   }
@@ -181,7 +181,7 @@ export class ChaosTarget {
   }
 
   #hasFiles(id: MemberId): boolean {
-    return existsSync(serverFiles(this.deployment.stateDirectory, id).stateFile);
+    return existsSync(serverPaths(this.deployment.stateDirectory, id).stateFile);
   }
 }
 

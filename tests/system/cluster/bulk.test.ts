@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { join } from "node:path";
 import { formatLine } from "../../../src/backup/json-lines.ts";
-import type { LineContent } from "../../../src/backup/records.ts";
+import type { KeyValueRecord } from "../../../src/backup/records.ts";
 import { encodeText } from "../../../src/base/text.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
@@ -26,7 +26,7 @@ const ODD_PAIRS: readonly (readonly [key: string, value: string])[] = [
 ];
 
 /** What is not text, or has a lease. */
-const ODD_BYTES: readonly LineContent[] = [
+const ODD_BYTES: readonly KeyValueRecord[] = [
   { key: "\xff", value: "", ttl: null },
   { key: "binary", value: "\0\xff", ttl: null },
   { key: "session", value: "1", ttl: 3600 },

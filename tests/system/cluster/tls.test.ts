@@ -1,7 +1,11 @@
 /** A running cluster changes to TLS, and then to other CAs, while a client writes. */
 import { expect } from "bun:test";
 import { join } from "node:path";
-import { createCa, createCertificate, type Certificate } from "../../../src/cli/shared/certificates.ts";
+import {
+  createCa,
+  createCertificate,
+  type CertificateWithKey,
+} from "../../../src/cli/shared/certificates.ts";
 import type { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { call, closeAll, newClient, onCleanUp } from "../../net/grpc/serving.ts";
@@ -14,12 +18,12 @@ import { afterLongTests, beforeLongTests } from "../../long-hooks.ts";
 import { longTest } from "../../long-test.ts";
 
 const TLS = ["--tls", "server"];
-const SERVER = { name: "server", hosts: SERVER_HOSTS };
-const CLIENT = { name: "client", hosts: [], days: 1 };
+const SERVER = { commonName: "server", hosts: SERVER_HOSTS };
+const CLIENT = { commonName: "client", hosts: [], validityDays: 1 };
 
 let cluster: Deployment;
-let oldCa: Certificate;
-let newCa: Certificate;
+let oldCa: CertificateWithKey;
+let newCa: CertificateWithKey;
 let client: GrpcClient;
 let writer: Promise<void>;
 let writes = 0;
@@ -48,19 +52,19 @@ function clientWith(certificate: string): GrpcClient {
 }
 
 /** Replaces the files of the processes and of the client. */
-async function install(ca: Certificate, trusted: string): Promise<void> {
+async function install(ca: CertificateWithKey, trusted: string): Promise<void> {
   await writeCertificate(join(cluster.directory, "server"), ca, SERVER, trusted);
   await writeCertificate(join(cluster.directory, "client"), ca, CLIENT, trusted);
 }
 
 /** Returns the HTTP status that a client with a certificate of this CA gets. */
-async function health(ca: Certificate, address = cluster.frontendAddress): Promise<number> {
+async function health(ca: CertificateWithKey, address = cluster.frontendAddress): Promise<number> {
   const tls = { ca: oldCa.cert + newCa.cert, ...(await createCertificate(ca, CLIENT)) };
   await Bun.sleep(100);
   return (await fetch(`https://${address}/health`, { tls, keepalive: false })).status;
 }
 
-async function restartServer(id: number, ca: Certificate): Promise<void> {
+async function restartServer(id: number, ca: CertificateWithKey): Promise<void> {
   await cluster.stop([id]);
   await moreWrites();
   cluster.launch(id, { flags: TLS });

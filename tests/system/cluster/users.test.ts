@@ -8,11 +8,11 @@ import { encodeText } from "../../../src/base/text.ts";
 import { FrontendClient } from "../../../src/cli-client/frontend-client.ts";
 import type { ChangesQuery, HistoryChange } from "../../../src/engine/kv/history/history-types.ts";
 import { HistoryClient } from "../../../src/cli-client/history.ts";
-import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { savedUsers, saveUsers } from "../../../src/engine/storage/users-file.ts";
+import { loadSavedUsers, saveUsers } from "../../../src/engine/storage/users-file.ts";
 import { EtcdApi, failure } from "../../conformance/any-etcd/etcd-api.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { PATIENT } from "../../harness/settings.ts";
@@ -132,7 +132,7 @@ longTest(
       using native = new FrontendClient(
         address,
         60_000,
-        PLAIN_DIALER.with(() => [["token", token]]),
+        PLAIN_DIALER.withCredentials(() => [["token", token]]),
       );
       await native.call("Put", { key: encodeText("h/a"), value: encodeText("v") });
       await postFromOther(address, "kv/put", token, { key: btoa("h/a") });
@@ -142,11 +142,11 @@ longTest(
       using history = new HistoryClient(
         address,
         60_000,
-        PLAIN_DIALER.with(() => [["token", who]]),
+        PLAIN_DIALER.withCredentials(() => [["token", who]]),
       );
-      const changes = await Array.fromAsync(allChanges(history, { range: keysWithPrefix(prefix), limit: 3 }));
+      const changes = await Array.fromAsync(allChanges(history, { range: prefixKeyRange(prefix), limit: 3 }));
       for (const { stamp } of changes) expect(stamp?.timeMs).toBeWithin(startMs, Date.now() + 1);
-      expect(await history.moment({ timeMs: Date.now() })).toMatchObject({ outcome: "found" });
+      expect(await history.lookUpRevisionTime({ timeMs: Date.now() })).toMatchObject({ outcome: "found" });
       return changes.map(({ stamp }) => `${stamp?.user}@${stamp?.address}`);
     };
     const byAnn = [...Array(3).fill("ann@127.0.0.1"), `ann@${OTHER}`];
@@ -179,7 +179,7 @@ longTest("only root may start servers and clusters, also when no process runs", 
   expect(await anonymousRefusals()).toEqual(REFUSED);
   const { clusterId } = await cluster.leader(3);
   await waitFor("server 1, which may be a follower, has saved the users", async () => {
-    return (await savedUsers(new OsFileSystem(), cluster.stateDirectory, { clusterId, serverId: 1 }))
+    return (await loadSavedUsers(new OsFileSystem(), cluster.stateDirectory, { clusterId, serverId: 1 }))
       .isEnabled;
   });
   await cluster.stopFrontend("SIGKILL");

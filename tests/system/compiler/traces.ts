@@ -47,7 +47,13 @@ async function reportsOf(compiler: Compiler): Promise<ReadonlyMap<number, SeedRe
     process.exitCode = 1;
   };
   const { signal } = new AbortController();
-  await runSeeds(seeds, { program: [builtWith(compiler)], jobs, replay: false, onReport, signal });
+  await runSeeds(seeds, {
+    program: [builtWith(compiler)],
+    workerCount: jobs,
+    runsEachSeedTwice: false,
+    onReport,
+    signal,
+  });
   return reports;
 }
 

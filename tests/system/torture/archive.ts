@@ -7,7 +7,7 @@
 import { deepEqual, equal, ok } from "node:assert/strict";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { listArchivedHistories } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import { DirectoryStore } from "../../../src/backup/objects/directory-store.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
@@ -33,7 +33,10 @@ const random = new Random(seed);
 const deployment = await Deployment.create({ settings: FREQUENT_SNAPSHOTS });
 const { directory } = deployment;
 const archive = join(directory, "archive");
-const reading = { store: new EnvelopeStore(new DirectoryStore(new OsFileSystem(), archive)), directory };
+const reading = {
+  store: new EnvelopeStore(new DirectoryStore(new OsFileSystem(), archive)),
+  scratchDirectory: directory,
+};
 const addresses = IDS.map((id) => deployment.address(id));
 const clients = addresses.map((address) => new EtcdClient(address, 2000));
 const agents: LoggedProcess[] = [];
@@ -127,7 +130,7 @@ async function heal(): Promise<void> {
 }
 
 async function lastArchived(): Promise<number> {
-  return (await readCatalogue(reading.store))[0]?.spans.at(-1)?.last.revision ?? 0;
+  return (await listArchivedHistories(reading.store))[0]?.spans.at(-1)?.last.revision ?? 0;
 }
 
 async function revisionNow(): Promise<number> {
@@ -138,7 +141,7 @@ async function revisionNow(): Promise<number> {
 /** Resolves to the revisions from `first` on that it has compared. */
 async function compare(first: number): Promise<readonly number[]> {
   const spans =
-    (await readCatalogue(reading.store))[0]?.spans.filter(({ last }) => last.revision >= first) ?? [];
+    (await listArchivedHistories(reading.store))[0]?.spans.filter(({ last }) => last.revision >= first) ?? [];
   const compared: number[] = [];
   while (compared.length < RESTORES_PER_ROUND) {
     const span = spans[random.int(0, spans.length - 1)];
@@ -148,7 +151,7 @@ async function compare(first: number): Promise<readonly number[]> {
     const { kvs } = await waitFor("the cluster's keys", () => clientOf(0).call("KV/Range", range));
     await using restored = await openArchivedState(reading, null, { kind: "revision", revision });
     const { machine } = restored.replay;
-    deepEqual([machine.revision, machine.size], [revision, kvs.length]);
+    deepEqual([machine.revision, machine.keyCount], [revision, kvs.length]);
     for (const kv of kvs) {
       const { createRevision, modRevision, version, value } = machine.store.get(kv.key.toString()) ?? {};
       deepEqual(

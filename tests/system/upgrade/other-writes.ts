@@ -17,7 +17,7 @@ export async function writeOtherKinds(cluster: UpgradeOperator, n: number): Prom
   const native = new RpcClient(
     "FrontEnd",
     address,
-    PLAIN_DIALER.with(() => [["token", cluster.token]]),
+    PLAIN_DIALER.withCredentials(() => [["token", cluster.token]]),
   );
   try {
     const put = { key: Buffer.from("other/a"), value: Buffer.from("ü"), clientId: 1, requestId: 1 };

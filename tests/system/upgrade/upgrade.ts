@@ -3,7 +3,11 @@ import assert from "node:assert/strict";
 import { resolve } from "node:path";
 import { $ } from "bun";
 import { defined } from "../../../src/base/assert.ts";
-import { FIRST_VERSION, reportedVersion, SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import {
+  FIRST_CLUSTER_VERSION,
+  reportedVersion,
+  MAX_SUPPORTED_VERSION,
+} from "../../../src/engine/kv/cluster-version.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -16,7 +20,7 @@ import { Workload } from "./workload.ts";
 const OLD: Program = { path: resolve(defined(Bun.argv[2], "the old executable is named")), flags: [] };
 /** 08cada9 reports none. */
 const OLD_VERSION = reportedVersion((await $`${OLD.path} version --json`.json()).clusterVersion);
-const IS_FIRST = OLD_VERSION === FIRST_VERSION;
+const IS_FIRST = OLD_VERSION === FIRST_CLUSTER_VERSION;
 const NEW: Program = { path: EXECUTABLE, flags: ["--corrupt-check-time=1s"] };
 
 /** Runs an action, and then checks the service, the cluster version and the hashes of the keys at all members. */
@@ -28,8 +32,8 @@ const straight: Plan = async (cluster, step) => {
   await step("m1 is upgraded", () => restart(cluster, 1, NEW));
   await step("m1 serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   await step("m2 is upgraded", () => restart(cluster, 2, NEW));
-  await step("m0 is upgraded", () => restart(cluster, 0, NEW), SUPPORTED_VERSION);
-  if (OLD_VERSION === SUPPORTED_VERSION) return;
+  await step("m0 is upgraded", () => restart(cluster, 0, NEW), MAX_SUPPORTED_VERSION);
+  if (OLD_VERSION === MAX_SUPPORTED_VERSION) return;
   await step(
     "the old program refuses the files of m1",
     async () => {
@@ -41,7 +45,7 @@ const straight: Plan = async (cluster, step) => {
       );
       await cluster.start(1, NEW);
     },
-    SUPPORTED_VERSION,
+    MAX_SUPPORTED_VERSION,
   );
   await step(
     "the old program cannot join, and the new one can",
@@ -55,7 +59,7 @@ const straight: Plan = async (cluster, step) => {
       await cluster.stop(3);
       await cluster.insist(0, "Cluster/MemberRemove", { ID: member.ID });
     },
-    SUPPORTED_VERSION,
+    MAX_SUPPORTED_VERSION,
   );
 };
 
@@ -107,7 +111,7 @@ const withRollback: Plan = async (cluster, step, load) => {
   await step("m2 is upgraded: each member has run the new program once", () => restart(cluster, 2, NEW));
   for (const n of [0, 2]) await step(`m${n} goes back`, () => restart(cluster, n, OLD));
   for (const n of [0, 1]) await step(`m${n} is upgraded`, () => restart(cluster, n, NEW));
-  await step("m2 is upgraded", () => restart(cluster, 2, NEW), SUPPORTED_VERSION);
+  await step("m2 is upgraded", () => restart(cluster, 2, NEW), MAX_SUPPORTED_VERSION);
   await step(
     "each member writes a checkpoint, and starts from it",
     async () => {
@@ -120,9 +124,9 @@ const withRollback: Plan = async (cluster, step, load) => {
         await history.check(n);
       }
     },
-    SUPPORTED_VERSION,
+    MAX_SUPPORTED_VERSION,
   );
-  if (OLD_VERSION !== SUPPORTED_VERSION) return;
+  if (OLD_VERSION !== MAX_SUPPORTED_VERSION) return;
   // The cluster version has not risen, so the old program must read all that the new one has written.
   await step("the upgraded cluster serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   for (const n of MEMBERS) {

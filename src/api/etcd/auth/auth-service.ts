@@ -1,16 +1,16 @@
 /** etcd's Auth service, which manages users and roles, and issues login tokens. */
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
-import { ROOT } from "../../../engine/kv/log-rules.ts";
+import { ROOT_NAME } from "../../../engine/kv/log-rules.ts";
 import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
 import { permissionFields } from "../../../engine/kv/auth/permission-message.ts";
 import { ACCESS_TYPES, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
 import { tokenOf, type Authenticator } from "../../../auth/identity.ts";
-import { NO_PERMISSIONS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
-import type { Fields, Etcd } from "../../../net/wire/etcd-codec.ts";
+import type { OutgoingEtcdMessage, EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { requireHashedPasswordSupport } from "../../legacy/first-version-limits.ts";
 import { rememberAuthRequest } from "../../legacy/old-requests.ts";
@@ -19,7 +19,7 @@ import type { Passwords } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import type { Declaration } from "../../../net/declaration.ts";
+import type { MethodDeclaration } from "../../../net/declaration.ts";
 
 export interface AuthContext extends EtcdContext {
   readonly authenticator: Authenticator;
@@ -28,7 +28,7 @@ export interface AuthContext extends EtcdContext {
   /** Resolves when this member has saved its current users and roles to disk. */
   readonly waitUntilUsersSaved: () => Promise<void>;
   /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
-  readonly checkPeers: () => Promise<void>;
+  readonly checkPeersCanAuthenticate: () => Promise<void>;
 }
 
 /** The maximum length of a user or role name. Tokens contain the user name, and must fit in an HTTP header. */
@@ -39,7 +39,7 @@ export const MAX_PASSWORD_BYTES = 1024;
 const MAX_BCRYPT_COST = 16;
 
 /** Throws GrpcError if the request is about a user or a role whose name is not valid. */
-function checkName({ name, user, role }: UserOrRoleRequest): void {
+function checkUserOrRoleName({ name, user, role }: UserOrRoleRequest): void {
   const subject = name ?? user ?? role ?? "";
   if (subject.length > MAX_NAME_BYTES) throw argumentError(`a name has more than ${MAX_NAME_BYTES} bytes`);
   if (decodeUtf8OrNull(subject) === null) throw argumentError("a name is not valid UTF-8");
@@ -51,14 +51,14 @@ type UserOrRoleRequest = Readonly<Partial<Record<"name" | "user" | "role", ByteS
 /** Creates a method that changes users or roles. `changeOf` converts the request to a change, or throws GrpcError. */
 function serveAuthChange<Request extends UserOrRoleRequest>(
   context: AuthContext,
-  rpc: Declaration<Request>,
+  rpc: MethodDeclaration<Request>,
   changeOf: (request: Request) => AuthChange | Promise<AuthChange>,
 ): ServedMethod {
   const { access } = context;
   return serveUnary(context, rpc, async (request, call, bytes) => {
-    checkName(request);
+    checkUserOrRoleName(request);
     // Check permissions first, so that unauthorised callers cannot keep this server busy hashing passwords.
-    await access.prepareLinearizableRead(call, NO_PERMISSIONS);
+    await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
     const content = { kind: "auth", change: await changeOf(request) } as const;
     rememberAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
@@ -73,7 +73,7 @@ function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
   const { Auth } = RPC;
   return [
     serveAuthChange(context, Auth.AuthEnable, async () => {
-      if (!context.machine.auth.isEnabled) await context.checkPeers();
+      if (!context.machine.auth.isEnabled) await context.checkPeersCanAuthenticate();
       return { kind: "enable", tokenKey: context.newSecret() };
     }),
     serveAuthChange(context, Auth.AuthDisable, () => ({ kind: "disable" })),
@@ -120,26 +120,26 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
    * Creates a read-only Auth method. `fieldsOf` returns the response's fields, or throws GrpcError. `isOwn` returns
    * whether the user may make this request without the root role.
    */
-  const read = <Request extends UserOrRoleRequest, Type extends keyof Etcd>(
-    rpc: Declaration<Request>,
+  const read = <Request extends UserOrRoleRequest, Type extends keyof EtcdMessages>(
+    rpc: MethodDeclaration<Request>,
     type: Type,
-    fieldsOf: (request: Request, token: string | null) => Fields<Type>,
+    fieldsOf: (request: Request, token: string | null) => OutgoingEtcdMessage<Type>,
     isOwn: (user: ByteString, request: Request) => boolean = () => true,
   ): ServedMethod =>
     serveUnary(context, rpc, async (request, call) => {
-      checkName(request);
+      checkUserOrRoleName(request);
       await access.prepareLinearizableRead(call, (user) => (isOwn(user, request) ? [] : ["root"]));
       return headers.encodeResponse(machine.revision, type, fieldsOf(request, tokenOf(call)));
     });
 
-  const authenticate: Handler<Etcd["AuthenticateRequest"]> = async (
+  const authenticate: Handler<EtcdMessages["AuthenticateRequest"]> = async (
     { name: user, password },
     call,
     bytes,
   ) => {
-    checkName({ user });
+    checkUserOrRoleName({ user });
     if (bytes.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
-    await access.prepareLinearizableRead(call, NO_PERMISSIONS);
+    await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
     const { auth } = machine;
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
@@ -190,7 +190,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
       ({ role: name }) => {
         const permissions = machine.auth.roles.get(name);
         if (permissions === undefined) throw etcdError("role name not found");
-        return { perm: (name === ROOT ? [ROOT_PERMISSION] : permissions).map(permissionFields) };
+        return { perm: (name === ROOT_NAME ? [ROOT_PERMISSION] : permissions).map(permissionFields) };
       },
       (user, { role }) => machine.auth.users.get(user)?.roles.includes(role) === true,
     ),

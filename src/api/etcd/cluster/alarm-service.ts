@@ -4,8 +4,8 @@
  */
 import { isSameAlarm, NO_SPACE_ALARM, type Alarm } from "../../../engine/kv/cluster-info.ts";
 import type { Node } from "../../../engine/node/node.ts";
-import { NO_PERMISSIONS } from "../../../auth/rights.ts";
-import { encodeFields, messageDecoder, type Etcd } from "../../../net/wire/etcd-codec.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
+import { encodeFields, messageDecoder, type EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberId } from "../../../engine/node/checks/corruption-alarms.ts";
 import type { Members } from "../../members.ts";
@@ -15,8 +15,8 @@ import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /** Values of AlarmAction. */
-const ACTIVATE = 1;
-const DEACTIVATE = 2;
+const ALARM_ACTION_ACTIVATE = 1;
+const ALARM_ACTION_DEACTIVATE = 2;
 
 /** The names of the values of AlarmType. */
 const ALARM_TYPE_NAMES = ["NONE", "NOSPACE", "CORRUPT"];
@@ -43,18 +43,18 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     const { id, diskFull } = node.status();
     const ofDisk = { member: alarmMemberId(id), type: NO_SPACE_ALARM };
     const { alarms } =
-      diskFull || node.health.isDiskShort
+      diskFull || node.health.isDiskNearlyFull
         ? machine.clusterInfo.withChange({ kind: "alarm", alarm: ofDisk, isActive: true })
         : machine.clusterInfo;
     return encoded(alarms.filter(({ type }) => wanted === ALARM_TYPE_NONE || type === wanted));
   };
   const listAtLeader = access.registerLeaderHandler(RPC.Maintenance.Alarm.path, list);
 
-  const serve: Handler<Etcd["AlarmRequest"]> = async (request, call, bytes) => {
+  const serve: Handler<EtcdMessages["AlarmRequest"]> = async (request, call, bytes) => {
     const { action } = request;
     const asked = alarmFromRequest(request);
-    const isActive = action === ACTIVATE;
-    if (isActive || action === DEACTIVATE) {
+    const isActive = action === ALARM_ACTION_ACTIVATE;
+    if (isActive || action === ALARM_ACTION_DEACTIVATE) {
       await access.prepareLinearizableRead(call, () => ["root"]);
       const alarm = toStoredAlarm(members, asked);
       const wasActive = machine.clusterInfo.alarms.some((each) => isSameAlarm(each, alarm));
@@ -62,15 +62,15 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
       await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive } });
       return respond([alarm]);
     }
-    rights.check(call, NO_PERMISSIONS);
+    rights.check(call, NO_PERMISSIONS_REQUIRED);
     // Fail if this member is stalled. "etcdctl endpoint health" uses this call to detect a stall, because etcd sends
     // the call through the Raft log.
-    if (node.health.stall !== null) throw etcdError("request timed out");
+    if (node.health.stallCause !== null) throw etcdError("request timed out");
     // If this member's disk is full, answer locally to report that. Otherwise ask the leader, whose full disk would
     // stop all writes.
     const { diskFull } = node.status();
     if (diskFull) await access.waitForRestartCatchUp(call);
-    const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_PERMISSIONS);
+    const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_PERMISSIONS_REQUIRED);
     return Buffer.concat([headers.encodeHeaderField(machine.revision), fields]);
   };
   return serveUnary(context, RPC.Maintenance.Alarm, serve);
@@ -93,7 +93,7 @@ function etcdMemberIdOf(members: MemberIdMapping, { member }: Alarm): bigint {
   return id === null ? BigInt(member) : members.memberIdOf(id);
 }
 
-function alarmFromRequest({ memberID, alarm }: Etcd["AlarmRequest"]): Alarm {
+function alarmFromRequest({ memberID, alarm }: EtcdMessages["AlarmRequest"]): Alarm {
   if (ALARM_TYPE_NAMES[alarm] === undefined) throw argumentError("unknown alarm type");
   return { member: String(memberID), type: alarm };
 }

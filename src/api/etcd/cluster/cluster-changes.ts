@@ -8,9 +8,14 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { commitMembershipChange } from "../../configuration-change.ts";
 import { peerAddressOf, UNSTARTED_MEMBER_ATTRIBUTES } from "../../members.ts";
-import { NO_PERMISSIONS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { toEtcdMembers, type ClusterContext } from "./cluster-service.ts";
-import { encodeFields, fieldDecoder, messageDecoder, type Fields } from "../../../net/wire/etcd-codec.ts";
+import {
+  encodeFields,
+  fieldDecoder,
+  messageDecoder,
+  type OutgoingEtcdMessage,
+} from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler } from "../../../routing/forward-handler.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
@@ -22,7 +27,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 const PROBE_TIMEOUT_MS = 2000;
 const PROBE_PAUSE_MS = 300;
 /** An occupied address is probed this many times, because a removed member needs about a second to stop. */
-const MAX_PROBES = 8;
+const MAX_ADDRESS_PROBES = 8;
 const MAX_PEER_URLS = 16;
 
 /** The MoveLeader response. etcd sends it without a header. */
@@ -35,7 +40,10 @@ interface ChangeContext extends ClusterContext {
 }
 
 /** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
-type MemberChangeHandler = (context: ChangeContext, request: Buffer) => Promise<Fields<"MemberAddResponse">>;
+type MemberChangeHandler = (
+  context: ChangeContext,
+  request: Buffer,
+) => Promise<OutgoingEtcdMessage<"MemberAddResponse">>;
 
 export function clusterChangeMethods(
   context: Omit<ChangeContext, "deadlineMs" | "author">,
@@ -54,7 +62,7 @@ export function clusterChangeMethods(
     };
     const ask = access.registerLeaderHandler(path, answerer, { isChange: true });
     const serve: Handler = async (_, call, request) => {
-      const fields = await ask(call, request, NO_PERMISSIONS);
+      const fields = await ask(call, request, NO_PERMISSIONS_REQUIRED);
       return Buffer.concat([headers.encodeHeaderField(0), fields]);
     };
     return serveUnary<unknown>(context, RPC.Cluster[name], serve);
@@ -73,7 +81,7 @@ export function clusterChangeMethods(
   const askToTransfer = access.registerLeaderHandler(RPC.Maintenance.MoveLeader.path, transfer, {
     isChange: true,
   });
-  const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_PERMISSIONS);
+  const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_PERMISSIONS_REQUIRED);
 
   return [
     change("MemberAdd", addMember),
@@ -183,7 +191,7 @@ async function requireFreeAddress(
 ): Promise<void> {
   const isListed = members.list().some((member) => member.address === address);
   if (isListed) throw etcdError(ETCD_ERROR_BY_REFUSAL.addressTaken);
-  for (let probes = 0; probes < MAX_PROBES; probes++) {
+  for (let probes = 0; probes < MAX_ADDRESS_PROBES; probes++) {
     const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
     if (status instanceof RaftKvError || status.clusterId !== clusterId || status.id === id) return;
     await pause(clock, PROBE_PAUSE_MS);

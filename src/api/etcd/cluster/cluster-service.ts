@@ -5,9 +5,9 @@ import type { Node } from "../../../engine/node/node.ts";
 import { serverHealth } from "../../http/member-health.ts";
 import type { Members } from "../../members.ts";
 import { isNotServing, serverProblems } from "../../../health/problems.ts";
-import { NO_PERMISSIONS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
-import type { Etcd } from "../../../net/wire/etcd-codec.ts";
+import type { EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { healthService } from "./health-service.ts";
 import type { EtcdContext } from "../context.ts";
@@ -15,7 +15,7 @@ import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipelin
 import { RPC } from "../../../net/methods.ts";
 
 /** The longest that Defragment waits. It is below etcdctl's timeout of 5 s. */
-const MAX_DEFRAGMENT_MS = 3000;
+const MAX_DEFRAGMENT_WAIT_MS = 3000;
 const DEFRAGMENT_POLL_MS = 100;
 
 export interface ClusterContext extends EtcdContext {
@@ -30,16 +30,16 @@ export interface ClusterContext extends EtcdContext {
 export function clusterService(context: ClusterContext): readonly ServedMethod[] {
   const { headers, node, machine, access, rights, members, capacity, clock } = context;
 
-  const memberList: Handler<Etcd["MemberListRequest"]> = async ({ linearizable }, call) => {
-    if (linearizable) await access.prepareLinearizableRead(call, NO_PERMISSIONS);
+  const memberList: Handler<EtcdMessages["MemberListRequest"]> = async ({ linearizable }, call) => {
+    if (linearizable) await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
     else await access.waitForRestartCatchUp(call);
-    rights.check(call, NO_PERMISSIONS);
+    rights.check(call, NO_PERMISSIONS_REQUIRED);
     return headers.encodeResponse(0, "MemberListResponse", { members: toEtcdMembers(members) });
   };
 
   const status: Handler = async (_, call) => {
     await access.waitForRestartCatchUp(call);
-    rights.check(call, NO_PERMISSIONS);
+    rights.check(call, NO_PERMISSIONS_REQUIRED);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
     const { fileBytes, liveBytes } = machine.store.usage;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
@@ -52,8 +52,8 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
       raftAppliedIndex: machine.appliedIndex,
       errors: [
         ...(leaderId === null ? ["etcdserver: no leader"] : []),
-        ...(node.health.stall === "disk" ? ["the disk hangs"] : []),
-        ...(diskFull || node.health.isDiskShort ? ["the disk is full"] : []),
+        ...(node.health.stallCause === "disk" ? ["the disk hangs"] : []),
+        ...(diskFull || node.health.isDiskNearlyFull ? ["the disk is full"] : []),
         ...machine.clusterInfo.alarms.map((alarm) => alarmText(members, alarm)),
       ],
       dbSizeInUse: Math.max(1, liveBytes),
@@ -70,8 +70,8 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
   // Disk space is reclaimed automatically, so Defragment only waits for the reclaiming to finish. Operators usually
   // disarm the NOSPACE alarm next, and it would be raised again if the space were still in use.
   const defragment: Handler = async (_, call) => {
-    rights.check(call, NO_PERMISSIONS);
-    const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
+    rights.check(call, NO_PERMISSIONS_REQUIRED);
+    const endMs = clock.nowMs() + MAX_DEFRAGMENT_WAIT_MS;
     for (
       let before = -1;
       (machine.store.usage.isFreeing || before !== deadBytes()) && clock.nowMs() < endMs;
@@ -100,7 +100,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
 export function toEtcdMembers(
   members: Members,
   listed: ReturnType<Members["list"]> = members.list(),
-): readonly Etcd["Member"][] {
+): readonly EtcdMessages["Member"][] {
   return listed.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
     return { ID: members.memberIdOf(id), name, peerURLs: peerUrls, clientURLs: clientUrls, isLearner };
   });

@@ -6,7 +6,7 @@
  * So for large stores and for automatic compactions, a hash is kept only if a client has already requested it.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { LINEAGE_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../../../engine/kv/cluster-version.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { FifoMap } from "../../../engine/kv/retries/fifo-map.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
@@ -15,11 +15,11 @@ import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { computeEtcdHashKv } from "../../../etcd-files/key-hash.ts";
 import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 
-const KEPT_COMPACTIONS = 10;
+const MAX_COMPACTION_HASHES = 10;
 const MAX_CACHED_HASHES = 1024;
 
 /** A store up to this size is hashed whenever a client requests a compaction. */
-const MAX_HASHED_STORE_BYTES = 16 * 1024 * 1024;
+const MAX_AUTO_HASH_STORE_BYTES = 16 * 1024 * 1024;
 
 export interface RevisionHash {
   readonly hash: number;
@@ -29,7 +29,7 @@ export interface RevisionHash {
 class StoreHashes {
   readonly cachedHashKvResults = new FifoMap<RevisionHash, Revision>(MAX_CACHED_HASHES);
   /** The hashes of recently compacted revisions. A hash is null if it could not be computed. */
-  readonly compactionHashes = new FifoMap<Promise<RevisionHash | null>, Revision>(KEPT_COMPACTIONS);
+  readonly compactionHashes = new FifoMap<Promise<RevisionHash | null>, Revision>(MAX_COMPACTION_HASHES);
 }
 
 export class CompactionHashes {
@@ -49,21 +49,21 @@ export class CompactionHashes {
     return this.#hashesOf(this.#machine.store).compactionHashes.get(revision);
   }
 
-  rememberHash(store: StoreReader, revision: Revision, answer: RevisionHash): void {
+  cacheHashKvResult(store: StoreReader, revision: Revision, answer: RevisionHash): void {
     this.#hashesOf(store).cachedHashKvResults.set(revision, answer);
   }
 
   /** Saves the hash of a revision that is about to be compacted. Without `mayCompute`, only a cached HashKV result is saved. */
-  beforeCompaction(revision: Revision, mayCompute: boolean): void {
+  saveHashBeforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
     // Save no hashes while the cluster version is old. In such a cluster, `raftkv check` may compare HashKV results,
     // and needs all members to report the same compacted revision.
-    if (clusterInfo.version < LINEAGE_VERSION) return;
+    if (clusterInfo.version < MIN_VERSION_FOR_LINEAGE) return;
     const { cachedHashKvResults, compactionHashes } = this.#hashesOf(store);
     const answer = cachedHashKvResults.get(revision);
     if (answer?.compactedRevision === store.compactedRevision)
       void compactionHashes.set(revision, Promise.resolve(answer));
-    else if (mayCompute && store.usage.liveBytes <= MAX_HASHED_STORE_BYTES)
+    else if (mayCompute && store.usage.liveBytes <= MAX_AUTO_HASH_STORE_BYTES)
       void compactionHashes.set(revision, this.#computeHash(revision));
   }
 

@@ -4,18 +4,18 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
-import { NO_PERMISSIONS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import type { CompactionHashes, RevisionHash } from "./compaction-hashes.ts";
 import type { EtcdContext } from "../context.ts";
-import type { Etcd } from "../../../net/wire/etcd-codec.ts";
+import type { EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
 import { WorkBudget } from "../../../engine/kv/steps.ts";
-import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_ETCD_HASH } from "../../../engine/kv/cluster-version.ts";
 import { legacyKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
-import { indexHash } from "../../../engine/kv/state/index-hash.ts";
+import { keyIndexHash } from "../../../engine/kv/state/index-hash.ts";
 import { computeEtcdHashKv } from "../../../etcd-files/key-hash.ts";
-import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../health/member-calls.ts";
+import { KEY_INDEX_HASH_HEADER, NON_KEY_STATE_HASH_HEADER } from "../../../health/member-calls.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { int64ToNearestNumber } from "../../../base/protobuf/message-cursor.ts";
@@ -37,10 +37,10 @@ export function hashService(
 function hashHandler(context: EtcdContext): Handler {
   return async (_, call) => {
     const { access, machine, headers } = context;
-    await access.prepareSerializableRead(call, NO_PERMISSIONS);
+    await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
     const { revision } = machine;
     return headers.encodeResponse(revision, "HashResponse", {
-      hash: await hashAt(context, revision, call, indexHash),
+      hash: await hashAt(context, revision, call, keyIndexHash),
     });
   };
 }
@@ -49,12 +49,12 @@ function hashKvHandler(
   context: EtcdContext,
   hasher: StateHasher,
   kept: CompactionHashes,
-): Handler<Etcd["HashKVRequest"]> {
+): Handler<EtcdMessages["HashKVRequest"]> {
   return async (request, call) => {
     const { access, machine, headers } = context;
     const wanted = int64ToNearestNumber(request.revision);
-    await access.prepareSerializableRead(call, NO_PERMISSIONS);
-    if (call.header(STATE_HASH_HEADER) !== null) {
+    await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
+    if (call.header(NON_KEY_STATE_HASH_HEADER) !== null) {
       const state = await hasher.hashWithoutKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");
       return headers.encodeResponse(machine.revision, "HashKVResponse", {
@@ -63,17 +63,17 @@ function hashKvHandler(
       });
     }
     const revision = wanted > 0 ? wanted : machine.revision;
-    const isOfIndex = call.header(INDEX_HASH_HEADER) !== null;
+    const isOfIndex = call.header(KEY_INDEX_HASH_HEADER) !== null;
     const earlier = isOfIndex ? undefined : kept.savedHashAt(wanted);
     const compute = async (): Promise<RevisionHash> => {
       const { store } = machine;
       const { compactedRevision } = store;
-      const isEtcdHash = !isOfIndex && machine.clusterInfo.version >= ETCD_HASH_VERSION;
+      const isEtcdHash = !isOfIndex && machine.clusterInfo.version >= MIN_VERSION_FOR_ETCD_HASH;
       const computed = {
-        hash: await hashAt(context, revision, call, isOfIndex ? indexHash : computeEtcdHashKv),
+        hash: await hashAt(context, revision, call, isOfIndex ? keyIndexHash : computeEtcdHashKv),
         compactedRevision,
       };
-      if (isEtcdHash) kept.rememberHash(store, revision, computed);
+      if (isEtcdHash) kept.cacheHashKvResult(store, revision, computed);
       return computed;
     };
     const found = earlier === undefined ? await compute() : ((await earlier) ?? (await compute()));
@@ -99,7 +99,7 @@ function hashAt(
 ): Promise<number> {
   const refusal = revisionRefusal(machine.store, revision);
   if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
-  const agreed = machine.clusterInfo.version >= ETCD_HASH_VERSION ? hashOf : legacyKeyHash;
+  const agreed = machine.clusterInfo.version >= MIN_VERSION_FOR_ETCD_HASH ? hashOf : legacyKeyHash;
   return runStepsOnQueue(
     queue,
     call,

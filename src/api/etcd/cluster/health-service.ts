@@ -19,7 +19,7 @@ const NOT_SERVING = 2;
 const SERVICE_UNKNOWN = 3;
 
 /** How often the health status is polled while a Watch stream is open. */
-const POLL_MS = 500;
+const HEALTH_POLL_INTERVAL_MS = 500;
 
 /** Resolves to whether the server is healthy. Must not reject. */
 type IsServing = () => Promise<boolean>;
@@ -30,17 +30,17 @@ export function healthService(isServing: IsServing, queue: TurnQueue): readonly 
       throw new GrpcError(STATUS.notFound, "unknown service");
     return encodeMessage([[STATUS_FIELD, (await isServing()) ? SERVING : NOT_SERVING]]);
   };
-  return [serveUnary({ queue }, RPC.Health.Check, check), healthWatch(isServing, queue)];
+  return [serveUnary({ queue }, RPC.Health.Check, check), healthWatchMethod(isServing, queue)];
 }
 
-export function healthWatch(isServing: IsServing, queue: TurnQueue): ServedMethod {
+export function healthWatchMethod(isServing: IsServing, queue: TurnQueue): ServedMethod {
   const status = async (): Promise<number> => ((await isServing()) ? SERVING : NOT_SERVING);
   /** The status last sent on each stream. All streams share one poll timer. */
   const watchers = new Map<ServerStream, number>();
   let isPolling = false;
   const poll = async (): Promise<void> => {
     for (isPolling = true; watchers.size > 0;) {
-      await new Promise<void>((resolve) => queue.clock.setTimer(POLL_MS, resolve));
+      await new Promise<void>((resolve) => queue.clock.setTimer(HEALTH_POLL_INTERVAL_MS, resolve));
       const present = await status();
       for (const [stream, told] of watchers)
         if (told !== present && stream.call.isDrained) tell(stream, present);
@@ -62,7 +62,7 @@ export function healthWatch(isServing: IsServing, queue: TurnQueue): ServedMetho
 }
 
 function hasEmptyServiceName(request: MessageCursor): boolean {
-  return !request.find(bytesTag(SERVICE_FIELD)) || request.byteString() === "";
+  return !request.seekToTag(bytesTag(SERVICE_FIELD)) || request.readByteString() === "";
 }
 
 function encodeHealthResponse(status: number): Buffer {

@@ -12,17 +12,17 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, EMPTY_STANDBY_ERROR_TEXT } from "../../../net/wire/etcd-errors.ts";
 import { NON_BCRYPT_USERS_WARNING, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
-import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
+import type { FrozenStateParts } from "../../../engine/kv/state/kv-state.ts";
 import { repairableOrThrow, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { PinEvictionHandler } from "../../../engine/kv/store/store-reader.ts";
 import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
-import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
+import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
-import { NO_PERMISSIONS } from "../../../auth/rights.ts";
-import { RETRY_MS } from "../../../routing/write-routing.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
+import { ROUTING_RETRY_DELAY_MS } from "../../../routing/write-routing.ts";
 import { damageToGrpcError, waitForValueRepair } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { checkLeader } from "../leader-requirement.ts";
@@ -37,9 +37,9 @@ const CATCH_UP_TIMEOUT_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
 const IDLE_TIMEOUT_MS = 5 * 60_000;
 /** A shorter idle timeout, which applies when the store is nearly full and needs the space that the snapshot pins. */
-const IDLE_TIMEOUT_NEAR_LIMIT_MS = 2000;
+const LOW_SPACE_IDLE_TIMEOUT_MS = 2000;
 
-const SNAPSHOT_ABORTED = new GrpcError(
+const SNAPSHOT_ABORTED_ERROR = new GrpcError(
   STATUS.unavailable,
   "the snapshot was given up: this member needs the space of the compacted revisions that it has. Save another one",
 );
@@ -48,7 +48,7 @@ export interface SnapshotContext extends Pick<
   EtcdContext,
   "audit" | "machine" | "rights" | "queue" | "clock" | "hasLeader"
 > {
-  readonly node: Pick<Node, "read" | "status" | "termAt" | "maintenance" | "feed">;
+  readonly node: Pick<Node, "awaitLinearizableRead" | "status" | "termAt" | "maintenance" | "logFeed">;
   readonly clusterId: string;
   readonly log: Pick<Logger, "warn">;
 }
@@ -66,15 +66,15 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   const { rights, queue, log, clock } = context;
   const { call } = stream;
   checkLeader(context, call);
-  const isCurrent = await catchUp(context, stream);
-  rights.check(call, NO_PERMISSIONS);
-  if (context.node.feed.awaitsStandbyLoad)
+  const isCurrent = await tryCatchUp(context, stream);
+  rights.check(call, NO_PERMISSIONS_REQUIRED);
+  if (context.node.logFeed.awaitsStandbyLoad)
     throw new GrpcError(STATUS.failedPrecondition, EMPTY_STANDBY_ERROR_TEXT);
   let progressMs = clock.nowMs();
   const { header, state } = await pinSnapshotState(context, (pressure) => {
-    if (pressure === "near" && clock.nowMs() - progressMs < IDLE_TIMEOUT_NEAR_LIMIT_MS) return;
+    if (pressure === "near" && clock.nowMs() - progressMs < LOW_SPACE_IDLE_TIMEOUT_MS) return;
     state.store.release();
-    call.fail(SNAPSHOT_ABORTED);
+    call.fail(SNAPSHOT_ABORTED_ERROR);
   });
   try {
     const { revision } = state.store;
@@ -83,7 +83,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
     if (users.length > 0) log.warn(NON_BCRYPT_USERS_WARNING, { users });
-    const chunks = resumableChunks(() => etcdSnapshot(header, state, () => clock.nowMs()));
+    const chunks = resumableChunks(() => streamEtcdSnapshot(header, state, () => clock.nowMs()));
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
       if (step === null || step.done === true) return;
@@ -122,11 +122,11 @@ function* resumableChunks(
 }
 
 /** Resolves to true when this member has applied everything that was acknowledged, and to false if no leader can confirm that. */
-async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerStream): Promise<boolean> {
+async function tryCatchUp({ node, rights, clock }: SnapshotContext, stream: ServerStream): Promise<boolean> {
   const startMs = clock.nowMs();
   const leaderMs = Math.min(LEADER_WAIT_MS, (stream.call.remainingMs ?? Infinity) / 2);
   for (;;) {
-    const { kind } = await node.read();
+    const { kind } = await node.awaitLinearizableRead();
     if (kind === "ready") return true;
     if (kind === "overloaded") throw etcdError("too many requests");
     if (kind === "stopping") throw etcdError("server stopped");
@@ -143,7 +143,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
         `this member lacks the latest writes, because ${why}: ask another one`,
       );
     }
-    await pause(clock, RETRY_MS);
+    await pause(clock, ROUTING_RETRY_DELAY_MS);
   }
 }
 
@@ -151,7 +151,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
 async function pinSnapshotState(
   context: SnapshotContext,
   onPressure: PinEvictionHandler,
-): Promise<{ readonly header: SnapshotHeader; readonly state: StateParts }> {
+): Promise<{ readonly header: SnapshotHeader; readonly state: FrozenStateParts }> {
   const { node, machine, clusterId, clock } = context;
   for (;;) {
     const { configuration } = node.status();
@@ -172,14 +172,14 @@ async function pinSnapshotState(
 async function sendChunk(
   { clock }: SnapshotContext,
   stream: ServerStream,
-  { bytes, remainingBytes }: FileChunk,
+  { bytes, remainingFileBytes }: FileChunk,
 ): Promise<void> {
   const fields = new MessageWriter(64);
-  fields.integer(bytes.length);
-  fields.integer(bytesTag(SNAPSHOT_RESPONSE.blob));
-  fields.field(SNAPSHOT_RESPONSE.version, ETCD_VERSION);
-  fields.field(SNAPSHOT_RESPONSE.remaining_bytes, remainingBytes);
-  fields.bytes(lengthPrefixOf(fields.byteLength + bytes.length));
+  fields.writeInteger(bytes.length);
+  fields.writeInteger(bytesTag(SNAPSHOT_RESPONSE.blob));
+  fields.writeField(SNAPSHOT_RESPONSE.version, ETCD_VERSION);
+  fields.writeField(SNAPSHOT_RESPONSE.remaining_bytes, remainingFileBytes);
+  fields.writeBytes(lengthPrefixOf(fields.byteLength + bytes.length));
   stream.call.sendPart(fields.toBuffer(0));
   const idle = Promise.withResolvers<never>();
   const timer = clock.setTimer(IDLE_TIMEOUT_MS, () => {

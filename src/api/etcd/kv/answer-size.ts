@@ -7,7 +7,7 @@ import { DELETE_RANGE_REQUEST, PUT_REQUEST } from "../../../engine/kv/txn/etcd-f
 import type { ResponseSizeEstimator } from "../../../net/grpc/server/unary-method.ts";
 import { RPC } from "../../../net/methods.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../../net/requests/request-limits.ts";
-import type { Declaration } from "../../../net/declaration.ts";
+import type { MethodDeclaration } from "../../../net/declaration.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /**
@@ -28,11 +28,14 @@ const LARGE_RESPONSE_ESTIMATOR: ResponseSizeEstimator = () => RESERVED_RESPONSE_
  * Returns the estimator for a method's response size, or null if the method never returns stored values. The estimator
  * throws GrpcError for a malformed request.
  */
-export function responseSizeEstimator({ path, largeAnswer }: Declaration): ResponseSizeEstimator | null {
+export function responseSizeEstimator({
+  path,
+  largeAnswer,
+}: MethodDeclaration): ResponseSizeEstimator | null {
   if (largeAnswer) return LARGE_RESPONSE_ESTIMATOR;
   const field = PREV_KV_FIELD_BY_PATH[path];
   if (field === undefined) return null;
-  const hasField = (cursor: MessageCursor): boolean => cursor.find(integerTag(field));
+  const hasField = (cursor: MessageCursor): boolean => cursor.seekToTag(integerTag(field));
   return (request) => (decodeWithinLimits(request, hasField, NO_SIZE_LIMIT) ? RESERVED_RESPONSE_BYTES : 0);
 }
 

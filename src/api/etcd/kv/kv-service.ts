@@ -2,7 +2,7 @@
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
-import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
+import { oldestRequestedRevision, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
 import { ZeroCopyPut } from "../../../engine/kv/commands/command-codec.ts";
 import type { CommandContent, OperationCommand } from "../../../engine/kv/commands/command.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
@@ -17,18 +17,18 @@ import type {
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
-import { etcdError, ETCD_TEXT_BY_REFUSAL, type Reason } from "../../../net/wire/etcd-errors.ts";
+import { etcdError, ETCD_TEXT_BY_REFUSAL, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
 import type { ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
 import { checkV1TransactionLimits, mustUseV1RequestLimits } from "../../legacy/first-version-limits.ts";
 import { runStepsOnQueue, runStepsWithMemoryBudget, guardedByPin } from "../long-range.ts";
-import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, versionCount } from "../long-result.ts";
+import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, returnedKeyCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
 import { dependsOnValueOrder, prefetchRequiredValues, reusesDamagedValue } from "./ordered-values.ts";
 import { rangeStreamMethod } from "./range-stream.ts";
-import { retryReadRevisionOf } from "./repeated-read.ts";
+import { revisionOfRetriedRead } from "./repeated-read.ts";
 import {
   checkOpCountAndDuplicateKeys,
   checkScansPerKey,
@@ -55,11 +55,11 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
       const content = put instanceof ZeroCopyPut ? put : toPutCommand(put);
       return content.kind === "operation"
         ? prefetchAndWrite(context, call, content.operation)
-        : applyWrite(context, call, content);
+        : commitWrite(context, call, content);
     }),
     serveUnary(context, DeleteRange, (operation, call, bytes) => {
       if (mustUseV1RequestLimits(context)) decodeWithinLimits(bytes, decodeDelete);
-      return applyWrite(context, call, { kind: "operation", operation });
+      return commitWrite(context, call, { kind: "operation", operation });
     }),
     serveUnary(context, Txn, (operation, call, bytes) => handleTxn(context, operation, call, bytes)),
     compactMethod(context),
@@ -80,13 +80,13 @@ function compactMethod(context: EtcdContext): ServedMethod {
   const askLeader = access.registerLeaderHandler(RPC.KV.Compact.path, compactAsLeader, { isChange: true });
   return serveUnary(context, RPC.KV.Compact, async ({ revision }, call, bytes) => {
     const content = { kind: "compact", revision: int64ToNearestNumber(revision) } as const;
-    if (!machine.clusterInfo.isStandby) return applyWrite(context, call, content);
+    if (!machine.clusterInfo.isStandby) return commitWrite(context, call, content);
     await askLeader(call, bytes, rights.permissionsForCommand(content));
     return headers.encodeHeaderField(machine.revision);
   });
 }
 
-function applyWrite(
+function commitWrite(
   context: EtcdContext,
   call: ServerCall,
   content: CommandContent,
@@ -107,8 +107,8 @@ function buildLargeWriteResponse(
 ): Promise<Buffer | ChunkedMessage> {
   // Pin the oldest revision that the response needs: a transaction may have read at past revisions.
   const named = (): Revision =>
-    content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
-  const oldest = versionCount(long) > 0 ? Math.min(revision - 1, named()) : revision;
+    content.kind === "operation" ? oldestRequestedRevision(content.operation) : Infinity;
+  const oldest = returnedKeyCount(long) > 0 ? Math.min(revision - 1, named()) : revision;
   return buildPinnedResponse(
     context,
     call,
@@ -141,7 +141,7 @@ function rethrowDataLossAsUnavailable(error: unknown): never {
     STATUS.unavailable,
     `the write has taken effect, but ${error.message}`,
     trailers,
-    "answerLost" satisfies Reason,
+    "answerLost" satisfies ErrorReason,
   );
 }
 
@@ -180,7 +180,7 @@ function executeRead(
   const refusal = revisionRefusal(store, repeated);
   if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
-  const run = { store, revision, pace: store.newWorkBudget() };
+  const run = { store, readRevision: revision, workBudget: store.newWorkBudget() };
   function* steps(): Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void> {
     const all: TxnOperation =
       operation.kind === "range"
@@ -192,9 +192,9 @@ function executeRead(
     );
     if (outcome.kind === "refused") throw etcdError(ETCD_TEXT_BY_REFUSAL[outcome.why]);
     const result = all === operation ? outcome.result : (outcome.result.results[0] ?? outcome.result);
-    return yield* buildResponseInSteps(context.headers.encodeHeaderField(revision), result, run.pace);
+    return yield* buildResponseInSteps(context.headers.encodeHeaderField(revision), result, run.workBudget);
   }
-  const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
+  const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRequestedRevision(operation)));
   return buildPinnedResponse(context, call, oldest, steps(), true);
 }
 
@@ -218,9 +218,9 @@ function handleTxn(
     checkOpCountAndDuplicateKeys(decodeWithinLimits(request, (cursor) => decodeTransaction(cursor)));
   return comparesRanges(operation)
     ? authorizeTransaction(context, call, operation).then(() =>
-        serveTransaction(context, call, request, operation),
+        executeTransaction(context, call, request, operation),
       )
-    : serveTransaction(context, call, request, operation);
+    : executeTransaction(context, call, request, operation);
 }
 
 /** Checks the caller's permissions, which must happen before the transaction's limits are checked. */
@@ -251,7 +251,7 @@ function prefetchAndWrite(
 ): Promise<Buffer | ChunkedMessage> {
   const { machine, access, queue } = context;
   const propose = (): Promise<Buffer | ChunkedMessage> =>
-    applyWrite(context, call, { kind: "operation", operation });
+    commitWrite(context, call, { kind: "operation", operation });
   if (!dependsOnValueOrder(operation) && !reusesDamagedValue(machine, operation)) return propose();
   return access
     .prepareLinearizableRead(call, () => permissionsOfOperation(operation, machine.store))
@@ -259,7 +259,7 @@ function prefetchAndWrite(
     .then(propose);
 }
 
-function serveTransaction(
+function executeTransaction(
   context: EtcdContext,
   call: ServerCall,
   request: Buffer,
@@ -276,7 +276,7 @@ function serveTransaction(
     : access.prepareLinearizableRead(reader, needs);
   return isReady.then(() => {
     if (!isSerializable(operation)) requireNotStandby(context);
-    return executeRead(context, call, operation, retryReadRevisionOf(request));
+    return executeRead(context, call, operation, revisionOfRetriedRead(request));
   });
 }
 
@@ -290,7 +290,7 @@ function callerForReadOnlyTxn(
   call: ServerCall,
   operation: TxnOperation,
 ): StoreCaller {
-  const isAnonymous = rights.isEnabled && tokenOf(call) === null && rights.userOf(call) === "";
+  const isAnonymous = rights.isAuthEnabled && tokenOf(call) === null && rights.userOf(call) === "";
   if (!isAnonymous || permissionsOfOperation(operation, machine.store).next().done !== true) return call;
   return { connection: null, header: () => null, remainingMs: call.remainingMs, record: call.record };
 }
@@ -322,12 +322,12 @@ function answerRange(
     return executeRead(context, call, operation);
   try {
     // Reply synchronously. Through a promise, the response would wait for all other reads of the same ReadIndex batch.
-    call.reply(headers.writeResponse(found.revision, (out) => writeResult(out, found)));
+    call.reply(headers.encodeResponseWithWriter(found.revision, (out) => writeResult(out, found)));
   } catch (error) {
     if (error instanceof DamagedValue) return executeRead(context, call, operation);
     throw error;
   }
-  machine.store.counts.ranges += 1;
+  machine.store.counts.rangeReads += 1;
   return null;
 }
 

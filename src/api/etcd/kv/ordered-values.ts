@@ -32,7 +32,7 @@ export function reusesDamagedValue(machine: StateReader, operation: KvOperation)
     );
   if (operation.kind !== "put" || operation.value !== null) return false;
   try {
-    return readRetainedValue(machine, operation.key).next().done !== true;
+    return prefetchReusedValue(machine, operation.key).next().done !== true;
   } catch (error) {
     if (error instanceof DamagedValue) return true;
     throw error;
@@ -45,20 +45,21 @@ export function reusesDamagedValue(machine: StateReader, operation: KvOperation)
  */
 export function* prefetchRequiredValues(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
-    yield* readRangeValues(machine, operation.range, operation.revision);
-  if (operation.kind === "put" && operation.value === null) yield* readRetainedValue(machine, operation.key);
+    yield* prefetchRangeValues(machine, operation.range, operation.revision);
+  if (operation.kind === "put" && operation.value === null)
+    yield* prefetchReusedValue(machine, operation.key);
   if (operation.kind !== "transaction") return;
   for (const { range } of operation.compare.filter(isValueOrderComparison))
-    yield* readRangeValues(machine, range, 0);
+    yield* prefetchRangeValues(machine, range, 0);
   for (const inner of [...operation.success, ...operation.failure])
     yield* prefetchRequiredValues(machine, inner);
 }
 
-function* readRetainedValue({ store }: StateReader, key: ByteString): Steps<void> {
+function* prefetchReusedValue({ store }: StateReader, key: ByteString): Steps<void> {
   try {
     yield* retryAfterRepair(() => store.get(key)?.value);
   } catch (error) {
-    if (!(error instanceof DamagedValue) || error.searchState !== "lost") throw error;
+    if (!(error instanceof DamagedValue) || error.copySearchState !== "lost") throw error;
   }
 }
 
@@ -66,7 +67,7 @@ function isValueOrderComparison({ field, relation }: TxnComparison): boolean {
   return field === "value" && (relation === "greater" || relation === "less");
 }
 
-function* readRangeValues({ store }: StateReader, range: KeyRange, wanted: Revision): Steps<void> {
+function* prefetchRangeValues({ store }: StateReader, range: KeyRange, wanted: Revision): Steps<void> {
   if (revisionRefusal(store, wanted) !== null) return;
   const revision = wanted > 0 ? wanted : store.revision;
   const pace = store.newWorkBudget();

@@ -87,7 +87,7 @@ async function sendChunks(
     );
     sent += ids.length;
     const isLast = next === null || sent === maxCount;
-    const unsent = isLast && next !== null ? yield* store.countAt(next, revision, pace) : 0;
+    const unsent = isLast && next !== null ? yield* store.countKeysAt(next, revision, pace) : 0;
     yield* sendChunkResponse(stream, isLast ? header : null, pin, {
       kind: "range",
       revision,
@@ -177,7 +177,7 @@ function* collectNextChunk(
   const ids: VersionId[] = [];
   let next: KeyRange | null = null;
   let bytes = 0;
-  yield* store.visitAt(range, revision, false, pace, (id) => {
+  yield* store.visitKeysAt(range, revision, false, pace, (id) => {
     bytes += store.numericField(id, "keyLength") + (keysOnly ? 0 : store.numericField(id, "valueLength"));
     if (ids.length < maxKeys && (ids.length === 0 || bytes <= RANGE_CHUNK_BYTES)) return ids.push(id) > 0;
     next = { start: store.keyOf(id), end: range.end };

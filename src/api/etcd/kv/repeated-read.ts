@@ -7,7 +7,7 @@ import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /** Returns the request rewritten to read at `revision`, which comes from the header of the first response. */
-export type ReadRewriter = (request: Buffer, revision: Revision) => Buffer;
+export type ReadRevisionRewriter = (request: Buffer, revision: Revision) => Buffer;
 
 /** A RaftKV-only field number in TxnRequest. The field holds the revision at which a read-only transaction runs. */
 const READ_REVISION_FIELD = 1000;
@@ -23,7 +23,7 @@ export function txnRequestAtRevision(request: Buffer, revision: Revision): Buffe
 }
 
 /** Returns the read revision that `txnRequestAtRevision` has added to a TxnRequest, or 0 if there is none. */
-export function retryReadRevisionOf(request: Buffer): Revision {
+export function revisionOfRetriedRead(request: Buffer): Revision {
   const cursor = new MessageCursor(request);
-  return cursor.find(integerTag(READ_REVISION_FIELD)) ? cursor.integer() : 0;
+  return cursor.seekToTag(integerTag(READ_REVISION_FIELD)) ? cursor.readInteger() : 0;
 }

@@ -6,7 +6,7 @@ import { isTransaction, type KvOperation, type TxnOperation } from "../../../eng
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import {
   DEFAULT_REQUEST_LIMITS,
-  maxTotalOperations,
+  maxOperationsWithNesting,
   type RequestLimits,
 } from "../../../net/requests/request-limits.ts";
 
@@ -23,14 +23,14 @@ export function checkOpCountAndDuplicateKeys(
   { success, failure }: TxnOperation,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): void {
-  if (countOperations(success) + countOperations(failure) > maxTotalOperations(limits)) {
+  if (countOperations(success) + countOperations(failure) > maxOperationsWithNesting(limits)) {
     throw etcdError("too many operations in txn request");
   }
   if (isTriviallyConflictFree(success) && isTriviallyConflictFree(failure)) return;
   const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
   const rankOf: KeyRanker = (key) => binarySearchFirst(0, keys.length, (at) => (keys[at] ?? "") >= key);
-  checkedWriteSet(success, rankOf);
-  checkedWriteSet(failure, rankOf);
+  conflictFreeWriteSet(success, rankOf);
+  conflictFreeWriteSet(failure, rankOf);
 }
 
 /** Throws GrpcError if more than `maxScans` of the ranges that a transaction scans overlap at one key. */
@@ -138,7 +138,7 @@ interface WriteSet {
  * Returns the keys that the operations put and delete. Throws GrpcError if one operation puts a key that another one
  * puts or deletes.
  */
-function checkedWriteSet(operations: readonly KvOperation[], rankOf: KeyRanker): WriteSet {
+function conflictFreeWriteSet(operations: readonly KvOperation[], rankOf: KeyRanker): WriteSet {
   const all = operations.map((operation) => operationWriteSet(operation, rankOf));
   const putBy = new Map<number, WriteSet>();
   for (const changes of all) {
@@ -178,8 +178,8 @@ function operationWriteSet(operation: KvOperation, rankOf: KeyRanker): WriteSet 
     case "transaction": {
       // Only one branch runs, so both branches may modify the same key.
       const [success, failure] = [
-        checkedWriteSet(operation.success, rankOf),
-        checkedWriteSet(operation.failure, rankOf),
+        conflictFreeWriteSet(operation.success, rankOf),
+        conflictFreeWriteSet(operation.failure, rankOf),
       ];
       return {
         putKeyRanks: [...new Set([...success.putKeyRanks, ...failure.putKeyRanks])].toSorted((a, b) => a - b),

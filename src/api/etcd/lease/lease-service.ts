@@ -3,13 +3,17 @@ import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { requestResponseStream } from "../../../net/grpc/server/answering-method.ts";
-import { BATCHED_RENEWALS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_BATCHED_RENEWALS } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
-import { NO_PERMISSIONS, readPermissionsFor, type RequiredPermissions } from "../../../auth/rights.ts";
-import { encodeFields, fieldDecoder, type Etcd } from "../../../net/wire/etcd-codec.ts";
+import {
+  NO_PERMISSIONS_REQUIRED,
+  readPermissionsFor,
+  type RequiredPermissions,
+} from "../../../auth/rights.ts";
+import { encodeFields, fieldDecoder, type EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler, UrgentRequestHooks } from "../../../routing/forward-handler.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
@@ -39,7 +43,7 @@ const writer = new MessageWriter();
 // If a field occurs twice in the request, use the first value. A follower of an older release checks permissions for
 // the first value, and forwards the request unchanged.
 const decodeRequestedLeaseId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
-const wantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
+const decodeWantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
 export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   return [
@@ -51,18 +55,18 @@ export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   ];
 }
 
-function leaseGrantHandler(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
+function leaseGrantHandler(context: EtcdContext): Handler<EtcdMessages["LeaseGrantRequest"]> {
   return async ({ TTL: ttl, ID: id }, call) => {
     if (ttl > MAX_TTL_SECONDS) {
       // As in etcd, an invalid token is reported before an invalid TTL.
-      await context.access.prepareLinearizableRead(call, NO_PERMISSIONS);
+      await context.access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
       throw etcdError("too large lease TTL");
     }
     return grantLease(context, call, Math.max(Number(ttl), MIN_TTL_SECONDS), id);
   };
 }
 
-function leaseRevokeHandler({ access }: EtcdContext): Handler<Etcd["LeaseRevokeRequest"]> {
+function leaseRevokeHandler({ access }: EtcdContext): Handler<EtcdMessages["LeaseRevokeRequest"]> {
   return ({ ID }, call) => access.write(call, { kind: "revokeLease", lease: ID });
 }
 
@@ -70,16 +74,16 @@ function timeToLiveHandler({
   machine,
   headers,
   access,
-  leaseClock,
+  leaseExpiry,
   queue,
-}: EtcdContext): Handler<Etcd["LeaseTimeToLiveRequest"]> {
+}: EtcdContext): Handler<EtcdMessages["LeaseTimeToLiveRequest"]> {
   const ask = access.registerLeaderHandler(RPC.Lease.LeaseTimeToLive.path, async (request) => {
     const id = decodeWithinLimits(request, decodeRequestedLeaseId);
     const lease = machine.store.leases.get(id);
-    const keys = lease !== null && decodeWithinLimits(request, wantsKeys) ? [...lease.keys] : [];
+    const keys = lease !== null && decodeWithinLimits(request, decodeWantsKeys) ? [...lease.keys] : [];
     const times = encodeFields("LeaseTimeToLiveResponse", {
       ID: id,
-      TTL: lease === null ? -1 : leaseClock.remainingSeconds(id),
+      TTL: lease === null ? -1 : leaseExpiry.remainingSeconds(id),
       grantedTTL: lease?.ttlSeconds ?? 0,
     });
     if (keys.length === 0) return times;
@@ -110,10 +114,10 @@ function listLeasesHandler({ machine, headers, access, queue, rights }: EtcdCont
     function* needs(): Generator<RequiredPermission> {
       for (const { keys } of machine.store.leases.all()) yield* readPermissionsFor(keys);
     }
-    if (rights.isEnabled) await access.waitForRestartCatchUp(call);
+    if (rights.isAuthEnabled) await access.waitForRestartCatchUp(call);
     // The permission check covers the keys of all leases. A partly applied log entry may have detached some of those
     // keys, so in that case wait for the entry with a linearizable read.
-    await (rights.isEnabled && machine.isApplying
+    await (rights.isAuthEnabled && machine.isApplying
       ? access.prepareLinearizableRead(call, needs)
       : access.prepareSerializableRead(call, needs));
     const header = headers.encodeHeaderField(machine.revision);
@@ -148,14 +152,14 @@ function* encodeItemsInSteps<T>(
  * concatenates their responses.
  */
 function keepAliveMethod(context: EtcdContext): Method {
-  const { access, machine, headers, leaseClock, rights } = context;
+  const { access, machine, headers, leaseExpiry, rights } = context;
   const answer: LeaderRequestHandler = (leaderRequest) => {
     requireNotStandby(context);
     const ids = decodeWithinLimits(leaderRequest, decodeKeepAliveIds);
     const ttlResets: Promise<boolean>[] = [];
     const times = ids.map((id) => {
-      const seconds = leaseClock.renew(id);
-      const ttlReset = seconds > 0 ? leaseClock.clearSavedTtl(id) : null;
+      const seconds = leaseExpiry.renew(id);
+      const ttlReset = seconds > 0 ? leaseExpiry.clearSavedTtl(id) : null;
       if (ttlReset !== null) ttlResets.push(ttlReset);
       return seconds;
     });
@@ -168,8 +172,9 @@ function keepAliveMethod(context: EtcdContext): Method {
   };
   // Leases keep expiring while a long write is applied, so renewals must not wait for that write.
   const urgency: UrgentRequestHooks = {
-    onRequestArrived: (leaderRequest) => leaseClock.extend(tryDecodeLeaseIds(leaderRequest)),
-    mustWaitForApply: (leaderRequest) => !leaseClock.areRenewable(tryDecodeLeaseIds(leaderRequest)),
+    onRequestArrived: (leaderRequest) => leaseExpiry.renewProvisionally(tryDecodeLeaseIds(leaderRequest)),
+    mustWaitForApply: (leaderRequest) =>
+      !leaseExpiry.canRenewWithoutApplying(tryDecodeLeaseIds(leaderRequest)),
   };
   const ask = access.registerLeaderHandler(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
   const needsOf = (ids: readonly LeaseId[]): RequiredPermissions =>
@@ -191,10 +196,10 @@ function keepAliveMethod(context: EtcdContext): Method {
     rejectOnLeaderLoss(context, call).catch(fail);
     const renewOne = batcher.createStreamRenewer({
       renew: (ids) => renew(call, ids),
-      mayShareRequest: (id) =>
-        machine.clusterInfo.version >= BATCHED_RENEWALS_VERSION &&
+      mayBatchRenewal: (id) =>
+        machine.clusterInfo.version >= MIN_VERSION_FOR_BATCHED_RENEWALS &&
         machine.store.leases.has(id) &&
-        (!rights.isEnabled || rights.allows(call, needsOf([id]))),
+        (!rights.isAuthEnabled || rights.allows(call, needsOf([id]))),
     });
     return (request) => {
       let id = NO_LEASE;
@@ -204,7 +209,9 @@ function keepAliveMethod(context: EtcdContext): Method {
         return Promise.reject(error as Error);
       }
       return renewOne(id, (seconds) => {
-        const response = headers.writeResponse(machine.revision, (out) => writeRenewal(out, id, seconds));
+        const response = headers.encodeResponseWithWriter(machine.revision, (out) =>
+          writeRenewal(out, id, seconds),
+        );
         context.finished?.reportStreamActivity("request", call, request.length, response.length, null);
         return response;
       });
@@ -213,15 +220,15 @@ function keepAliveMethod(context: EtcdContext): Method {
 }
 
 function writeRenewal(out: MessageWriter, id: LeaseId, seconds: number): void {
-  out.field(LEASE_KEEP_ALIVE_RESPONSE.TTL, seconds);
-  out.field(LEASE_KEEP_ALIVE_RESPONSE.ID, id);
+  out.writeField(LEASE_KEEP_ALIVE_RESPONSE.TTL, seconds);
+  out.writeField(LEASE_KEEP_ALIVE_RESPONSE.ID, id);
 }
 
 function decodeTtls(answer: MessageCursor): number[] {
   const times: number[] = [];
   for (let tag = answer.nextTag(); tag !== null; tag = answer.nextTag()) {
     if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.ID)) times.push(0);
-    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.TTL)) times[times.length - 1] = answer.integer();
+    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.TTL)) times[times.length - 1] = answer.readInteger();
     else answer.skip(tag & 7);
   }
   return times;
@@ -229,12 +236,12 @@ function decodeTtls(answer: MessageCursor): number[] {
 
 /** Decodes a LeaseKeepAliveRequest. */
 function decodeKeepAliveId(cursor: MessageCursor): LeaseId {
-  return cursor.find(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID)) ? cursor.bigInteger() : NO_LEASE;
+  return cursor.seekToTag(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID)) ? cursor.readBigInt() : NO_LEASE;
 }
 
 function decodeKeepAliveIds(cursor: MessageCursor): LeaseId[] {
   const ids: LeaseId[] = [];
-  while (cursor.find(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID))) ids.push(cursor.bigInteger());
+  while (cursor.seekToTag(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID))) ids.push(cursor.readBigInt());
   return ids;
 }
 

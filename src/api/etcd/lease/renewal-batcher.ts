@@ -15,7 +15,7 @@ import { pause, type Clock } from "../../../base/clock.ts";
 const BATCH_INTERVAL_MS = 25;
 
 /** If a renewal arrives this soon after the previous response, the client is probably waiting for it, so it is not batched. */
-const BACK_TO_BACK_WINDOW_MS = 100;
+const SEQUENTIAL_RENEWAL_GAP_MS = 100;
 
 export interface Renewer {
   /** Resolves to the new TTL of each lease, in seconds. */
@@ -24,7 +24,7 @@ export interface Renewer {
    * Returns whether a lease may be renewed in the same request as other leases. Returns false if this lease could delay
    * the request or make it fail.
    */
-  mayShareRequest(id: LeaseId): boolean;
+  mayBatchRenewal(id: LeaseId): boolean;
 }
 
 interface RenewalBatch {
@@ -44,7 +44,7 @@ export class RenewalBatcher {
   /** Returns the renewal function for one stream. That function passes the new TTL to `answer` and resolves to the result. */
   createStreamRenewer({
     renew,
-    mayShareRequest,
+    mayBatchRenewal,
   }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
     const clock = this.#clock;
     let inFlight = 0;
@@ -63,11 +63,11 @@ export class RenewalBatcher {
       hasOverlapped ||= inFlight > 0;
       inFlight += 1;
       const isAwaited = !hasOverlapped && clock.nowMs() < chainedUntilMs;
-      const leaderRequest = isAwaited ? null : mayShareRequest(id) ? (shared ??= gathered()) : gathered();
+      const leaderRequest = isAwaited ? null : mayBatchRenewal(id) ? (shared ??= gathered()) : gathered();
       const at = leaderRequest === null ? 0 : leaderRequest.ids.push(id) - 1;
       return (leaderRequest?.ttlSeconds ?? renew([id])).then((times) => {
         inFlight -= 1;
-        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + BACK_TO_BACK_WINDOW_MS;
+        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + SEQUENTIAL_RENEWAL_GAP_MS;
         return answer(times[at] ?? 0);
       });
     };

@@ -12,7 +12,7 @@ import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import { fieldDecoder, fieldNumber } from "../../../net/wire/etcd-codec.ts";
-import { grpcErrorWithReason, type Reason } from "../../../net/wire/etcd-errors.ts";
+import { grpcErrorWithReason, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
 import { encodedResponseRevision } from "../header.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { damageToGrpcError } from "../damaged-value.ts";
@@ -20,7 +20,7 @@ import { runStepsOnQueue } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
   findLowestRanked,
-  dequeueTransaction,
+  buildDequeueTxn,
   waitUntilFirstInQueue,
   commitQueueTransaction,
   serveBlocking,
@@ -62,7 +62,7 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
 
   const resign = serveUnary(context, RPC.Election.Resign, async ({ key, rev: revision }, call) => {
     return headers.encodeHeaderField(
-      encodedResponseRevision(await commitQueueTransaction(context, call, dequeueTransaction(key, revision))),
+      encodedResponseRevision(await commitQueueTransaction(context, call, buildDequeueTxn(key, revision))),
     );
   });
 
@@ -89,7 +89,7 @@ function observeMethod(context: EtcdContext): ServedMethod {
     const holder = rights.check(stream.call, needs);
     const loss = Promise.withResolvers<never>();
     const observer = new ElectionObserver(context, stream, range);
-    const forget = rights.onChange(() => {
+    const forget = rights.onPermissionsChanged(() => {
       const refusal = rights.permissionErrorFor(holder, needs);
       if (refusal === null) return;
       // Close synchronously, or changes applied in the same turn would still reach the now unauthorised client.
@@ -156,10 +156,10 @@ class ElectionObserver implements WatchReceiver {
     this.#runPinnedSteps(changes.store, changes.firstRevision, this.#sendLeaderChanges(changes));
   }
 
-  caughtUp(): void {}
+  onCaughtUp(): void {}
 
   /** Restarts from the current leader, after compaction has removed changes that a slow client had not read yet. */
-  compacted(): void {
+  onCompacted(): void {
     this.whenDrained(() => (this.#isClosed ? undefined : this.start()));
   }
 
@@ -204,7 +204,7 @@ class ElectionObserver implements WatchReceiver {
       if (modRevision > told && (this.#leader === null || key === this.#leader.key)) {
         told = modRevision;
         yield* this.#sendLeader(store, modRevision);
-        if (pace.spend(pace.stepKeys / 4)) yield;
+        if (pace.spend(pace.keysPerStep / 4)) yield;
       } else if (pace.spend(1)) yield;
     }
   }
@@ -244,6 +244,6 @@ function toElectionLeader(version: LiveVersion): ElectionLeader {
   };
 }
 
-function electionError(reason: Reason, why: string): GrpcError {
+function electionError(reason: ErrorReason, why: string): GrpcError {
   return grpcErrorWithReason(reason, STATUS.unknown, `election: ${why}`);
 }

@@ -18,7 +18,7 @@ import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { HubWatch } from "../../../engine/watch/watch-hub.ts";
-import { NO_PERMISSIONS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { ROUTED_CALL_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
@@ -28,7 +28,7 @@ import { grantLease } from "../lease/lease-grant.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import type { EtcdContext } from "../context.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
-import type { Declaration } from "../../../net/declaration.ts";
+import type { MethodDeclaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { waiterKeyForLease, waiterKeyRange } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
@@ -51,7 +51,7 @@ const INTERNAL_CALLER: StoreCaller = {
 };
 
 /** Returns the stream's caller without its deadline. A write that timed out could leave a key that blocks the queue. */
-function withoutDeadline({ call }: ServerStream): StoreCaller {
+function callerForQueueWrites({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
   // Hide the call's retry ids. One Lock or Campaign call makes several writes, and with the same ids the later writes
   // would be dropped as retries.
@@ -71,7 +71,7 @@ export interface LockQueueEntry {
 /** Serves a unary call that may block indefinitely. It runs as a stream, because only streams are notified of cancellation. */
 export function serveBlocking<Request>(
   context: EtcdContext,
-  rpc: Declaration<Request>,
+  rpc: MethodDeclaration<Request>,
   serve: (request: Request, stream: ServerStream) => Promise<Buffer>,
 ): ServedMethod {
   return serveStream(context, rpc, async (request, stream) => {
@@ -92,23 +92,23 @@ export async function waitUntilFirstInQueue(
   value: ByteString,
 ): Promise<LockQueueEntry | null> {
   const { machine, access, rights } = context;
-  const caller = withoutDeadline(stream);
+  const caller = callerForQueueWrites(stream);
   const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: rights.authorOf(caller) };
-  const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
+  const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
   const key = waiterKeyForLease(name, lease);
   const enteredRevision = encodedResponseRevision(
-    await commitQueueTransaction(context, caller, enqueueTransaction(key, value, lease)),
+    await commitQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease)),
   );
   let createRevision: Revision | undefined;
   for (;;) {
     // Catch up first: a lagging member may not have applied the expiry of the client's lease.
-    await access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS);
+    await access.prepareLinearizableRead(INTERNAL_CALLER, NO_PERMISSIONS_REQUIRED);
     const present = machine.store.get(key)?.createRevision;
     createRevision ??= present;
     if (createRevision === undefined || present !== createRevision) return null;
     if (stream.signal.aborted) {
       if (!frontendWillRetry(stream))
-        await commitQueueTransaction(context, forCaller, dequeueTransaction(key, createRevision));
+        await commitQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
     const before = await runStepsOnQueue(
@@ -123,7 +123,7 @@ export async function waitUntilFirstInQueue(
       try {
         rights.check(caller, () => [{ access: "write", range: singleKey(key) }]);
       } catch (error) {
-        await commitQueueTransaction(context, forCaller, dequeueTransaction(key, createRevision));
+        await commitQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
         throw error;
       }
       return { key, createRevision, lease, enqueuedAtRevision: enteredRevision };
@@ -141,7 +141,7 @@ function frontendWillRetry({ call }: ServerStream): boolean {
 }
 
 /** Returns the transaction that creates the client's queue key, or updates its value if the key exists. */
-function enqueueTransaction(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
+function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
   const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
   const range = singleKey(key);
   const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;
@@ -151,7 +151,7 @@ function enqueueTransaction(key: ByteString, value: ByteString, lease: LeaseId):
 }
 
 /** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
-export function dequeueTransaction(key: ByteString, createRevision: Revision): TxnOperation {
+export function buildDequeueTxn(key: ByteString, createRevision: Revision): TxnOperation {
   const range = singleKey(key);
   return {
     kind: "transaction",
@@ -189,7 +189,7 @@ export function* findLowestRanked<R>(
   const unpin = store.pin(revision);
   try {
     let [first, lowest] = [0, Infinity];
-    yield* store.visitAt(range, revision, false, new WorkBudget(store.stepKeys), (id) => {
+    yield* store.visitKeysAt(range, revision, false, new WorkBudget(store.stepKeys), (id) => {
       const rank = rankOf(store.numericField(id, "createRevision"));
       if (rank < lowest) [first, lowest] = [id, rank];
       return true;
@@ -209,7 +209,7 @@ export async function commitQueueTransaction(
   // Skip the tag and length of the enclosing RequestOp, to get the TxnRequest.
   const cursor = new MessageCursor(encodeOperation(transaction));
   cursor.nextTag();
-  const request = cursor.view();
+  const request = cursor.readBytes();
   // Decode the request to validate it. An undecodable log entry, such as one without a key, would stop every member.
   const operation = decodeWithinLimits(request, (fields) => decodeTransaction(fields));
   return access.write(caller, { kind: "operation", operation });
@@ -227,13 +227,17 @@ function waitForKeyChange(
       signal.removeEventListener("abort", end);
       resolve();
     };
-    const watches = keys.map((key): HubWatch => ({ range: singleKey(key), changed: end, fellBehind: end }));
+    const watches = keys.map((key): HubWatch => ({
+      range: singleKey(key),
+      onChanges: end,
+      onFellBehind: end,
+    }));
     signal.addEventListener("abort", end);
     for (const watch of watches) hub.add(watch);
   });
 }
 
-async function newLease(context: EtcdContext, caller: StoreCaller): Promise<LeaseId> {
+async function grantDefaultLockLease(context: EtcdContext, caller: StoreCaller): Promise<LeaseId> {
   return decodeWithinLimits(
     await grantLease(context, caller, DEFAULT_LOCK_TTL_SECONDS),
     fieldDecoder("LeaseGrantResponse", "ID"),

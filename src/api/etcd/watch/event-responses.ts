@@ -5,7 +5,7 @@ import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { EncodableVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { YIELD_CHUNK, type ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
-import { repairPauseOrThrow } from "../damaged-value.ts";
+import { awaitingRepairChunkOrThrow } from "../damaged-value.ts";
 import type { ResponseHeaders } from "../header.ts";
 import { KEYS_PER_CHUNK } from "../long-result.ts";
 import {
@@ -22,7 +22,7 @@ const MAX_CACHED_BYTES = 8 * 1024 * 1024;
 
 /** Events that are encoded together. */
 interface EventChunk {
-  readonly number: number;
+  readonly id: number;
   readonly changes: ChangeList;
   bytes: number;
 }
@@ -32,8 +32,8 @@ export class FilteredEvents {
   readonly chunks: EventChunk[] = [];
   bytes = 0;
   /** A reusable view for reading previous values. null if the watch did not ask for `prev_kv`. */
-  readonly #previousView: VersionView | null;
-  readonly #chunkBytes: number;
+  readonly #prevKvView: VersionView | null;
+  readonly #maxChunkBytes: number;
   #remainingFilterSteps: Steps<void> | null;
   #dataLossError: DamagedValue | null = null;
 
@@ -43,8 +43,8 @@ export class FilteredEvents {
     chunkBytes: number,
     newNumber: () => number,
   ) {
-    this.#chunkBytes = chunkBytes;
-    this.#previousView = creation.wantsFormer ? changes.store.newView() : null;
+    this.#maxChunkBytes = chunkBytes;
+    this.#prevKvView = creation.wantsPrevKv ? changes.store.newView() : null;
     this.#remainingFilterSteps = this.#filterIntoChunks(changes, creation, newNumber);
   }
 
@@ -59,7 +59,7 @@ export class FilteredEvents {
 
   /** The error for an event whose value is corrupt beyond repair, or null if none is known. */
   get dataLossError(): DamagedValue | null {
-    return this.#dataLossError?.searchState === "lost" && !this.#dataLossError.isResolved
+    return this.#dataLossError?.copySearchState === "lost" && !this.#dataLossError.isRepairOver
       ? this.#dataLossError
       : null;
   }
@@ -67,16 +67,16 @@ export class FilteredEvents {
   /** Handles an error from reading a value: remembers irreparable damage, and rethrows anything but DamagedValue. */
   recordReadError(error: unknown): void {
     if (!(error instanceof DamagedValue)) throw error;
-    if (error.searchState === "lost") this.#dataLossError = error;
+    if (error.copySearchState === "lost") this.#dataLossError = error;
   }
 
   /** Returns the version that a change replaced, if the watch wants it. The next call overwrites the result. */
   previousVersionOf(changes: ChangeList, change: EncodableVersion): EncodableVersion | null {
-    return this.#previousVersionView(this.#previousView === null ? null : changes.previousVersionId(change));
+    return this.#previousVersionView(this.#prevKvView === null ? null : changes.previousVersionId(change));
   }
 
   #previousVersionView(id: number | null): EncodableVersion | null {
-    return id === null ? null : (this.#previousView?.moveTo(id) ?? null);
+    return id === null ? null : (this.#prevKvView?.moveTo(id) ?? null);
   }
 
   *#filterIntoChunks(
@@ -90,7 +90,7 @@ export class FilteredEvents {
     for (const id of changes.versionIds()) {
       const change = view.moveTo(id);
       if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
-        const formerId = this.#previousView === null ? null : changes.previousVersionId(change);
+        const formerId = this.#prevKvView === null ? null : changes.previousVersionId(change);
         const bytes = eventBytes(change, this.#previousVersionView(formerId));
         try {
           changes.store.throwIfDamaged(id);
@@ -100,10 +100,10 @@ export class FilteredEvents {
         }
         if (
           chunk === null ||
-          chunk.bytes + bytes > this.#chunkBytes ||
+          chunk.bytes + bytes > this.#maxChunkBytes ||
           chunk.changes.length === KEYS_PER_CHUNK
         ) {
-          chunk = { number: newNumber(), changes: changes.emptyCopy(), bytes: 0 };
+          chunk = { id: newNumber(), changes: changes.emptyCopy(), bytes: 0 };
           this.chunks.push(chunk);
         }
         chunk.changes.addVersion(id);
@@ -121,31 +121,31 @@ export class FilteredEvents {
  */
 export class WatchResponseEncoder {
   readonly #headers: ResponseHeaders;
-  readonly #fragmentBytes: number;
-  #changes: ChangeList | null = null;
-  /** Caches the result of filtering `#changes`, for each combination of watch options (`watchOptionsKey`). */
+  readonly #maxFragmentBytes: number;
+  #lastFilteredChanges: ChangeList | null = null;
+  /** Caches the result of filtering `#lastFilteredChanges`, for each combination of watch options (`watchOptionsKey`). */
   readonly #filteredEventsByOptions = new Map<number, FilteredEvents>();
   /** Recently encoded chunks, oldest first. With a Map, deleted chunks would stay in memory until a full garbage collection. */
   readonly #cachedChunks: { readonly number: number; readonly bytes: Buffer }[] = [];
   #cachedBytes = 0;
-  #nextChunkNumber = 0;
+  #nextChunkId = 0;
 
   /**
    * A response is split into fragments of at most `fragmentBytes`, if the client allows fragments. Events are encoded
    * in chunks of half that size. A single event is never split, so it can exceed both sizes.
    */
   constructor(headers: ResponseHeaders, fragmentBytes: number) {
-    this.#fragmentBytes = fragmentBytes;
+    this.#maxFragmentBytes = fragmentBytes;
     this.#headers = headers;
   }
 
   /** Returns the events that pass a watch's filters. The result is cached, so `changes` must not be modified afterwards. */
   filterEvents(creation: CreateWatchRequest, changes: ChangeList): FilteredEvents {
-    if (this.#changes?.equals(changes) !== true) this.#filteredEventsByOptions.clear();
-    this.#changes = changes;
+    if (this.#lastFilteredChanges?.equals(changes) !== true) this.#filteredEventsByOptions.clear();
+    this.#lastFilteredChanges = changes;
     const selection =
       this.#filteredEventsByOptions.get(watchOptionsKey(creation)) ??
-      new FilteredEvents(changes, creation, this.#fragmentBytes / 2, () => this.#nextChunkNumber++);
+      new FilteredEvents(changes, creation, this.#maxFragmentBytes / 2, () => this.#nextChunkId++);
     this.#filteredEventsByOptions.set(watchOptionsKey(creation), selection);
     return selection;
   }
@@ -166,7 +166,7 @@ export class WatchResponseEncoder {
     for (const [at, chunk] of selection.chunks.entries()) {
       bytes += chunk.bytes;
       const next = selection.chunks[at + 1];
-      if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#fragmentBytes)) continue;
+      if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#maxFragmentBytes)) continue;
       const start = encodeFieldsBeforeEvents(header, watchId, next !== undefined);
       pace ??= chunk.changes.store.newWorkBudget();
       const chunks = this.#encodedChunks(start, selection, selection.chunks.slice(first, at + 1), pace);
@@ -184,14 +184,14 @@ export class WatchResponseEncoder {
   ): Generator<Uint8Array> {
     yield start;
     for (const chunk of chunks) {
-      yield this.#cachedChunks.find(({ number }) => number === chunk.number)?.bytes ??
-        (yield* this.#encode(selection, chunk, pace));
+      yield this.#cachedChunks.find(({ number }) => number === chunk.id)?.bytes ??
+        (yield* this.#encodeEventChunk(selection, chunk, pace));
     }
   }
 
-  *#encode(
+  *#encodeEventChunk(
     selection: FilteredEvents,
-    { number, changes, bytes }: EventChunk,
+    { id, changes, bytes }: EventChunk,
     pace: WorkBudget,
   ): Generator<Uint8Array, Buffer> {
     const out = new MessageWriter(bytes);
@@ -206,7 +206,7 @@ export class WatchResponseEncoder {
       } catch (error) {
         out.truncateTo(before);
         selection.recordReadError(error);
-        yield repairPauseOrThrow(error);
+        yield awaitingRepairChunkOrThrow(error);
       }
       if (pace.shouldYield()) yield YIELD_CHUNK;
     }
@@ -217,12 +217,12 @@ export class WatchResponseEncoder {
     ) {
       this.#cachedBytes -= encoded.shift()?.bytes.length ?? 0;
     }
-    encoded.push({ number, bytes: out.buffer });
+    encoded.push({ number: id, bytes: out.buffer });
     this.#cachedBytes += bytes;
     return out.buffer;
   }
 }
 
-function watchOptionsKey({ wantsPuts, wantsDeletions, wantsFormer }: CreateWatchRequest): number {
-  return Number(wantsPuts) + 2 * Number(wantsDeletions) + 4 * Number(wantsFormer);
+function watchOptionsKey({ wantsPuts, wantsDeletions, wantsPrevKv }: CreateWatchRequest): number {
+  return Number(wantsPuts) + 2 * Number(wantsDeletions) + 4 * Number(wantsPrevKv);
 }

@@ -9,7 +9,7 @@ import { YIELD_CHUNK, type ChunkedMessage, type ServerCall } from "../../../net/
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { WatchResponseEncoder, FilteredEvents } from "./event-responses.ts";
 import type { StreamActivityReporter } from "../../load/finished-calls.ts";
-import { REPAIR_PAUSE_CHUNK, damageToGrpcError } from "../damaged-value.ts";
+import { AWAITING_REPAIR_CHUNK, damageToGrpcError } from "../damaged-value.ts";
 import { guardedByPin } from "../long-range.ts";
 import { MAX_EAGER_ENCODE_BYTES } from "../long-result.ts";
 import type { CreateWatchRequest, WatchId } from "./watch-messages.ts";
@@ -30,7 +30,7 @@ export interface ParentWatchStream {
   readonly outbox: WatchOutbox;
   readonly finished?: StreamActivityReporter | undefined;
   /** Called when a watch has ended because the changes that it needs next were compacted. */
-  compacted(watchId: WatchId, compactRevision: Revision): void;
+  onWatchCompacted(watchId: WatchId, compactRevision: Revision): void;
   /** Called when queued events were dropped, which invalidates the progress notifications queued after them. */
   onEventsDropped(): void;
   /** Ends the stream. */
@@ -52,7 +52,7 @@ export class StreamWatch implements WatchReceiver {
    * How many queued batches of changes must be skipped. If a batch waits so long that its pin expires, the watch
    * restarts from that batch's first revision. All batches that are queued at that point are then obsolete.
    */
-  #changeListsToDrop = 0;
+  #obsoleteChangeListCount = 0;
 
   constructor(owner: ParentWatchStream, id: WatchId, creation: CreateWatchRequest) {
     this.#parentStream = owner;
@@ -87,7 +87,7 @@ export class StreamWatch implements WatchReceiver {
    * Returns whether to send a periodic progress notification: the client asked for them, and got no event in the last
    * interval. Call it once per interval, because each call starts the next one.
    */
-  needsProgress(revision: Revision): boolean {
+  takeIsProgressDue(revision: Revision): boolean {
     const isIdle = !this.#hasSentSinceProgress && this.isSyncedTo(revision);
     this.#hasSentSinceProgress = false;
     return isIdle && this.#createRequest.wantsProgress;
@@ -101,21 +101,21 @@ export class StreamWatch implements WatchReceiver {
     this.#parentStream.outbox.add(action);
   }
 
-  caughtUp(): void {}
+  onCaughtUp(): void {}
 
-  compacted(compactedRevision: Revision): void {
+  onCompacted(compactedRevision: Revision): void {
     this.#adjustPendingEventCount(-this.#pendingEventCount);
-    this.#parentStream.compacted(this.#id, compactedRevision);
+    this.#parentStream.onWatchCompacted(this.#id, compactedRevision);
   }
 
   send(changes: ChangeList, revision: Revision): void {
     const { hub, responseEncoder, outbox, call } = this.#parentStream;
     const selection = responseEncoder.filterEvents(this.#createRequest, changes);
-    hub.counts.events += changes.length;
+    hub.metricCounts.events += changes.length;
     const first = changes.firstRevision;
     const isShort = changes.length < changes.store.stepKeys;
     if (outbox.isEmpty && call.isDrained && isShort && selection.runFilterStep()) {
-      return this.#respond(
+      return this.#sendEvents(
         selection,
         first,
         revision,
@@ -135,7 +135,7 @@ export class StreamWatch implements WatchReceiver {
 
   #adjustPendingEventCount(events: number): void {
     this.#pendingEventCount += events;
-    this.#parentStream.hub.counts.pendingEvents += events;
+    this.#parentStream.hub.metricCounts.pendingEvents += events;
   }
 
   /** Sends or drops a queued change list. Returns false if it must be called again. */
@@ -145,15 +145,15 @@ export class StreamWatch implements WatchReceiver {
     revision: Revision,
     pin: ClientPin,
   ): boolean {
-    if (this.#changeListsToDrop === 0 && !pin.isHeld) {
-      this.#changeListsToDrop = this.#queuedChangeListCount;
+    if (this.#obsoleteChangeListCount === 0 && !pin.isHeld) {
+      this.#obsoleteChangeListCount = this.#queuedChangeListCount;
       this.#parentStream.onEventsDropped();
       this.#watch.rewind(first);
     }
-    if (this.#changeListsToDrop > 0) {
-      this.#changeListsToDrop -= 1;
+    if (this.#obsoleteChangeListCount > 0) {
+      this.#obsoleteChangeListCount -= 1;
       pin.release();
-    } else if (selection.runFilterStep()) this.#respond(selection, first, revision, pin);
+    } else if (selection.runFilterStep()) this.#sendEvents(selection, first, revision, pin);
     else return false;
     this.#queuedChangeListCount -= 1;
     return true;
@@ -163,7 +163,7 @@ export class StreamWatch implements WatchReceiver {
    * Sends the filtered events, and releases the pin once they are encoded. `pin` may be null only if the events are
    * small enough to encode at once.
    */
-  #respond(selection: FilteredEvents, first: Revision, revision: Revision, pin: ClientPin | null): void {
+  #sendEvents(selection: FilteredEvents, first: Revision, revision: Revision, pin: ClientPin | null): void {
     const { responseEncoder } = this.#parentStream;
     const messages = responseEncoder.buildResponses(
       selection,
@@ -210,7 +210,7 @@ export class StreamWatch implements WatchReceiver {
       for (const { byteLength, chunks } of messages) {
         const parts: Uint8Array[] = [lengthPrefixOf(byteLength)];
         for (const chunk of chunks) {
-          if (chunk === REPAIR_PAUSE_CHUNK || chunk === YIELD_CHUNK) return false;
+          if (chunk === AWAITING_REPAIR_CHUNK || chunk === YIELD_CHUNK) return false;
           parts.push(chunk);
         }
         framed.push(Buffer.concat(parts));

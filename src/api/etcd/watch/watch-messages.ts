@@ -26,7 +26,7 @@ export interface CreateWatchRequest {
   readonly wantsProgress: boolean;
   readonly wantsPuts: boolean;
   readonly wantsDeletions: boolean;
-  readonly wantsFormer: boolean;
+  readonly wantsPrevKv: boolean;
   /** The id that the client chose, or 0 to let the server choose. */
   readonly watchId: WatchId;
   readonly allowsFragments: boolean;
@@ -45,9 +45,9 @@ const FILTER_NODELETE = 1;
 export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
   const cursor = requestCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(WATCH_REQUEST.create_request)) return decodeCreateRequest(cursor.message());
+    if (tag === bytesTag(WATCH_REQUEST.create_request)) return decodeCreateRequest(cursor.readMessage());
     if (tag === bytesTag(WATCH_REQUEST.cancel_request))
-      return { kind: "cancel", watchId: decodeCancellation(cursor.message()) };
+      return { kind: "cancel", watchId: decodeCancellation(cursor.readMessage()) };
     if (tag === bytesTag(WATCH_REQUEST.progress_request)) return { kind: "progress" };
     cursor.skip(tag & 7);
   }
@@ -60,16 +60,18 @@ function decodeCreateRequest(cursor: MessageCursor): CreateWatchRequest {
   let [wantsProgress, wantsFormer, mayBeSplit] = [false, false, false];
   const filters = new Set<number>();
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(WATCH_CREATE_REQUEST.key)) key = cursor.byteString();
-    else if (tag === bytesTag(WATCH_CREATE_REQUEST.range_end)) rangeEnd = cursor.byteString();
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.start_revision)) startRevision = cursor.integer();
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.progress_notify)) wantsProgress = cursor.integer() !== 0;
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.filters)) filters.add(cursor.integer());
+    if (tag === bytesTag(WATCH_CREATE_REQUEST.key)) key = cursor.readByteString();
+    else if (tag === bytesTag(WATCH_CREATE_REQUEST.range_end)) rangeEnd = cursor.readByteString();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.start_revision)) startRevision = cursor.readInteger();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.progress_notify))
+      wantsProgress = cursor.readInteger() !== 0;
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.filters)) filters.add(cursor.readInteger());
     else if (tag === bytesTag(WATCH_CREATE_REQUEST.filters)) {
-      for (const packed = cursor.message(); packed.at < packed.end;) filters.add(packed.integer());
-    } else if (tag === integerTag(WATCH_CREATE_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.watch_id)) watchId = cursor.exactInteger();
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.fragment)) mayBeSplit = cursor.integer() !== 0;
+      for (const packed = cursor.readMessage(); packed.offset < packed.end;)
+        filters.add(packed.readInteger());
+    } else if (tag === integerTag(WATCH_CREATE_REQUEST.prev_kv)) wantsFormer = cursor.readInteger() !== 0;
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.watch_id)) watchId = cursor.readNumberOrBigInt();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST.fragment)) mayBeSplit = cursor.readInteger() !== 0;
     else cursor.skip(tag & 7);
   }
   return {
@@ -80,14 +82,14 @@ function decodeCreateRequest(cursor: MessageCursor): CreateWatchRequest {
     wantsProgress,
     wantsPuts: !filters.has(FILTER_NOPUT),
     wantsDeletions: !filters.has(FILTER_NODELETE),
-    wantsFormer,
+    wantsPrevKv: wantsFormer,
     watchId,
     allowsFragments: mayBeSplit,
   };
 }
 
 function decodeCancellation(cursor: MessageCursor): WatchId {
-  return cursor.find(integerTag(WATCH_CANCEL_REQUEST.watch_id)) ? cursor.exactInteger() : 0;
+  return cursor.seekToTag(integerTag(WATCH_CANCEL_REQUEST.watch_id)) ? cursor.readNumberOrBigInt() : 0;
 }
 
 export interface WatchControlResponse {
@@ -136,7 +138,7 @@ export function writeEvent(
   if (former !== null && former.version !== 0) writeKeyValueField(out, EVENT.prev_kv, former);
   // A deletion has only its key and its revision: the other fields are 0, and are left out.
   writeKeyValueField(out, EVENT.kv, change);
-  if (change.version === 0) out.field(EVENT.type, EVENT_TYPE_DELETE);
+  if (change.version === 0) out.writeField(EVENT.type, EVENT_TYPE_DELETE);
   out.prependFieldHeader(WATCH_RESPONSE.events, before);
 }
 

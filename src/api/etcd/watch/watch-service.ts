@@ -9,7 +9,7 @@ import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
-import { NO_PERMISSIONS, type AuthorizedCaller, type Authorizer } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS_REQUIRED, type AuthorizedCaller, type Authorizer } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
 import { WatchResponseEncoder } from "./event-responses.ts";
 import type { ResponseHeaders } from "../header.ts";
@@ -31,7 +31,7 @@ export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "prepareLinearizableRead" | "waitForRestartCatchUp">;
   readonly rights: Pick<
     Authorizer,
-    "check" | "permissionErrorFor" | "waitForLatestPermissions" | "onChange" | "isCatchingUp"
+    "check" | "permissionErrorFor" | "waitForLatestPermissions" | "onPermissionsChanged" | "isCatchingUp"
   >;
   readonly finished?: StreamActivityReporter | undefined;
   readonly hub: WatchHub;
@@ -51,15 +51,15 @@ export function watchMethod(context: WatchContext): Method {
   const responses = new WatchResponseEncoder(context.headers, context.hub.maxBatchBytes);
   return streaming(async (stream) => {
     const watches = new WatchStream(context, responses, stream);
-    context.hub.counts.streams += 1;
+    context.hub.metricCounts.streams += 1;
     try {
       await Promise.race([
         watches.serve(),
-        watches.failure.promise,
+        watches.failureResolvers.promise,
         rejectOnLeaderLoss(context, stream.call),
       ]);
     } finally {
-      context.hub.counts.streams -= 1;
+      context.hub.metricCounts.streams -= 1;
       watches.close();
     }
   }, context.queue);
@@ -72,18 +72,18 @@ class WatchStream implements ParentWatchStream {
   readonly outbox: WatchOutbox;
   readonly finished: StreamActivityReporter | undefined;
   readonly #openWatches: OpenWatches;
-  readonly failure = Promise.withResolvers<never>();
+  readonly failureResolvers = Promise.withResolvers<never>();
   readonly #context: WatchContext;
   readonly #stream: ServerStream;
   readonly #watches = new Map<WatchId, StreamWatch>();
   /** The lowest id that a watch may get if its client has chosen none. */
-  #nextId = 0;
+  #nextWatchId = 0;
   /** Counts how often queued events were dropped. A progress notification queued before a drop must not be sent. */
   #eventDropCount = 0;
   #progressTimer: Timer | null = null;
   /** The identity that created the latest watch. It is checked again when permissions change. */
   #authorizedCaller: AuthorizedCaller | null = null;
-  readonly #unsubscribe: () => void;
+  readonly #stopWatchingPermissions: () => void;
 
   constructor(context: WatchContext, responses: WatchResponseEncoder, stream: ServerStream) {
     this.#context = context;
@@ -95,15 +95,17 @@ class WatchStream implements ParentWatchStream {
     this.finished = context.finished;
     this.#openWatches = { call: stream.call, watches: this.#watches };
     this.finished?.watchStreams.add(this.#openWatches);
-    this.#unsubscribe = context.rights.onChange(() => this.#cancelUnauthorizedWatches());
-    this.hub.fullCopyListeners.add(this.#cancelAllAsCompacted);
+    this.#stopWatchingPermissions = context.rights.onPermissionsChanged(() =>
+      this.#cancelUnauthorizedWatches(),
+    );
+    this.hub.standbyFullCopyListeners.add(this.#cancelAllAsCompacted);
   }
 
   /** Handles the stream's requests until the client cancels the call or disconnects. Rejects with GrpcError. */
   async serve(): Promise<void> {
     await this.#context.access.waitForRestartCatchUp(this.#stream.call);
     if (this.#context.rights.isCatchingUp)
-      await this.#context.access.prepareLinearizableRead(this.#stream.call, NO_PERMISSIONS);
+      await this.#context.access.prepareLinearizableRead(this.#stream.call, NO_PERMISSIONS_REQUIRED);
     for await (const message of this.#stream) {
       await this.#context.rights.waitForLatestPermissions(this.#stream.call);
       if (this.call.isOver) return;
@@ -116,8 +118,8 @@ class WatchStream implements ParentWatchStream {
   }
 
   close(): void {
-    this.#unsubscribe();
-    this.hub.fullCopyListeners.delete(this.#cancelAllAsCompacted);
+    this.#stopWatchingPermissions();
+    this.hub.standbyFullCopyListeners.delete(this.#cancelAllAsCompacted);
     this.finished?.watchStreams.delete(this.#openWatches);
     this.outbox.close();
     this.#progressTimer?.cancel();
@@ -132,10 +134,10 @@ class WatchStream implements ParentWatchStream {
   fail(error: GrpcError): void {
     // Fail the call synchronously, so that no later event is sent.
     this.call.fail(error);
-    this.failure.reject(error);
+    this.failureResolvers.reject(error);
   }
 
-  compacted(watchId: WatchId, compactRevision: Revision): void {
+  onWatchCompacted(watchId: WatchId, compactRevision: Revision): void {
     this.#watches.delete(watchId);
     this.#sendControlResponse({ watchId, canceled: true, compactRevision });
   }
@@ -152,24 +154,26 @@ class WatchStream implements ParentWatchStream {
     );
     switch (request?.kind) {
       case "create":
-        return this.#create(request);
+        return this.#createWatch(request);
       case "cancel":
-        return this.#cancel(request.watchId);
+        return this.#cancelWatch(request.watchId);
       case "progress":
-        return new Promise((resolve) => this.hub.whenDelivered(() => resolve(this.#answerProgress())));
+        return new Promise((resolve) =>
+          this.hub.whenCurrentRevisionDelivered(() => resolve(this.#answerProgressRequest())),
+        );
       case undefined:
     }
   }
 
-  #answerProgress(): void {
-    const { revision } = this.hub;
+  #answerProgressRequest(): void {
+    const { deliveredRevision } = this.hub;
     const watches = [...this.#watches.values()];
     // Report progress only if every watch is up to date. A client that gets no response asks again.
-    if (watches.length > 0 && watches.every((watch) => watch.isSyncedTo(revision)))
+    if (watches.length > 0 && watches.every((watch) => watch.isSyncedTo(deliveredRevision)))
       this.#notifyProgress(INVALID_WATCH_ID);
   }
 
-  #create(creation: CreateWatchRequest): void {
+  #createWatch(creation: CreateWatchRequest): void {
     const refuse = (cancelReason: string): void => {
       this.#sendControlResponse({ watchId: INVALID_WATCH_ID, created: true, canceled: true, cancelReason });
     };
@@ -179,15 +183,15 @@ class WatchStream implements ParentWatchStream {
         readPermissionFor(creation.range),
       );
     } catch (error) {
-      if (!(error instanceof GrpcError) || isTemporary(error)) throw error;
+      if (!(error instanceof GrpcError) || isTemporaryError(error)) throw error;
       return refuse(cancelReasonOf(error));
     }
     if (isEmptyRange(creation.range)) return refuse("mvcc: watcher range is empty");
     let { watchId } = creation;
     if (watchId === 0) {
-      while (this.#watches.has(this.#nextId)) this.#nextId += 1;
-      watchId = this.#nextId;
-      this.#nextId += 1;
+      while (this.#watches.has(this.#nextWatchId)) this.#nextWatchId += 1;
+      watchId = this.#nextWatchId;
+      this.#nextWatchId += 1;
     } else if (this.#watches.has(watchId)) {
       return refuse("mvcc: duplicate watch ID provided on the WatchStream");
     }
@@ -205,7 +209,7 @@ class WatchStream implements ParentWatchStream {
   readonly #cancelAllAsCompacted = (): void => {
     for (const [watchId, watch] of this.#watches) {
       watch.close();
-      this.compacted(watchId, this.hub.store.revision);
+      this.onWatchCompacted(watchId, this.hub.store.revision);
     }
   };
 
@@ -216,14 +220,14 @@ class WatchStream implements ParentWatchStream {
         this.#authorizedCaller &&
         this.#context.rights.permissionErrorFor(this.#authorizedCaller, () => readPermissionFor(watch.range));
       if (refusal === null) continue;
-      if (isTemporary(refusal)) return this.fail(refusal);
+      if (isTemporaryError(refusal)) return this.fail(refusal);
       watch.close();
       this.#watches.delete(watchId);
       this.#sendControlResponse({ watchId, canceled: true, cancelReason: cancelReasonOf(refusal) });
     }
   }
 
-  #cancel(watchId: WatchId): void {
+  #cancelWatch(watchId: WatchId): void {
     const watch = this.#watches.get(watchId);
     if (watch === undefined) return;
     watch.close();
@@ -245,16 +249,16 @@ class WatchStream implements ParentWatchStream {
 
   #notifyProgress(watchId: WatchId): void {
     const drops = this.#eventDropCount;
-    this.#sendControlResponse({ watchId }, this.hub.revision, () => drops === this.#eventDropCount);
+    this.#sendControlResponse({ watchId }, this.hub.deliveredRevision, () => drops === this.#eventDropCount);
   }
 
   #scheduleProgressNotify(): void {
     this.#progressTimer = this.#context.clock.setTimer(
       this.#context.progressMs ?? PROGRESS_INTERVAL_MS,
       () => {
-        const { revision } = this.#context.hub;
+        const { deliveredRevision } = this.#context.hub;
         for (const [watchId, watch] of this.#watches) {
-          if (watch.needsProgress(revision)) this.#notifyProgress(watchId);
+          if (watch.takeIsProgressDue(deliveredRevision)) this.#notifyProgress(watchId);
         }
         this.#scheduleProgressNotify();
       },
@@ -275,7 +279,7 @@ function cancelReasonOf({ status, message }: GrpcError): string {
  * Returns whether an error is temporary. Such an error must fail the whole stream instead of cancelling one watch,
  * because clients resume a failed stream but not a cancelled watch.
  */
-function isTemporary({ status }: GrpcError): boolean {
+function isTemporaryError({ status }: GrpcError): boolean {
   return status === STATUS.unavailable;
 }
 

@@ -14,7 +14,7 @@ import { parseKnownFiles } from "@smithy/core/config";
 import { fromInstanceMetadata } from "@smithy/credential-provider-imds";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
-import { nodeLookup } from "../../../net/dialing/os-network.ts";
+import { createNodeDnsLookup } from "../../../net/dialing/os-network.ts";
 
 /** The S3 connection settings. A null field falls back to the AWS environment variables and profile. */
 export interface S3Settings {
@@ -72,8 +72,8 @@ export async function createS3Client(
     requestHandler: {
       connectionTimeout: silenceMs,
       socketTimeout: silenceMs,
-      httpAgent: new PlainAgent({ keepAlive: true, lookup: nodeLookup() }),
-      httpsAgent: new Agent({ keepAlive: true, lookup: nodeLookup(), ...ca }),
+      httpAgent: new PlainAgent({ keepAlive: true, lookup: createNodeDnsLookup() }),
+      httpsAgent: new Agent({ keepAlive: true, lookup: createNodeDnsLookup(), ...ca }),
     },
   } as const;
   return new S3Client({

@@ -6,20 +6,20 @@ import { describeError, errnoOf, RaftKvError, type ErrorCode } from "../../../ba
 import { createS3Client, type S3Settings } from "./s3-client.ts";
 
 export interface S3RetryPolicy {
-  readonly attempts: number;
+  readonly maxAttempts: number;
   /** The longest pause before the second attempt. It doubles with each attempt. */
-  readonly backoffMs: number;
+  readonly firstBackoffMs: number;
   /** The idle timeout: an attempt fails when no byte is sent or received for this long. */
   readonly idleTimeoutMs: number;
 }
 
-export const S3_RETRY_POLICY: S3RetryPolicy = { attempts: 5, backoffMs: 200, idleTimeoutMs: 10_000 };
+export const S3_RETRY_POLICY: S3RetryPolicy = { maxAttempts: 5, firstBackoffMs: 200, idleTimeoutMs: 10_000 };
 
 /** An attempt's total timeout, as a multiple of `idleTimeoutMs`. It bounds an endless response or a hung credentials helper. */
 const ATTEMPT_TIMEOUT_FACTOR = 60;
 
 /** An upload's idle timeout, as a multiple of `idleTimeoutMs`. It is longer because kernel buffers hide the progress. */
-const UPLOAD_IDLE_FACTOR = 3;
+const UPLOAD_IDLE_TIMEOUT_FACTOR = 3;
 const UPLOAD_SLICE_BYTES = 64 * 1024;
 
 interface UploadBody {
@@ -32,7 +32,7 @@ interface UploadBody {
  * Sends requests to S3, and handles retries and redirects in place of the SDK. The SDK does not retry an interrupted
  * download, and after a redirect it resends an upload stream that is already consumed.
  */
-export class S3Requests {
+export class S3RequestSender {
   readonly #settings: S3Settings;
   readonly #retryPolicy: S3RetryPolicy;
   #client: S3Client | null = null;
@@ -64,11 +64,11 @@ export class S3Requests {
         if (
           region !== null &&
           region !== (await client.config.region()) &&
-          attempt < this.#retryPolicy.attempts
+          attempt < this.#retryPolicy.maxAttempts
         ) {
           this.#bucketRegion = region;
           this.#client = null;
-        } else await this.backOff(what, error, attempt);
+        } else await this.backOffOrThrow(what, error, attempt);
       }
     }
   }
@@ -86,9 +86,12 @@ export class S3Requests {
     const ContentMD5 = chunks.reduce((md5, chunk) => md5.update(chunk), createHash("md5")).digest("base64");
     return this.send(what, (client) => {
       const stall = new AbortController();
-      const timer = setTimeout(() => stall.abort(), this.#retryPolicy.idleTimeoutMs * UPLOAD_IDLE_FACTOR);
+      const timer = setTimeout(
+        () => stall.abort(),
+        this.#retryPolicy.idleTimeoutMs * UPLOAD_IDLE_TIMEOUT_FACTOR,
+      );
       const Body = Readable.from(
-        uploadSlices(chunks, () => timer.refresh()),
+        splitIntoUploadSlices(chunks, () => timer.refresh()),
         { objectMode: false },
       );
       return request(client, { Body, ContentLength, ContentMD5 }, { abortSignal: stall.signal }).finally(
@@ -101,14 +104,16 @@ export class S3Requests {
   }
 
   /** Waits before the next attempt. Rejects with RaftKvError if `cause` is permanent or no attempts remain. */
-  async backOff(what: string, cause: unknown, attempt: number): Promise<void> {
+  async backOffOrThrow(what: string, cause: unknown, attempt: number): Promise<void> {
     const code = classifyS3Error(cause);
     // The next request reads the credentials again, because their file may have changed.
     if (code === "permissionDenied" || isExpiredTokenError(cause)) this.#client = null;
-    if (code !== "unavailable" || attempt >= this.#retryPolicy.attempts) {
+    if (code !== "unavailable" || attempt >= this.#retryPolicy.maxAttempts) {
       throw new RaftKvError(code, `cannot ${what}: ${describeS3Error(cause)}`, { cause });
     }
-    await Bun.sleep(backoffMs({ firstMs: this.#retryPolicy.backoffMs }, attempt) * (0.5 + Math.random() / 2));
+    await Bun.sleep(
+      backoffMs({ firstMs: this.#retryPolicy.firstBackoffMs }, attempt) * (0.5 + Math.random() / 2),
+    );
   }
 
   async #withDeadline<T>(client: S3Client, response: Promise<T>): Promise<T> {
@@ -123,7 +128,7 @@ export class S3Requests {
   }
 }
 
-function* uploadSlices(chunks: readonly Uint8Array[], onWrite: () => void): Generator<Uint8Array> {
+function* splitIntoUploadSlices(chunks: readonly Uint8Array[], onWrite: () => void): Generator<Uint8Array> {
   for (const chunk of chunks) {
     for (let at = 0; at < chunk.length; at += UPLOAD_SLICE_BYTES) {
       onWrite();

@@ -14,19 +14,19 @@ import {
   type GetObjectCommandOutput,
 } from "@aws-sdk/client-s3";
 import { assert } from "../../../base/assert.ts";
-import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import { ChunkReader } from "../chunk-reader.ts";
 import {
   assertObjectName,
   isObjectName,
-  MissingObject,
+  MissingObjectError,
   sortedByName,
   type ObjectContent,
   type ObjectStore,
   type ObjectInfo,
 } from "../object-store.ts";
 import type { S3Settings } from "./s3-client.ts";
-import { S3_RETRY_POLICY, s3ErrorName, S3Requests, type S3RetryPolicy } from "./s3-requests.ts";
+import { S3_RETRY_POLICY, s3ErrorName, S3RequestSender, type S3RetryPolicy } from "./s3-requests.ts";
 
 const MIB = 1024 * 1024;
 const MIN_PART_MIB = 8;
@@ -35,7 +35,7 @@ const MIN_PART_MIB = 8;
  * encryption overhead.
  */
 const TARGET_PART_COUNT = 9000;
-const PARTS_IN_FLIGHT = 2;
+const MAX_PARTS_IN_FLIGHT = 2;
 /** Multipart uploads older than this are aborted, because the parts left by a dead agent are invisible but billed. */
 const UPLOAD_ABANDONED_AFTER_MS = 24 * 3_600_000;
 
@@ -46,15 +46,15 @@ interface BucketAndKey {
 
 export class S3Store implements ObjectStore {
   readonly location: string;
-  readonly #requests: S3Requests;
+  readonly #requestSender: S3RequestSender;
   readonly #bucket: string;
   /** The archive's key prefix in the bucket: empty, or ending in a slash. */
   readonly #prefix: string;
 
-  private constructor(location: string, requests: S3Requests) {
+  private constructor(location: string, requests: S3RequestSender) {
     const [bucket = "", ...folders] = location.slice("s3://".length).split("/").filter(Boolean);
     this.location = location;
-    this.#requests = requests;
+    this.#requestSender = requests;
     this.#bucket = bucket;
     this.#prefix = folders.map((folder) => `${folder}/`).join("");
   }
@@ -65,7 +65,7 @@ export class S3Store implements ObjectStore {
     settings: S3Settings,
     retryPolicy: S3RetryPolicy = S3_RETRY_POLICY,
   ): Promise<S3Store> {
-    const requests = new S3Requests(settings, retryPolicy);
+    const requests = new S3RequestSender(settings, retryPolicy);
     await requests.client();
     return new S3Store(location, requests);
   }
@@ -78,7 +78,7 @@ export class S3Store implements ObjectStore {
     const first = await reader.readChunks(partBytes);
     if (!(await reader.isAtEnd()))
       return await this.#putInParts(what, target, first, () => reader.readChunks(partBytes));
-    await this.#requests.upload(what, first, (s3, body, options) =>
+    await this.#requestSender.upload(what, first, (s3, body, options) =>
       s3.send(new PutObjectCommand({ ...target, ...body }), options),
     );
   }
@@ -90,10 +90,10 @@ export class S3Store implements ObjectStore {
     for (let position = 0, attempt = 1; position !== first?.ContentLength; attempt += 1) {
       // Resume only with the same ETag: another agent may have rewritten the object with different ciphertext.
       const rest = position === 0 ? {} : { Range: `bytes=${position}-`, IfMatch: first?.ETag };
-      const response: GetObjectCommandOutput = await this.#requests
+      const response: GetObjectCommandOutput = await this.#requestSender
         .send(what, (s3) => s3.send(new GetObjectCommand({ ...this.#bucketAndKey(name), ...rest })))
         .catch((error: unknown) => {
-          throw s3ErrorName(error) === "NoSuchKey" ? new MissingObject(this, name) : error;
+          throw s3ErrorName(error) === "NoSuchKey" ? new MissingObjectError(this, name) : error;
         });
       if (position === 0) first = response;
       const body = response.Body;
@@ -109,7 +109,7 @@ export class S3Store implements ObjectStore {
         if (position >= (first?.ContentLength ?? 0)) return;
         throw new Error("the answer broke off");
       } catch (error) {
-        await this.#requests.backOff(what, error, attempt);
+        await this.#requestSender.backOffOrThrow(what, error, attempt);
       } finally {
         body.destroy();
       }
@@ -121,7 +121,7 @@ export class S3Store implements ObjectStore {
     const objects: ObjectInfo[] = [];
     for (let token: string | undefined; ;) {
       const input = { Bucket: this.#bucket, Prefix: this.#prefix + prefix, ContinuationToken: token };
-      const page = await this.#requests.send(what, (s3) => s3.send(new ListObjectsV2Command(input)));
+      const page = await this.#requestSender.send(what, (s3) => s3.send(new ListObjectsV2Command(input)));
       for (const { Key = "", Size = 0, LastModified } of page.Contents ?? []) {
         const name = Key.slice(this.#prefix.length);
         if (isObjectName(name)) objects.push({ name, size: Size, modifiedMs: LastModified?.getTime() ?? 0 });
@@ -141,7 +141,7 @@ export class S3Store implements ObjectStore {
   async delete(name: string): Promise<void> {
     const target = this.#bucketAndKey(name);
     try {
-      await this.#requests.send(`delete ${this.location}/${name}`, (s3) =>
+      await this.#requestSender.send(`delete ${this.location}/${name}`, (s3) =>
         s3.send(new DeleteObjectCommand(target)),
       );
     } catch (error) {
@@ -160,8 +160,8 @@ export class S3Store implements ObjectStore {
     first: readonly Uint8Array[],
     nextPart: () => Promise<readonly Uint8Array[]>,
   ): Promise<void> {
-    await this.#abortAbandonedUploads(what, target).catch(nullIfExpected);
-    const { UploadId } = await this.#requests.send(what, (s3) =>
+    await this.#abortAbandonedUploads(what, target).catch(nullIfRaftKvError);
+    const { UploadId } = await this.#requestSender.send(what, (s3) =>
       s3.send(new CreateMultipartUploadCommand(target)),
     );
     const upload = { ...target, UploadId };
@@ -172,17 +172,17 @@ export class S3Store implements ObjectStore {
         // Avoid an unhandled rejection until the part is awaited below.
         part.catch(() => {});
         parts.push(part);
-        await parts.at(-PARTS_IN_FLIGHT);
+        await parts.at(-MAX_PARTS_IN_FLIGHT);
         // Force a full garbage collection, because parts survive the minor collections and would pile up.
-        if (parts.length % PARTS_IN_FLIGHT === 0) Bun.gc(true);
+        if (parts.length % MAX_PARTS_IN_FLIGHT === 0) Bun.gc(true);
         chunks = await nextPart();
       }
       const input = { ...upload, MultipartUpload: { Parts: await Promise.all(parts) } };
-      await this.#requests.send(what, (s3) => s3.send(new CompleteMultipartUploadCommand(input)));
+      await this.#requestSender.send(what, (s3) => s3.send(new CompleteMultipartUploadCommand(input)));
     } catch (error) {
       // Wait for in-flight parts, because S3 keeps a part that arrives after the abort.
       await Promise.allSettled(parts);
-      await this.#abortMultipartUpload(what, target, UploadId).catch(nullIfExpected);
+      await this.#abortMultipartUpload(what, target, UploadId).catch(nullIfRaftKvError);
       throw error;
     }
   }
@@ -193,7 +193,7 @@ export class S3Store implements ObjectStore {
     PartNumber: number,
     chunks: readonly Uint8Array[],
   ): Promise<CompletedPart> {
-    const { ETag } = await this.#requests.upload(what, chunks, (s3, body, options) =>
+    const { ETag } = await this.#requestSender.upload(what, chunks, (s3, body, options) =>
       s3.send(new UploadPartCommand({ ...upload, PartNumber, ...body }), options),
     );
     return { PartNumber, ETag };
@@ -203,7 +203,7 @@ export class S3Store implements ObjectStore {
   async #abortAbandonedUploads(what: string, { Bucket, Key }: BucketAndKey): Promise<void> {
     const Prefix = Key.slice(0, Key.lastIndexOf("/") + 1);
     if (Prefix === "") return;
-    const found = await this.#requests.send(what, (s3) =>
+    const found = await this.#requestSender.send(what, (s3) =>
       s3.send(new ListMultipartUploadsCommand({ Bucket, Prefix })),
     );
     for (const { Key: key, UploadId, Initiated } of found.Uploads ?? []) {
@@ -222,7 +222,7 @@ export class S3Store implements ObjectStore {
     target: BucketAndKey,
     UploadId: string | undefined,
   ): Promise<void> {
-    await this.#requests.send(what, (s3) =>
+    await this.#requestSender.send(what, (s3) =>
       s3.send(new AbortMultipartUploadCommand({ ...target, UploadId })),
     );
   }

@@ -20,7 +20,7 @@ export const backupForgetCommand = clientCommand({
       'The archive, as "raftkv status" names it. Not needed if there is only one',
     ),
   },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["backup forget /mnt/backups/raftkv"],
   async run({ archive, ...values }) {
     const { clusterId, members } = await values.frontend.call("Status", {});

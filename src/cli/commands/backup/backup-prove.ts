@@ -7,7 +7,7 @@ import { selfCommand } from "../../../base/process/self-command.ts";
 import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
-  openArchiveObjects,
+  openArchiveObjectStore,
   type ArchiveFlagValues,
 } from "../../shared/archive/archive-options.ts";
 import { argument, command } from "../../shared/command.ts";
@@ -16,9 +16,9 @@ import { anyTextReader } from "../../shared/values.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 const COMMAND_NAME = "backup-prove";
-const SUCCESS_OUTPUT = "proven";
+const TEST_RESTORE_PASSED_TEXT = "proven";
 const KEY_MISMATCH_TEXT = "its newest base is for other keys than the key file has";
-const LOWEST_PRIORITY = 19;
+const LOWEST_CPU_PRIORITY = 19;
 
 /** The backup agent runs this command in a child process for a test restore. It is hidden from `raftkv --help`. */
 export const backupTestRestoreCommand = command({
@@ -31,14 +31,14 @@ export const backupTestRestoreCommand = command({
     const onProgress = (): void => {
       if (process.ppid !== agentPid) throw new RaftKvError("unavailable", "the agent has ended");
     };
-    setPriority(LOWEST_PRIORITY);
+    setPriority(LOWEST_CPU_PRIORITY);
     const keyFile = values["archive-key"];
     const key = keyFile === null ? null : await ArchiveKey.parse(keyFile, await Bun.stdin.text());
-    const store = await openArchiveObjects(archive, values, "read", key);
+    const store = await openArchiveObjectStore(archive, values, "read", key);
     if (await store.hasOtherKeys(base))
       return successResult(KEY_MISMATCH_TEXT, { damage: KEY_MISMATCH_TEXT });
-    const damage = await testRestoreArchive({ store, directory: spoolDirectory(), onProgress }, base);
-    return successResult(damage ?? SUCCESS_OUTPUT, { damage });
+    const damage = await testRestoreArchive({ store, scratchDirectory: spoolDirectory(), onProgress }, base);
+    return successResult(damage ?? TEST_RESTORE_PASSED_TEXT, { damage });
   },
 });
 
@@ -58,7 +58,7 @@ export async function testRestoreInChild(
   try {
     const args = [...selfCommand(), COMMAND_NAME, ...flags, "--", archive, base];
     const child = Bun.spawn(args, {
-      stdio: [key === null ? "ignore" : Buffer.from(await key.reload()), "pipe", "pipe"],
+      stdio: [key === null ? "ignore" : Buffer.from(await key.reloadAndSerialize()), "pipe", "pipe"],
       signal,
       killSignal: "SIGKILL",
     });
@@ -67,7 +67,7 @@ export async function testRestoreInChild(
       child.stderr.text(),
       child.exited,
     ]);
-    if (code === 0) return verdict.trim() === SUCCESS_OUTPUT ? null : verdict.trim();
+    if (code === 0) return verdict.trim() === TEST_RESTORE_PASSED_TEXT ? null : verdict.trim();
     throw new Error(
       complaint.trim() ||
         `its process has ended with ${child.signalCode ?? code}. It needs the memory of "raftkv backup verify"`,

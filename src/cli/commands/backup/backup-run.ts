@@ -3,7 +3,7 @@ import { resolve } from "node:path";
 import { Authenticator } from "../../../auth/identity.ts";
 import { listingIntervalMs } from "../../../backup/archive/quiet-time.ts";
 import { oneOf, type ValueReader } from "../../../base/config/value-reader.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
+import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
 import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
@@ -14,7 +14,7 @@ import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
   archiveCliArguments,
-  openArchiveObjects,
+  openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
@@ -79,16 +79,17 @@ export const backupRunCommand = command({
     configureLogging(values["log-level"]);
     const log = createLogger("backup");
     const { addresses, ...connection } = await resolveAgentConnection(values);
-    const dialer = ofFrontend === null ? connection.dialer : frontendDialer(ofFrontend, values.secret);
+    const dialer =
+      ofFrontend === null ? connection.dialer : dialerWithFrontendCredentials(ofFrontend, values.secret);
     const key = values["archive-key"] === null ? null : await ArchiveKey.read(values["archive-key"]);
-    const store = await openArchiveObjects(archive, values, "write", key);
+    const store = await openArchiveObjectStore(archive, values, "write", key);
     const { BackupAgent } = await import("../../../backup/agent/agent.ts");
     const { RemoteSources } = await import("../../../backup/agent/sources.ts");
     return {
       kind: "service",
       name: "backup",
       async start() {
-        if (!store.isEncrypting) log.warn(UNENCRYPTED_WARNING, { archive });
+        if (!store.hasEncryptionKey) log.warn(UNENCRYPTED_WARNING, { archive });
         const sources = new RemoteSources(addresses, dialer, ofFrontend === null ? connection.user : null);
         const [isBucket, ended] = [archive.startsWith("s3://"), new AbortController()];
         const server = URL.parse(values["s3-endpoint"] ?? "")?.host;
@@ -97,28 +98,31 @@ export const backupRunCommand = command({
             values.name || (isBucket ? archive + (server ? ` at ${server}` : "") : resolve(archive)),
           archiveArguments: archiveCliArguments(archive, values),
           wallMs: Date.now,
-          intervalMs: values.interval,
+          uploadIntervalMs: values.interval,
           listingIntervalMs: listingIntervalMs(archive),
-          proveEveryMs: 1000 * values["prove-every"],
+          testRestoreIntervalMs: 1000 * values["prove-every"],
           runTestRestore: (base) => testRestoreInChild(archive, values, key, base, ended.signal),
           store,
           sources,
           clock: systemClock,
           log,
           agentId: randomUUID(),
-          keepMs: 1000 * values.keep,
+          retentionMs: 1000 * values.keep,
         });
         const stopped = agent.run().finally(() => ended.abort());
         // Wait until the agent reaches the cluster, so that an error such as denied permission fails the command.
         await Promise.race([stopped, agent.waitUntilClusterFound().then(() => Bun.sleep(0))]);
-        if (ofFrontend !== null) void Bun.stdin.text().then(() => agent.stop().catch(nullIfExpected));
-        return { announcement: null, stopped, stop: () => agent.stop() };
+        if (ofFrontend !== null) void Bun.stdin.text().then(() => agent.stop().catch(nullIfRaftKvError));
+        return { startupMessage: null, stopped, stop: () => agent.stop() };
       },
     };
   },
 });
 
-function frontendDialer({ files, allowsPlain, allowsWeak }: AgentTls, secretPath: string): Dialer {
-  const dialer = new Dialer(files && clientTls({ files, allowsPlain, allowsWeak, onProblem: () => {} }));
+function dialerWithFrontendCredentials(
+  { files, allowsPlain, allowsWeak }: AgentTls,
+  secretPath: string,
+): Dialer {
+  const dialer = new Dialer(files && clientTls({ files, allowsPlain, allowsWeak, onReloadFailed: () => {} }));
   return new Authenticator({ dialer, secretPath }).privilegedDialer;
 }

@@ -1,10 +1,10 @@
-import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
+import type { ArchivedHistory } from "../../../backup/archive/catalogue.ts";
 import { formatSize } from "../../../base/config/amounts.ts";
 import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
   archiveCliArguments,
-  openArchiveObjects,
+  openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
 import { FROM_CLUSTER_OPTION } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
@@ -18,7 +18,7 @@ import {
 import { historyId, lastKeyCount, isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { knownIdleUntilMs } from "../../../backup/archive/quiet-time.ts";
 import { candidateHistories } from "../../../backup/archive/choice.ts";
-import { saveLatestCommand } from "../../../backup/archive/choice-advice.ts";
+import { commandToSaveLatestState } from "../../../backup/archive/choice-advice.ts";
 
 export const backupStatusCommand = command({
   name: "backup status",
@@ -30,7 +30,7 @@ export const backupStatusCommand = command({
   options: { "from-cluster": FROM_CLUSTER_OPTION, ...ARCHIVE_OPTIONS },
   examples: ["backup status /mnt/backups/raftkv", "backup status s3://backups/raftkv --json"],
   async run({ archive, ...values }) {
-    const store = await openArchiveObjects(archive, values, "read");
+    const store = await openArchiveObjectStore(archive, values, "read");
     const clusters = await readSelectedHistories(store, values["from-cluster"]);
     const nowMs = Date.now();
     const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
@@ -38,7 +38,7 @@ export const backupStatusCommand = command({
       formatClusterSection(historyId(cluster), historyStatusRows(cluster, nowMs)),
     );
     const needsChoice = candidateHistories(clusters, null, nowMs).length > 1;
-    if (needsChoice) texts.push(historyChoiceWarning(clusters, archiveCliArguments(archive, values)));
+    if (needsChoice) texts.push(multipleHistoriesWarning(clusters, archiveCliArguments(archive, values)));
     const json = {
       needsChoice,
       ok,
@@ -54,8 +54,8 @@ export const backupStatusCommand = command({
  * Returns a warning that lists a restore command for each cluster history in the archive, most recently active first.
  * The user must choose, because the archive does not record which cluster is still running.
  */
-function historyChoiceWarning(
-  clusters: readonly HistoryCatalogue[],
+function multipleHistoriesWarning(
+  clusters: readonly ArchivedHistory[],
   archiveArguments: readonly string[],
 ): string {
   const lines = clusters
@@ -63,7 +63,7 @@ function historyChoiceWarning(
     .toSorted((a, b) => lastActiveMs(b) - lastActiveMs(a))
     .map(
       (each, at) =>
-        `  ${at === 0 ? "the most recent" : "an earlier one"}: ${saveLatestCommand(each, archiveArguments)}`,
+        `  ${at === 0 ? "the most recent" : "an earlier one"}: ${commandToSaveLatestState(each, archiveArguments)}`,
     );
   return [
     "warning: The latest state can mean several of these, so a restore needs --from-cluster. It leaves out the writes that only the others have.",
@@ -75,11 +75,11 @@ function historyChoiceWarning(
  * Returns when the archived cluster was last active. Markers count as activity too, because a newly restored cluster
  * has no archived writes yet, only a marker that names its origin.
  */
-function lastActiveMs({ spans, notes }: HistoryCatalogue): number {
+function lastActiveMs({ spans, notes }: ArchivedHistory): number {
   return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));
 }
 
-function historyStatusRows(cluster: HistoryCatalogue, nowMs: number): readonly LabeledRow[] {
+function historyStatusRows(cluster: ArchivedHistory, nowMs: number): readonly LabeledRow[] {
   const age = lastWriteAgeMs(cluster, nowMs);
   const { bases, logObjects } = countObjectsByKind(cluster);
   const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
@@ -93,7 +93,7 @@ function historyStatusRows(cluster: HistoryCatalogue, nowMs: number): readonly L
   ];
 }
 
-function historyStatusJson(cluster: HistoryCatalogue, nowMs: number): object {
+function historyStatusJson(cluster: ArchivedHistory, nowMs: number): object {
   return {
     ...coverageJson(cluster),
     lastWriteAgeMs: lastWriteAgeMs(cluster, nowMs),
@@ -103,17 +103,17 @@ function historyStatusJson(cluster: HistoryCatalogue, nowMs: number): object {
   };
 }
 
-function formatIdleUntilTime(cluster: HistoryCatalogue, nowMs: number): string | null {
+function formatIdleUntilTime(cluster: ArchivedHistory, nowMs: number): string | null {
   const timeMs = knownIdleUntilMs(cluster, nowMs);
   return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : isoTimeText(timeMs);
 }
 
-function lastWriteAgeMs({ spans }: HistoryCatalogue, nowMs: number): number | null {
+function lastWriteAgeMs({ spans }: ArchivedHistory, nowMs: number): number | null {
   const timeMs = spans.at(-1)?.last.timeMs ?? 0;
   return timeMs === 0 ? null : Math.max(0, nowMs - timeMs);
 }
 
-function countObjectsByKind({ objects }: HistoryCatalogue): {
+function countObjectsByKind({ objects }: ArchivedHistory): {
   readonly bases: number;
   readonly logObjects: number;
 } {

@@ -3,7 +3,7 @@ import { selfCommand } from "../../../base/process/self-command.ts";
 import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
 import {
   ARCHIVE_OPTIONS,
-  openArchiveObjects,
+  openArchiveObjectStore,
   type ArchiveFlagValues,
 } from "../../shared/archive/archive-options.ts";
 import { UsageError } from "../../shared/result.ts";
@@ -33,8 +33,12 @@ export async function backupAgentCommandLine(
     if (given.length > 0) throw new UsageError(`--${given[0]} needs --backup-to`);
     return null;
   }
-  await openArchiveObjects(archive, values, "write");
-  const agentTls: AgentTls = { files: tls.servers, allowsPlain: tls.isOptional, allowsWeak: tls.allowsWeak };
+  await openArchiveObjectStore(archive, values, "write");
+  const agentTls: AgentTls = {
+    files: tls.peerFiles,
+    allowsPlain: tls.isOptional,
+    allowsWeak: tls.allowsWeakCertificates,
+  };
   return [
     ...selfCommand(),
     "backup",

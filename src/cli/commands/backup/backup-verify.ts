@@ -1,9 +1,9 @@
 import { archivePositionText, historyId } from "../../../backup/archive/coverage-text.ts";
-import { verifyCluster, type Verification } from "../../../backup/archive/verification.ts";
+import { verifyArchivedHistory, type Verification } from "../../../backup/archive/verification.ts";
 import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
-  openArchiveObjects,
+  openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
 import { archiveReadContextForCli, FROM_CLUSTER_OPTION } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
@@ -31,15 +31,17 @@ export const backupVerifyCommand = command({
     kind: "job",
     async run(signal) {
       using line = new ProgressLine();
-      const store = await openArchiveObjects(archive, values, "read");
+      const store = await openArchiveObjectStore(archive, values, "read");
       const results: Verification[] = [];
       for (const cluster of await readSelectedHistories(store, values["from-cluster"]))
-        results.push(await verifyCluster({ ...archiveReadContextForCli(line, signal), store }, cluster));
+        results.push(
+          await verifyArchivedHistory({ ...archiveReadContextForCli(line, signal), store }, cluster),
+        );
       const isIntact = results.every(isFullyRestorable);
-      const ok = isIntact && results.at(-1)?.matches !== 0;
+      const ok = isIntact && results.at(-1)?.hashMatchCount !== 0;
       const problem = isIntact ? "has no hash that confirms its latest history" : "is damaged or has a gap";
       const stdout = results
-        .map((each) => formatClusterSection(historyId(each.undamagedCatalogue), verificationRows(each)))
+        .map((each) => formatClusterSection(historyId(each.undamagedHistory), verificationRows(each)))
         .join("\n\n");
       const json = { ok, archive, clusters: results.map(verificationJson) };
       const stderr = ok ? null : `raftkv: ${archive} ${problem}`;
@@ -48,42 +50,54 @@ export const backupVerifyCommand = command({
   }),
 });
 
-function isFullyRestorable({ undamagedCatalogue, problems, last }: Verification): boolean {
-  return last !== null && problems.length === 0 && undamagedCatalogue.gaps.length === 0;
+function isFullyRestorable({ undamagedHistory, problems, lastRestoredState }: Verification): boolean {
+  return lastRestoredState !== null && problems.length === 0 && undamagedHistory.gaps.length === 0;
 }
 
 function verificationRows({
-  undamagedCatalogue,
+  undamagedHistory,
   problems,
-  matches,
-  lastMatch,
-  last,
+  hashMatchCount,
+  lastHashMatch,
+  lastRestoredState,
 }: Verification): readonly LabeledRow[] {
   const compared =
-    lastMatch === null
+    lastHashMatch === null
       ? "no state was confirmed by a hash of the cluster"
-      : `equal to the cluster's at ${archivePositionText(lastMatch)}${matches > 1 ? `, and at ${matches - 1} earlier` : ""}`;
+      : `equal to the cluster's at ${archivePositionText(lastHashMatch)}${hashMatchCount > 1 ? `, and at ${hashMatchCount - 1} earlier` : ""}`;
   return [
-    ...coverageRows(undamagedCatalogue),
+    ...coverageRows(undamagedHistory),
     ...problems.map((problem): LabeledRow => ["DAMAGE", problem]),
-    ...(last === null
+    ...(lastRestoredState === null
       ? []
-      : [["restored", `${last.keys} keys at ${archivePositionText(last)}, hash ${last.hash}`] as const]),
+      : [
+          [
+            "restored",
+            `${lastRestoredState.keys} keys at ${archivePositionText(lastRestoredState)}, hash ${lastRestoredState.hash}`,
+          ] as const,
+        ]),
     ["hash", compared],
-    ...(lastMatch === null || lastMatch.index === last?.index || problems.length > 0
+    ...(lastHashMatch === null || lastHashMatch.index === lastRestoredState?.index || problems.length > 0
       ? []
       : [["", "the archive has no hash of a later state"] as const]),
   ];
 }
 
 function verificationJson(verification: Verification): object {
-  const { undamagedCatalogue, problems, matches, lastMatch, last } = verification;
+  const { undamagedHistory, problems, hashMatchCount, lastHashMatch, lastRestoredState } = verification;
   return {
-    ...coverageJson(undamagedCatalogue),
+    ...coverageJson(undamagedHistory),
     ok: isFullyRestorable(verification),
     problems,
-    restored: last === null ? null : { ...archivePositionJson(last), keys: last.keys, hash: last.hash },
-    matchingHashes: matches,
-    lastMatch: archivePositionJson(lastMatch),
+    restored:
+      lastRestoredState === null
+        ? null
+        : {
+            ...archivePositionJson(lastRestoredState),
+            keys: lastRestoredState.keys,
+            hash: lastRestoredState.hash,
+          },
+    matchingHashes: hashMatchCount,
+    lastMatch: archivePositionJson(lastHashMatch),
   };
 }

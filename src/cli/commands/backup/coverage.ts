@@ -1,7 +1,7 @@
 /** Formats an archive's restorable ranges and gaps for `backup status` and `backup verify`. */
-import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
-import type { HistoryCatalogue, Gap } from "../../../backup/archive/catalogue.ts";
-import { chooseCluster, historiesMatchingId } from "../../../backup/archive/choice.ts";
+import { listArchivedHistories } from "../../../backup/archive/archive-objects.ts";
+import type { ArchivedHistory, Gap } from "../../../backup/archive/catalogue.ts";
+import { chooseHistoryToRestore, historiesMatchingId } from "../../../backup/archive/choice.ts";
 import {
   archivePositionText,
   missingObjectsText,
@@ -19,11 +19,11 @@ import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 export async function readSelectedHistories(
   store: ObjectStore,
   clusterId: string | null,
-): Promise<readonly HistoryCatalogue[]> {
-  const clusters = await readCatalogue(store);
+): Promise<readonly ArchivedHistory[]> {
+  const clusters = await listArchivedHistories(store);
   const named = historiesMatchingId(clusters, clusterId);
   if (named.length > 0) return named;
-  return [chooseCluster(store.location, clusters, clusterId, null)];
+  return [chooseHistoryToRestore(store.location, clusters, clusterId, null)];
 }
 
 export type LabeledRow = readonly [label: string, text: string];
@@ -36,7 +36,7 @@ export function formatClusterSection(clusterId: string, rows: readonly LabeledRo
  * Returns the output rows for one archived cluster history, in log order: where it originated, which ranges can be
  * restored, and which are missing.
  */
-export function coverageRows(history: HistoryCatalogue): readonly LabeledRow[] {
+export function coverageRows(history: ArchivedHistory): readonly LabeledRow[] {
   const { spans, gaps } = history;
   const rows: (readonly [index: number, row: LabeledRow])[] = [
     ...parentHistories(history).map(({ parent, index }) => {
@@ -52,14 +52,14 @@ export function coverageRows(history: HistoryCatalogue): readonly LabeledRow[] {
 
 function parentHistories({
   notes,
-}: HistoryCatalogue): readonly { readonly parent: string; readonly index: number }[] {
+}: ArchivedHistory): readonly { readonly parent: string; readonly index: number }[] {
   return notes
     .filter((each) => each.kind === "origin")
     .filter(({ parentIndex }) => parentIndex > 0)
     .map(({ parent, index }) => ({ parent, index }));
 }
 
-function gapText({ clusterId, branch }: HistoryCatalogue, gap: Gap): string {
+function gapText({ clusterId, branch }: ArchivedHistory, gap: Gap): string {
   const ends = [
     ...(gap.after === null ? [] : [`after ${archivePositionText(gap.after)}`]),
     ...(gap.before === null ? [] : [`before ${archivePositionText(gap.before)}`]),
@@ -67,7 +67,7 @@ function gapText({ clusterId, branch }: HistoryCatalogue, gap: Gap): string {
   return `${ends.join(", ") || "everything"}: ${missingObjectsText(clusterId, gap, branch)}`;
 }
 
-export function coverageJson(history: HistoryCatalogue): object {
+export function coverageJson(history: ArchivedHistory): object {
   const { clusterId, branch, spans, gaps } = history;
   return {
     clusterId,

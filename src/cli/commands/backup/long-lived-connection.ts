@@ -2,32 +2,32 @@
  * Connection settings for commands that run for months, such as the backup agent. Such a command may start before its
  * cluster, and must survive failed members, expired tokens and the replacement of the cluster.
  */
-import type { AgentUser } from "../../../backup/agent/sources.ts";
+import type { AgentLoginOptions } from "../../../backup/agent/sources.ts";
 import type { Account } from "../../../client-core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { resolveConnectionTarget } from "../../shared/connection/destination.ts";
 import { createCommandDialer, type ConnectionFlags } from "../../shared/client-command.ts";
-import type { CommonValues, ValuesOf } from "../../shared/command.ts";
-import { reloadAccounts, withLogin } from "../../shared/password.ts";
+import type { CommonFlagValues, ValuesOf } from "../../shared/command.ts";
+import { reloadAccounts, withCandidateAccounts } from "../../shared/password.ts";
 
 interface AgentConnectionSettings {
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
   /** The user to log in as; null without --user. */
-  readonly user: AgentUser | null;
+  readonly user: AgentLoginOptions | null;
 }
 
 /** Resolves addresses and credentials without needing a running cluster. Rejects with UsageError or RaftKvError. */
 export async function resolveAgentConnection(
-  values: ValuesOf<ConnectionFlags> & Pick<CommonValues, "given" | "httpsOption">,
+  values: ValuesOf<ConnectionFlags> & Pick<CommonFlagValues, "given" | "httpsOption">,
 ): Promise<AgentConnectionSettings> {
   const { addresses, tlsFiles, user } = await resolveConnectionTarget(values);
   const dialer = createCommandDialer(values, tlsFiles);
   if (user === null) return { addresses, dialer, user };
-  let known = await withLogin(user, async (given) => given);
+  let known = await withCandidateAccounts(user, async (given) => given);
   const accounts = async (): Promise<readonly Account[]> => {
     known = await reloadAccounts(user.passwordFile, known);
     return known;
   };
-  return { addresses, dialer, user: { accounts, timeoutMs: values.timeout } };
+  return { addresses, dialer, user: { accounts, loginTimeoutMs: values.timeout } };
 }

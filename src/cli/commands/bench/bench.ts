@@ -1,10 +1,10 @@
 import type { Dialer } from "../../../net/dialer.ts";
 import { benchJson, benchText } from "./report.ts";
 import { runBench } from "./run.ts";
-import { FrontendTarget, ServersTarget } from "./target.ts";
+import { FrontendTarget, DirectToServersTarget } from "./target.ts";
 import { askSeeds, seedAddresses, type Seed } from "../../../frontend/seed-search.ts";
-import { integer, oneOf } from "../../../base/config/value-reader.ts";
-import { oldBenchFields } from "../../legacy/bench-fields.ts";
+import { integerReader, oneOf } from "../../../base/config/value-reader.ts";
+import { legacyBenchJsonFields } from "../../legacy/bench-fields.ts";
 import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
@@ -29,10 +29,10 @@ export const benchCommand = clientCommand({
       "0",
     ),
     consistency: option("LEVEL", oneOf(["linearizable", "local"]), "Consistency of the gets", "linearizable"),
-    clients: option("N", integer(1, 100_000), "Number of clients. Each has one call in flight", "64"),
-    rate: option("N", integer(1, 10_000_000), "Calls per second of all clients together"),
-    keys: option("N", integer(1, 100_000_000), "Number of keys", "10000"),
-    "value-size": option("BYTES", integer(0, 4_194_304), "Size of each value", "256"),
+    clients: option("N", integerReader(1, 100_000), "Number of clients. Each has one call in flight", "64"),
+    rate: option("N", integerReader(1, 10_000_000), "Calls per second of all clients together"),
+    keys: option("N", integerReader(1, 100_000_000), "Number of keys", "10000"),
+    "value-size": option("BYTES", integerReader(0, 4_194_304), "Size of each value", "256"),
     duration: option("TIME", timeoutMsReader, "How long to measure", "10"),
     "warm-up": option("TIME", timeoutMsReader, "How long to load the cluster before the measurement", "2"),
     servers: option(
@@ -43,7 +43,7 @@ export const benchCommand = clientCommand({
     ...OLD_BENCH_OPTIONS,
   },
   usesEtcdctlVariables: ({ servers }) => servers === null,
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: [
     "bench",
     "bench --reads 0.9 --clients 256",
@@ -58,7 +58,7 @@ export const benchCommand = clientCommand({
       using target =
         servers === null
           ? new FrontendTarget(address, calls)
-          : new ServersTarget(await discoverServerAddresses(dialer, servers, timeout), calls);
+          : new DirectToServersTarget(await discoverServerAddresses(dialer, servers, timeout), calls);
       using progress = new ProgressLine();
       const load = {
         reads,
@@ -82,7 +82,7 @@ export const benchCommand = clientCommand({
       };
       const json = {
         ...benchJson(result),
-        ...oldBenchFields(result, values.rate),
+        ...legacyBenchJsonFields(result, values.rate),
         settings,
         interrupted: signal.aborted,
       };

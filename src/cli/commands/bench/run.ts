@@ -2,7 +2,7 @@ import { createHistogram, type RecordableHistogram } from "node:perf_hooks";
 import { RaftKvError } from "../../../base/errors.ts";
 import { encodeWrite } from "../../../engine/kv/commands/write-codec.ts";
 import type { BenchReply, BenchTarget } from "./target.ts";
-import { benchKeyAt, BenchWorkload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
+import { benchKeyForIndex, BenchWorkload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
 
 export interface BenchOptions extends WorkloadOptions {
   /** The number of concurrent clients, each with one call in flight. */
@@ -58,8 +58,8 @@ export interface ErrorCount {
 /** Without a target rate, a client pauses this long after a failure, so that it does not send failing calls in a tight loop. */
 const PAUSE_AFTER_FAILURE_MS = 10;
 
-const PRELOAD_BATCH_KEYS = 1000;
-const PRELOAD_BATCH_BYTES = 512 * 1024;
+const MAX_KEYS_PER_PRELOAD_BATCH = 1000;
+const MAX_BYTES_PER_PRELOAD_BATCH = 512 * 1024;
 
 /**
  * Puts load on the cluster, and measures throughput and latency. `onProgress` periodically receives a status line. If
@@ -97,12 +97,12 @@ async function preloadKeys(
 ): Promise<void> {
   const length = Math.max(
     1,
-    Math.min(PRELOAD_BATCH_KEYS, Math.floor(PRELOAD_BATCH_BYTES / (valueBytes + 1))),
+    Math.min(MAX_KEYS_PER_PRELOAD_BATCH, Math.floor(MAX_BYTES_PER_PRELOAD_BATCH / (valueBytes + 1))),
   );
   for (let first = 0; first < keys && !signal.aborted; first += length) {
     const count = Math.min(length, keys - first);
     const writes = Array.from({ length: count }, (_, at) =>
-      encodeWrite({ key: benchKeyAt(first + at), value: workload.randomValue() }),
+      encodeWrite({ key: benchKeyForIndex(first + at), value: workload.randomValue() }),
     );
     const { code, error } = await target.putMany(writes);
     if (code !== "OK") throw new RaftKvError("unavailable", `cannot write the keys to be read: ${error}`);
@@ -120,12 +120,12 @@ class LoadGenerator {
   #sentCallCount = 0;
   #measuredCallCount = 0;
   #succeededCallCount = 0;
-  #getHits = 0;
+  #readHitCount = 0;
   #maxSendDelayMs = 0;
   /** For each client, the scheduled start time of its in-flight call; null if it has no measured call in flight. */
   readonly #callStartMsByClient: (number | null)[] = [];
   readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
-  readonly #errors = new Map<string, ErrorCount>();
+  readonly #errorCountsByCode = new Map<string, ErrorCount>();
 
   constructor(target: BenchTarget, options: BenchOptions, workload: BenchWorkload) {
     this.#target = target;
@@ -163,7 +163,7 @@ class LoadGenerator {
     );
     return {
       seconds,
-      found: this.#getHits,
+      found: this.#readHitCount,
       longestLagMs: this.#maxSendDelayMs,
       unsent: Math.max(0, due - this.#measuredCallCount),
       unanswered: { calls: waiting.length, longestMs },
@@ -171,7 +171,7 @@ class LoadGenerator {
       puts: this.#latencies.put,
       gets: this.#latencies.get,
       all: this.#latencies.all,
-      errors: this.#errors,
+      errors: this.#errorCountsByCode,
     };
   }
 
@@ -188,7 +188,7 @@ class LoadGenerator {
       this.#sentCallCount += 1;
       // Timers count whole milliseconds: call up to 1 ms too early rather than too late.
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
-      const operation = this.#workload.next();
+      const operation = this.#workload.nextOperation();
       const fromMs = Math.min(dueMs, performance.now());
       if (isMeasured) this.#maxSendDelayMs = Math.max(this.#maxSendDelayMs, nowMs - dueMs);
       this.#callStartMsByClient[client] = isMeasured ? fromMs : null;
@@ -215,10 +215,10 @@ class LoadGenerator {
       const us = Math.max(1, Math.round((nowMs - fromMs) * 1000));
       this.#latencies[kind].record(us);
       this.#latencies.all.record(us);
-      if (kind === "get" && found === true) this.#getHits += 1;
+      if (kind === "get" && found === true) this.#readHitCount += 1;
       return;
     }
-    const known = this.#errors.get(code);
-    this.#errors.set(code, { count: (known?.count ?? 0) + 1, example: known?.example ?? error });
+    const known = this.#errorCountsByCode.get(code);
+    this.#errorCountsByCode.set(code, { count: (known?.count ?? 0) + 1, example: known?.example ?? error });
   }
 }

@@ -80,12 +80,12 @@ export class FrontendTarget implements BenchTarget {
 }
 
 /** Sends writes and linearizable reads to the leader, and local reads to all servers in turn. */
-export class ServersTarget implements BenchTarget {
+export class DirectToServersTarget implements BenchTarget {
   /** The connections to each server. */
   readonly #clientsByServer: readonly (readonly RpcClient<"KeyValueStore">[])[];
   readonly #options: TargetOptions;
   /** The index in `#clientsByServer` of the presumed leader. */
-  #leaderIndex = 0;
+  #presumedLeaderPosition = 0;
   #callCount = 0;
 
   /** `addresses` must list every server of the cluster. */
@@ -131,7 +131,7 @@ export class ServersTarget implements BenchTarget {
       (answer) =>
         answer.status === "fulfilled" && answer.value.role === "leader" && answer.value.term === term,
     );
-    if (leader !== -1) this.#leaderIndex = leader;
+    if (leader !== -1) this.#presumedLeaderPosition = leader;
     return term;
   }
 
@@ -143,14 +143,14 @@ export class ServersTarget implements BenchTarget {
     turn: number,
     send: (leader: RpcClient<"KeyValueStore">) => Promise<BenchReply>,
   ): Promise<BenchReply> {
-    const leader = this.#leaderIndex;
+    const leader = this.#presumedLeaderPosition;
     const result = await send(roundRobin(roundRobin(this.#clientsByServer, leader), turn)).catch(
       replyForError,
     );
     const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
     // Only the first of several concurrent failures advances to the next server.
-    if (isGone && leader === this.#leaderIndex)
-      this.#leaderIndex = (leader + 1) % this.#clientsByServer.length;
+    if (isGone && leader === this.#presumedLeaderPosition)
+      this.#presumedLeaderPosition = (leader + 1) % this.#clientsByServer.length;
     return result;
   }
 }

@@ -32,8 +32,8 @@ export class BenchWorkload {
     );
   }
 
-  next(): LoadOperation {
-    const key = benchKeyAt(this.#random.int(0, this.#options.keys - 1));
+  nextOperation(): LoadOperation {
+    const key = benchKeyForIndex(this.#random.int(0, this.#options.keys - 1));
     return this.#random.chance(this.#options.reads)
       ? { kind: "get", key }
       : { kind: "put", key, value: this.randomValue() };
@@ -45,6 +45,6 @@ export class BenchWorkload {
   }
 }
 
-export function benchKeyAt(key: number): Buffer {
+export function benchKeyForIndex(key: number): Buffer {
   return Buffer.from(`bench/${key}`);
 }

@@ -10,7 +10,7 @@ import {
   otherClusterProblem,
   type Problem,
 } from "../../../health/problems.ts";
-import { nameSuffix } from "../../../health/naming.ts";
+import { parenthesizedMemberName } from "../../../health/naming.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -32,7 +32,7 @@ import { printable } from "../../../base/observability/printable.ts";
  * How long `raftkv check --stop` waits for lagging followers to receive the entries that were committed before the
  * check began.
  */
-const CATCH_UP_WAIT_MS = 500;
+const FOLLOWER_CATCH_UP_WAIT_MS = 500;
 
 export const checkClusterCommand = clientCommand({
   name: "check",
@@ -51,7 +51,7 @@ export const checkClusterCommand = clientCommand({
   },
   loginUnavailableAdvice:
     "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: ["check", "check --stop 2"],
   async run(values) {
     const { stop, timeout, dialer } = values;
@@ -146,11 +146,11 @@ async function checkSafeToStop(
   const committedIndex = highestCommitIndex(first);
   let members = first;
   if (members.some(({ server }) => server !== null && server.lastLogIndex < committedIndex)) {
-    await sleep(CATCH_UP_WAIT_MS);
+    await sleep(FOLLOWER_CATCH_UP_WAIT_MS);
     ({ members } = await frontend.call("Status", {}));
   }
   const { canStop, reasons } = assessSafeToStop(members, id, committedIndex, flags);
-  const name = `${id}${nameSuffix(members, id)}`;
+  const name = `${id}${parenthesizedMemberName(members, id)}`;
   const lines = [
     canStop ? `Server ${name} can be stopped now.` : `Do not stop server ${name} now.`,
     ...reasons,

@@ -2,7 +2,7 @@
  * Reports expiring certificates of connected clients for `raftkv check`. Such a certificate does not fail the check,
  * because it may already have been renewed: an open connection still shows the certificate from its handshake.
  */
-import { expectedError, RaftKvError } from "../../../base/errors.ts";
+import { raftKvErrorOrRethrow, RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { ExpiringClient, MemberStatus } from "../../../net/wire/wire.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
@@ -15,9 +15,9 @@ export async function clientCertificateNotes(
   const usesTls =
     frontend.dialer.tls !== null || members.some(({ server }) => server?.vitals?.certificateFile);
   if (!usesTls) return [];
-  const reply = await frontend.call("ExpiringClients", {}, timeoutMs).catch(expectedError);
+  const reply = await frontend.call("ExpiringClients", {}, timeoutMs).catch(raftKvErrorOrRethrow);
   if (reply instanceof RaftKvError)
-    return [`The certificates of clients are not checked: ${uncheckedReasonText(reply)}.`];
+    return [`The certificates of clients are not checked: ${whyCertificatesUnchecked(reply)}.`];
   return [
     ...reply.clients.map(expiringCertificateNote),
     ...(reply.hasMore ? ["The certificates of further clients expire within 30 days."] : []),
@@ -27,7 +27,7 @@ export async function clientCertificateNotes(
   ];
 }
 
-function uncheckedReasonText(error: RaftKvError): string {
+function whyCertificatesUnchecked(error: RaftKvError): string {
   if (isUnimplemented(error)) return "the process at --address is too old";
   return error.code === "permissionDenied" ? "that needs the rights of root" : error.message;
 }

@@ -6,7 +6,7 @@ import { UsageError, type FinishedResult } from "../../shared/result.ts";
 import { shellEscape } from "../../../health/command-text.ts";
 
 /** Matches member names that are printable, and have none of the separators of --initial-cluster. */
-const VALID_MEMBER_NAME = /^[^,=\s\p{C}]{1,253}$/u;
+const MEMBER_NAME_PATTERN = /^[^,=\s\p{C}]{1,253}$/u;
 
 /**
  * Adds a member. Stdout gets only the flags with which to start the new member, so that a script can pass them to
@@ -18,7 +18,7 @@ export async function addEtcdMember(
   urls: readonly ServerUrl[],
   isLearner: boolean,
 ): Promise<FinishedResult> {
-  if (!VALID_MEMBER_NAME.test(name)) {
+  if (!MEMBER_NAME_PATTERN.test(name)) {
     throw new UsageError('the name must have 1 to 253 printable characters, without spaces, "," and "="');
   }
   const before = await etcd.call("Cluster/MemberList", {});
@@ -33,7 +33,7 @@ export async function addEtcdMember(
   const cluster = members.flatMap((each) => {
     // An existing member that has never started has no name, so its id is used instead. Any name works, because the new
     // member reads only its peers' URLs from --initial-cluster.
-    const known = VALID_MEMBER_NAME.test(each.name) ? each.name : signedIdToHex(each.ID);
+    const known = MEMBER_NAME_PATTERN.test(each.name) ? each.name : signedIdToHex(each.ID);
     return each.peerURLs.map((url) => `${each.ID === member?.ID ? name : known}=${url}`);
   });
   const flags = [

@@ -7,7 +7,7 @@ import { readRecords } from "../../../api/journal/record-file.ts";
 import { eventKindLevel } from "../../../base/observability/event-kinds.ts";
 import { printable } from "../../../base/observability/printable.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
-import { EVENTS_FILE, listServers, serverFiles } from "../../../engine/storage/server-files.ts";
+import { EVENTS_FILE, listServers, serverPaths } from "../../../engine/storage/server-files.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { EventsReply, JournalEvent, JournalSource } from "../../../net/wire/wire.ts";
 import { flag, option } from "../../shared/command.ts";
@@ -16,13 +16,13 @@ import { directoryPathReader, revisionOrTimeReader } from "../../shared/values.t
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { RaftKvError, expectedError } from "../../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import { chooseAddress } from "../../shared/connection/chosen-address.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { formatZonedTime, localZone } from "../../../backup/undo/past-point.ts";
 import { printNotice, printText, coloured } from "../../shared/terminal.ts";
 
-const POLL_MS = 1000;
+const EVENT_POLL_INTERVAL_MS = 1000;
 const COLOUR_BY_LEVEL = { info: [], warn: "yellow", error: "red" } as const;
 
 export const eventsCommand = clientCommand({
@@ -44,7 +44,7 @@ export const eventsCommand = clientCommand({
       "Read the journals in this state or data directory, and ask no member",
     ),
   },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["events --since 12h", "events --follow --json", "events --files raft_state"],
   loginUnavailableAdvice:
     "Instead of --user, use --secret FILE on the machine of a member or a client certificate, or read the journals with --files DIRECTORY",
@@ -106,8 +106,8 @@ async function readJournalFiles(directory: string, sinceMs: number): Promise<Eve
   const journals: (readonly JournalEvent[])[] = [];
   const members: JournalSource[] = [];
   for (const id of await listServers(fs, directory)) {
-    const path = `${serverFiles(directory, id).directory}/${EVENTS_FILE}`;
-    const found = await readRecords(fs, path, MAX_JOURNAL_BYTES).catch(expectedError);
+    const path = `${serverPaths(directory, id).directory}/${EVENTS_FILE}`;
+    const found = await readRecords(fs, path, MAX_JOURNAL_BYTES).catch(raftKvErrorOrRethrow);
     if (found instanceof RaftKvError || !fs.exists(path)) {
       members.push({
         id,
@@ -156,8 +156,8 @@ async function followEvents(
       const line = json ? JSON.stringify(eventJson(event, members, zone)) : eventLine(event, members, zone);
       if (!(await printText(`${line}\n`))) return;
     }
-    await sleep(POLL_MS, null, { signal }).catch(() => {});
-    if (!signal.aborted) reply = await read().catch(expectedError);
+    await sleep(EVENT_POLL_INTERVAL_MS, null, { signal }).catch(() => {});
+    if (!signal.aborted) reply = await read().catch(raftKvErrorOrRethrow);
   }
 }
 

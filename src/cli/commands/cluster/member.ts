@@ -20,7 +20,7 @@ import { addEtcdMember } from "./etcd-member.ts";
 export const memberListCommand = clientCommand({
   name: "member list",
   summary: "List the servers that belong to the cluster",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   async run({ frontend }) {
     const { clusterId, members } = await frontend.call("Status", {});
     const leaderId = leaderOf({ members });
@@ -65,7 +65,7 @@ export const memberAddCommand = clientCommand({
     "peer-urls": option("URLS", peerUrlsReader, 'The peer URLs of a member that "raftkv etcd" will run'),
     learner: flag("The name of --non-voter in etcdctl"),
   },
-  timeoutSeconds: 60,
+  defaultTimeoutSeconds: 60,
   examples: ["member add 3 --at 10.0.0.4:9001", "member add infra3 --peer-urls https://10.0.0.4:2380"],
   async run({ id: given, at, "peer-urls": urls, etcd, frontend, ...values }) {
     const nonVoter = values["non-voter"] || values.learner;
@@ -87,7 +87,7 @@ export const memberPromoteCommand = clientCommand({
   name: "member promote",
   summary: "Give a non-voting server a vote",
   arguments: { id: MEMBER_ARGUMENT },
-  timeoutSeconds: 10,
+  defaultTimeoutSeconds: 10,
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
     await frontend.call("PromoteMember", { arg: id });
@@ -103,7 +103,7 @@ export const memberRemoveCommand = clientCommand({
     "The files of the server are kept. The frontend stops the server if it runs on the frontend's machine. Elsewhere, " +
     'stop it yourself. A number is a server id, which counts from 0: "etcdctl member remove 2" removes server 1.',
   arguments: { id: MEMBER_ARGUMENT },
-  timeoutSeconds: 10,
+  defaultTimeoutSeconds: 10,
   examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);

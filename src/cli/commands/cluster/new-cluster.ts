@@ -4,7 +4,7 @@ import { isClusterChangingMessage } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -19,7 +19,10 @@ export const newClusterCommand = clientCommand({
     "The frontend starts the servers and supervises them. If there is a cluster already, the command fails, unless " +
     "--set-aside or --erase is given. Then that cluster is stopped, and the new one has only its users and roles.",
   arguments: {
-    servers: argument(integer(1, MAX_MEMBERS), "Number of servers. 3 survive the failure of one, 5 of two"),
+    servers: argument(
+      integerReader(1, MAX_MEMBERS),
+      "Number of servers. 3 survive the failure of one, 5 of two",
+    ),
   },
   options: {
     "set-aside": flag("Stop the present cluster, and keep its files. At a terminal, this asks first"),
@@ -29,7 +32,7 @@ export const newClusterCommand = clientCommand({
   // Ignore etcdctl's variables by default: if the local frontend is down, --erase must not hit the cluster in
   // ETCDCTL_ENDPOINTS.
   usesEtcdctlVariables: ({ given }) => "endpoints" in given,
-  timeoutSeconds: 20,
+  defaultTimeoutSeconds: 20,
   examples: ["new-cluster 3"],
   async run({ servers, erase, "set-aside": setsAside, yes, address, frontend }) {
     if (erase && setsAside) throw new UsageError("--set-aside and --erase exclude each other");

@@ -14,7 +14,7 @@ export const replaceCommand = clientCommand({
     "Do not restore a server from an older copy of its files: it would have forgotten votes and writes that it has " +
     "acknowledged. On other machines, start the server with --rejoin (raftkv --mode server --help).",
   arguments: { id: MEMBER_ARGUMENT },
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: ["replace 2"],
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);

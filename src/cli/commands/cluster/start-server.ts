@@ -10,7 +10,7 @@ export const startServerCommand = clientCommand({
     "A server of the cluster continues with the state that it left on disk. A server with a new id is created on the " +
     "frontend's machine and becomes a member of the cluster. A server that is running stays as it is.",
   arguments: { id: MEMBER_ARGUMENT },
-  timeoutSeconds: 20,
+  defaultTimeoutSeconds: 20,
   examples: ["start-server 2"],
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);

@@ -36,7 +36,7 @@ export const statusCommand = clientCommand({
     "COMMIT and APPLIED are the index of the last log entry that is committed and applied on the server, SNAPSHOT that " +
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
     "Problems are listed below the table. They do not change the exit code, as they do for raftkv check.",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   loginUnavailableAdvice: "This command also works without --user",
   async run(values) {
     const { address, tlsFiles, frontend } = values;
@@ -55,7 +55,7 @@ export const statusCommand = clientCommand({
     );
     const backupLagMs = maxBackupLagMs(members);
     const parts = [
-      `${heading}, ${versionText(clusterVersion, members)}`,
+      `${heading}, ${clusterVersionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
       ...standbySummaryLines(members).map((note) => printable(note)),
       ...(backupLagMs === null ? [] : [formatBackupSummary(members)]),
@@ -104,7 +104,7 @@ export function problemLine({ severity, text }: Problem): string {
   return `${severity}: ${printable(text)}`;
 }
 
-function versionText(version: number | null, members: readonly MemberStatus[]): string {
+function clusterVersionText(version: number | null, members: readonly MemberStatus[]): string {
   const others = members.flatMap(({ id, server }) => {
     const supported = reportedVersion(server?.supportedVersion);
     return server === null || supported === version ? [] : [`server ${id} supports ${supported}`];

@@ -11,7 +11,7 @@ export const stopServerCommand = clientCommand({
     "The server stays a member of the cluster and keeps its files. A leader first transfers leadership.",
   arguments: { id: MEMBER_ARGUMENT },
   options: { kill: flag("End the process at once, as a crash would") },
-  timeoutSeconds: 20,
+  defaultTimeoutSeconds: 20,
   examples: ["stop-server 2", "stop-server 0 --kill"],
   async run({ id: given, kill, frontend }) {
     const id = await resolveServerId(frontend, given);

@@ -12,7 +12,7 @@ import { clusterStatus } from "./status.ts";
  * The timeout for each address after the first. It is short, so that an unresponsive address does not use up the
  * command's timeout.
  */
-const EXTRA_ADDRESS_TIMEOUT_MS = 3000;
+const SECONDARY_ADDRESS_TIMEOUT_MS = 3000;
 
 interface ConnectionSettings {
   /** The addresses to ask. The first is known to respond. */
@@ -39,7 +39,8 @@ export async function surveyEndpoints({
   tlsFiles,
 }: ConnectionSettings): Promise<EndpointSurvey> {
   const outcomes = await askAll(addresses, async (address) => {
-    const timeoutMs = address === addresses[0] ? timeout : Math.min(timeout / 2, EXTRA_ADDRESS_TIMEOUT_MS);
+    const timeoutMs =
+      address === addresses[0] ? timeout : Math.min(timeout / 2, SECONDARY_ADDRESS_TIMEOUT_MS);
     using frontend = new FrontendClient(address, timeoutMs, dialer);
     const status = await clusterStatus(frontend, address, tlsFiles);
     const problems = certificateWarnings(status).map(([kind, text]) =>

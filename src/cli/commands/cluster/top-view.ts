@@ -49,10 +49,10 @@ const COLUMNS: readonly Column[] = [
  * The widths reserved for a row's name and for a client's most typical call. In a narrow terminal, numeric columns are
  * dropped to make room for both.
  */
-const NAME_WIDTH = 26;
-const EXAMPLE_CALL_WIDTH = 18;
+const RESERVED_NAME_WIDTH = 26;
+const RESERVED_EXAMPLE_CALL_WIDTH = 18;
 /** Numeric columns are dropped to make room for the example call, but only until this many remain. */
-const MIN_NUMERIC_COLUMNS = 4;
+const MIN_COLUMNS_BESIDE_EXAMPLE = 4;
 const MAX_HOST_ROWS = 5;
 
 export function formatTopTables(reply: TopReply, screen: TerminalSize, zone: string = "UTC"): string {
@@ -107,18 +107,22 @@ function tableLines(
       2 + Math.max(column.heading.length, ...all.map(({ load }) => column.formatCell(load, reply).length)),
   }));
   const freeWidth = (): number => width - columns.reduce((sum, each) => sum + each.width, 0);
-  const leastWidth = Math.min(longest, NAME_WIDTH);
+  const leastWidth = Math.min(longest, RESERVED_NAME_WIDTH);
   const isZero = ({ formatCell }: Column): number =>
     Number(all.every(({ load }) => !/[1-9]/.test(formatCell(load, reply))));
   for (const dropped of COLUMNS.slice(1).toSorted(
     (a, b) => isZero(b) - isZero(a) || b.dropPriority - a.dropPriority,
   )) {
-    if (freeWidth() >= leastWidth + (columns.length > MIN_NUMERIC_COLUMNS ? EXAMPLE_CALL_WIDTH : 0)) break;
+    if (
+      freeWidth() >=
+      leastWidth + (columns.length > MIN_COLUMNS_BESIDE_EXAMPLE ? RESERVED_EXAMPLE_CALL_WIDTH : 0)
+    )
+      break;
     columns = columns.filter(({ column }) => column !== dropped);
   }
   const nameWidth = Math.max(
     1,
-    Math.min(longest, freeWidth(), Math.max(leastWidth, freeWidth() - EXAMPLE_CALL_WIDTH)),
+    Math.min(longest, freeWidth(), Math.max(leastWidth, freeWidth() - RESERVED_EXAMPLE_CALL_WIDTH)),
   );
   const line = (name: string, text: (column: Column) => string, example = ""): string => {
     const cut = truncateToWidth(name, nameWidth);

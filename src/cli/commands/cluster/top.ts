@@ -1,13 +1,13 @@
 import { existsSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";
-import { MAX_TOP_ROWS, MAX_TOP_SECONDS } from "../../../net/wire/arguments.ts";
+import { MAX_TOP_ROWS, MAX_TOP_SAMPLING_SECONDS } from "../../../net/wire/arguments.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
@@ -20,7 +20,7 @@ const ENTER_ALTERNATE_SCREEN = markTrustedEscapeCodes("\u001B[?1049h\u001B[?25l\
 const LEAVE_ALTERNATE_SCREEN = markTrustedEscapeCodes("\u001B[?7h\u001B[?25h\u001B[?1049l");
 const CLEAR_SCREEN = markTrustedEscapeCodes("\u001B[H\u001B[J");
 
-const MIN_INTERVAL_MS = 100;
+const MIN_REFRESH_INTERVAL_MS = 100;
 const CTRL_C = 3;
 const PROC_STAT_PATH = "/proc/self/stat";
 
@@ -39,12 +39,17 @@ export const topCommand = clientCommand({
       'Print a minute of the last 24 hours, such as 03:10 or "10m ago", and exit',
     ),
     interval: option("TIME", timeoutMsReader, "The time between two updates", "1"),
-    window: option("SECONDS", integer(1, MAX_TOP_SECONDS), "How far to look back, without --at", "5"),
-    limit: option("ROWS", integer(1, MAX_TOP_ROWS), "The most rows of each table", "20"),
+    window: option(
+      "SECONDS",
+      integerReader(1, MAX_TOP_SAMPLING_SECONDS),
+      "How far to look back, without --at",
+      "5",
+    ),
+    limit: option("ROWS", integerReader(1, MAX_TOP_ROWS), "The most rows of each table", "20"),
   },
   loginUnavailableAdvice:
     "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["top", "top --at 03:10", "top --once --json", "top --once --window 30 --limit 100"],
   async run({ once, at, interval, window, limit, json, address, timeout, dialer }) {
     const ask = async (connection: FrontendConnection): Promise<TopReply> => {
@@ -75,7 +80,7 @@ export const topCommand = clientCommand({
         ended.addEventListener("abort", () => connection[Symbol.dispose]());
         await keepRefreshingDisplay(
           () => ask(connection),
-          Math.max(MIN_INTERVAL_MS, interval),
+          Math.max(MIN_REFRESH_INTERVAL_MS, interval),
           json,
           ended,
         ).catch((error: unknown) => {

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../../base/errors.ts";
-import { serverId } from "../../../base/config/value-reader.ts";
+import { serverIdReader } from "../../../base/config/value-reader.ts";
 import { decodeText } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
@@ -19,12 +19,12 @@ export const transferLeadershipCommand = clientCommand({
       "The new leader: its id, name or id of etcdctl. If not given, the server with the most complete log",
     ),
   },
-  timeoutSeconds: 10,
+  defaultTimeoutSeconds: 10,
   examples: ["transfer-leadership", "transfer-leadership --to 2"],
   async run({ to: given, frontend }) {
     const to = given === null ? null : await resolveServerId(frontend, given);
     const { value } = await frontend.call("TransferLeadership", to === null ? {} : { to });
-    const leaderId = serverId.read(decodeText(value) ?? "");
+    const leaderId = serverIdReader.read(decodeText(value) ?? "");
     const leader = leaderId === null ? "another server" : `server ${leaderId}`;
     if (to !== null && leaderId !== to) {
       throw new RaftKvError("failedPrecondition", `${leader} became the leader, not server ${to}: try again`);

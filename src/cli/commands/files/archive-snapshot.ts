@@ -6,11 +6,11 @@ import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
-import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
+import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { archiveReadContextForCli } from "../../shared/archive/restore-options.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import type { FinishedResult } from "../../shared/result.ts";
-import { backupSummaryOutput, outputName, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 
 /**
  * Runs `snapshot save --from`. The file has etcd's format, which both etcd and RaftKV can restore. Passes on the errors
@@ -28,7 +28,7 @@ export async function saveArchivedState(
   const { header, machine, appliedPosition } = archived.replay;
   let [bytes, checksum] = [0, 0];
   async function* chunks(): AsyncGenerator<Uint8Array> {
-    for (const chunk of etcdSnapshot(header, machine.freezeWithHistory())) {
+    for (const chunk of streamEtcdSnapshot(header, machine.freezeWithHistory())) {
       reading.onProgress?.(`writing the snapshot: ${Math.floor(bytes / 2 ** 20)} MiB`);
       if (chunk === null) continue;
       [bytes, checksum] = [bytes + chunk.bytes.length, crc32(chunk.bytes, checksum)];
@@ -44,7 +44,7 @@ export async function saveArchivedState(
     ...(await writeBackup(fs, file, chunks())),
   ];
   const { clusterId, position } = header;
-  const text = `saved cluster ${clusterId} at ${archivePositionText(appliedPosition)} to ${outputName(file)} in etcd's format, ${bytes} bytes`;
+  const text = `saved cluster ${clusterId} at ${archivePositionText(appliedPosition)} to ${outputDisplayName(file)} in etcd's format, ${bytes} bytes`;
   const json = {
     ok: true,
     file,
@@ -53,7 +53,7 @@ export async function saveArchivedState(
     checksum: checksumText(checksum),
     leaderId: null,
     clusterId,
-    keys: machine.size,
+    keys: machine.keyCount,
     revision: appliedPosition.revision,
     timeMs: appliedPosition.timeMs || null,
   };

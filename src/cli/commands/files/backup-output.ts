@@ -12,8 +12,9 @@ import { writeOutputFile } from "../../../backup/output-file.ts";
 import { printData } from "../../shared/terminal.ts";
 
 /** These patterns match the data files of RaftKV and etcd, which a backup must never overwrite. */
-const STATE_FILE_PATTERN = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
-const SERVER_DIRECTORY_FILE_PATTERN = /^(.*\/server_\d+)\/[^/]+$/;
+const PROTECTED_FILE_NAME_PATTERN =
+  /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
+const FILE_IN_SERVER_DIR_PATTERN = /^(.*\/server_\d+)\/[^/]+$/;
 const ETCD_FILE_PATTERN = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
 
 /**
@@ -73,16 +74,16 @@ export function backupSummaryOutput(
 }
 
 /** Returns the name of the output file for use in messages: its path, or "stdout". */
-export function outputName(file: string): string {
+export function outputDisplayName(file: string): string {
   return isStdout(file) ? "stdout" : file;
 }
 
 async function isServerDataFile(fs: FileSystem, file: string): Promise<boolean> {
   const path = await realpath(file).catch(() => null);
   if (path === null) return false;
-  const serverDirectory = SERVER_DIRECTORY_FILE_PATTERN.exec(path)?.[1];
+  const serverDirectory = FILE_IN_SERVER_DIR_PATTERN.exec(path)?.[1];
   if (ETCD_FILE_PATTERN.test(path) || (serverDirectory !== undefined && fs.exists(`${serverDirectory}/lock`)))
     return true;
-  if (!STATE_FILE_PATTERN.test(basename(path))) return false;
+  if (!PROTECTED_FILE_NAME_PATTERN.test(basename(path))) return false;
   return (await readdir(dirname(path))).some((name) => serverIdOfStateFile(name) !== null);
 }

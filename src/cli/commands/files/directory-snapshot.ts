@@ -2,19 +2,19 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../base/errors.ts";
 import { openDirectoryBackup } from "../../../engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { findSurvivor } from "../../../engine/storage/recovery/stopped-server.ts";
+import { findBestSurvivor } from "../../../engine/storage/recovery/stopped-server.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
 import type { FinishedResult } from "../../shared/result.ts";
-import { backupSummaryOutput, outputName, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 
-/** Runs `snapshot save --data-dir`. Passes on the errors of `findSurvivor`, `openDirectoryBackup` and `writeBackup`. */
+/** Runs `snapshot save --data-dir`. Passes on the errors of `findBestSurvivor`, `openDirectoryBackup` and `writeBackup`. */
 export async function saveSnapshotFromDataDir(
   fs: FileSystem,
   directory: string,
   file: string,
   signal: AbortSignal,
 ): Promise<FinishedResult> {
-  const { id: serverId, unreadable } = await findSurvivor(fs, directory);
+  const { id: serverId, unreadableServerReasons } = await findBestSurvivor(fs, directory);
   await using backup = await openDirectoryBackup(fs, directory, serverId);
   let [bytes, checksum] = [0, 0];
   async function* counted(): AsyncGenerator<Uint8Array> {
@@ -25,16 +25,16 @@ export async function saveSnapshotFromDataDir(
     }
   }
   const fileWarnings = await writeBackup(fs, file, counted());
-  const { position, clusterId, keys } = backup;
+  const { position, clusterId, keyCount } = backup;
   const warnings = [
-    backup.lostEnd === null
+    backup.lostLogTailMessage === null
       ? `the file has the whole log of server ${serverId}, but no write that only other servers have`
-      : `the file lacks the last writes of server ${serverId}: ${backup.lostEnd}`,
-    ...(backup.stateDamage === null ? [] : [`the state file was not used: ${backup.stateDamage}`]),
-    ...unreadable.map((reason) => `a server was left out: ${reason}`),
+      : `the file lacks the last writes of server ${serverId}: ${backup.lostLogTailMessage}`,
+    ...(backup.stateFileDamage === null ? [] : [`the state file was not used: ${backup.stateFileDamage}`]),
+    ...unreadableServerReasons.map((reason) => `a server was left out: ${reason}`),
     ...fileWarnings,
   ];
-  const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${bytes} bytes`;
+  const text = `saved the state at entry ${position.index} to ${outputDisplayName(file)}, ${bytes} bytes`;
   const json = {
     ok: true,
     file,
@@ -44,7 +44,7 @@ export async function saveSnapshotFromDataDir(
     leaderId: null,
     serverId,
     clusterId,
-    keys,
+    keys: keyCount,
   };
   return { kind: "done", exitCode: 0, output: backupSummaryOutput(file, text, warnings, json) };
 }

@@ -1,18 +1,18 @@
 import { dirname } from "node:path";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { backupSummaryOutput, isStdout, writeBackup } from "./backup-output.ts";
-import { exportLines, exportRevisionAsJsonLines } from "../../../backup/export.ts";
+import { exportSnapshotAsJsonLines, exportRevisionAsJsonLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { joinIntoTextChunks } from "../../../backup/text-chunks.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { withByteProgress } from "../../shared/progress-line.ts";
 import { filePathReader, utf8TextReader } from "../../shared/values.ts";
-import { openReadTarget, POINT_IN_TIME_OPTIONS } from "../keys/past-options.ts";
+import { openPointInTimeSource, POINT_IN_TIME_OPTIONS } from "../keys/past-options.ts";
 
 export const exportCommand = clientCommand({
   name: "export",
@@ -30,7 +30,7 @@ export const exportCommand = clientCommand({
     ...BASE64_OPTION,
   },
   usesEtcdctlVariables: ({ from }) => from === null,
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: [
     "export data.jsonl",
     "export services.jsonl --prefix /services/",
@@ -41,9 +41,13 @@ export const exportCommand = clientCommand({
     kind: "job",
     async run(signal) {
       const { file, prefix, base64, address, timeout, dialer } = values;
-      const range = keysWithPrefix(argumentBytes(prefix ?? "", base64).toString("latin1"));
+      const range = prefixKeyRange(argumentBytes(prefix ?? "", base64).toString("latin1"));
       await using cleanup = new AsyncDisposableStack();
-      const { historySource, revision, extraJsonFields } = await openReadTarget(values, cleanup, signal);
+      const { historySource, revision, extraJsonFields } = await openPointInTimeSource(
+        values,
+        cleanup,
+        signal,
+      );
       if (revision !== null) {
         let entries = 0;
         const lines = exportRevisionAsJsonLines(historySource, range, revision, signal, () => (entries += 1));
@@ -57,7 +61,7 @@ export const exportCommand = clientCommand({
       const { position, totalBytes } = snapshot.info;
       let entries = 0;
       const directory = isStdout(file) ? spoolDirectory() : dirname(file);
-      const lines = exportLines(
+      const lines = exportSnapshotAsJsonLines(
         withByteProgress(snapshot.chunks(signal), totalBytes),
         directory,
         () => (entries += 1),

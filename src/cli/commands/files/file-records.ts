@@ -27,7 +27,7 @@ import { decodeTextRecord } from "../../../engine/storage/text-record.ts";
 import { segmentRecords, decodeRevisionStamps } from "./segment-records.ts";
 import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
 
-const TEXT_FILES = new Set([
+const TEXT_RECORD_FILE_NAMES = new Set([
   COMMIT_HINT_FILE,
   CLEAN_STOP_FILE,
   END_MARK_FILE,
@@ -51,7 +51,7 @@ export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object>
   if (isSegmentFile(name)) return segmentRecords(fs, path);
   if (serverIdOfStateFile(name) !== null || name === STATE_COPY_FILE || name === "cluster.json")
     return jsonFileRecords(fs, path);
-  const hasText = TEXT_FILES.has(name) || /^users_\d+\.jsonl$/.test(name);
+  const hasText = TEXT_RECORD_FILE_NAMES.has(name) || /^users_\d+\.jsonl$/.test(name);
   return hasText ? textRecords(fs, path) : null;
 }
 

@@ -17,7 +17,7 @@ export const importCommand = clientCommand({
     `The file can also be the output of 'etcdctl get --prefix "" -w json' or of "consul kv export". Their base64 is decoded. ` +
     "Leases of etcd and flags of Consul are dropped, with a warning.",
   arguments: { file: argument(filePathReader, 'The file to read. "-" reads stdin') },
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: ["import data.jsonl"],
   async run({ file, timeout, etcd, frontend }) {
     using progress = new ProgressLine();

@@ -1,7 +1,7 @@
 import { stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
 import { defined, unreachable } from "../../../base/assert.ts";
-import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import { NON_BCRYPT_USERS_WARNING } from "../../../engine/kv/auth/password-hash.ts";
 import {
   findCurrentCheckpoint,
@@ -22,7 +22,7 @@ import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file
 import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
 import { fileRecords, textRecords } from "./file-records.ts";
-import { inputFile } from "../../../backup/backup-input.ts";
+import { resolveFileOrStdin } from "../../../backup/backup-input.ts";
 import { argument, command } from "../../shared/command.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
@@ -49,11 +49,11 @@ export const inspectCommand = command({
     "inspect raft_state/server_0/segment-00000001.values",
   ],
   async run({ path: name, json }) {
-    await using input = await inputFile(name);
+    await using input = await resolveFileOrStdin(name);
     const { path } = input;
     const fs = new OsFileSystem();
     if ((await stat(path)).isDirectory()) {
-      const running = await new ProcessTable(resolve(path)).find();
+      const running = await new ProcessTable(resolve(path)).listRunningServers();
       const directory = await inspectStateDirectory(fs, path, new Set(running.map(({ id }) => id)));
       return inspectionResult(directory.sound, describeDirectory(directory), directory);
     }
@@ -85,7 +85,7 @@ async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<voi
   const directory = dirname(resolve(path));
   if (snapshotIndexOf(basename(path)) === null || serverIdOfStateFile(`${basename(directory)}.json`) === null)
     return;
-  if ((await readSnapshotFile(fs, path).catch(nullIfExpected)) === null) return;
+  if ((await readSnapshotFile(fs, path).catch(nullIfRaftKvError)) === null) return;
   throw new RaftKvError(
     "failedPrecondition",
     `${path} cannot be checked, because no state file names it: inspect ${dirname(directory)}`,
@@ -94,7 +94,7 @@ async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<voi
 
 async function printLog(log: LogInspection, asJson: boolean): Promise<FinishedResult> {
   await printAll(logOutputChunks(log, asJson), printData);
-  return damageResult(log.damage);
+  return damageToCliResult(log.damage);
 }
 
 /** Yields the log as text: one line for each entry, or one JSON document with --json. */
@@ -110,10 +110,10 @@ function* logOutputChunks({ entries, damage }: LogInspection, asJson: boolean): 
 async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<FinishedResult> {
   const damage = await printAll(jsonLines(records), printData).then(() => null, toFileFault);
   if (asJson && damage !== null) await printData(`${stringifyWithBigints({ damage })}\n`);
-  return damageResult(damage);
+  return damageToCliResult(damage);
 }
 
-function damageResult(damage: FileFault | null): FinishedResult {
+function damageToCliResult(damage: FileFault | null): FinishedResult {
   const stderr = damage === null ? null : faultLine(damage);
   return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
 }
@@ -166,7 +166,7 @@ function describeDirectory({ stateDir, cluster, faults, servers, sound }: Direct
       `${stateDir}: ${record}${isIncomplete ? " (its creation was interrupted)" : ""}`,
       ...faults.map(faultLine),
     ],
-    ...servers.map((server) => serverLines(server, stateDir)),
+    ...servers.map((server) => serverInspectionLines(server, stateDir)),
     [
       sound
         ? "nothing is damaged"
@@ -177,7 +177,7 @@ function describeDirectory({ stateDir, cluster, faults, servers, sound }: Direct
     .join("\n\n");
 }
 
-function serverLines(
+function serverInspectionLines(
   { serverId, files, start, lastEntry }: ServerInspection,
   stateDir: string,
 ): readonly string[] {

@@ -12,7 +12,7 @@ import { configureLogging, createLogger, type Logger } from "../../../base/obser
 import { NO_CLUSTER_ID, parseRecoveryOrder } from "../../../server/lifecycle/model/order.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
-import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
+import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { clientTls } from "../../../net/tls.ts";
 import { sendBackupWhenRequested } from "../../../server/lifecycle/steps/restore-transfer.ts";
@@ -34,10 +34,10 @@ export const RESTORE_TO_OPTIONS = {
   "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
 };
 
-type RestoreToValues = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreFlagValues;
+type RestoreToFlagValues = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreFlagValues;
 
 /** Returns the service that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
-export function restoreSenderService(source: string, values: RestoreToValues): Service {
+export function restoreSenderService(source: string, values: RestoreToFlagValues): Service {
   const { to, order, tls, "allow-weak-certificates": allowsWeak } = values;
   const [address, ...further] = to ?? [];
   const parsed = parseRecoveryOrder(order ?? "");
@@ -50,7 +50,7 @@ export function restoreSenderService(source: string, values: RestoreToValues): S
   configureLogging("info");
   const log = createLogger("restore");
   const files = { ca: `${tls}/ca.crt`, cert: `${tls}/tls.crt`, key: `${tls}/tls.key` };
-  const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }));
+  const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }));
   const dialer = new Authenticator({ dialer: plain, secretPath: null }).privilegedDialer;
   const replaced = parsed.clusterId === NO_CLUSTER_ID ? null : parsed.clusterId;
   const read = (): AsyncIterable<Uint8Array> => readSnapshotChunks(source, values, replaced, log);
@@ -68,7 +68,7 @@ export function restoreSenderService(source: string, values: RestoreToValues): S
         stopping.abort();
         ended.resolve();
       };
-      return { announcement: null, stopped: ended.promise, stop };
+      return { startupMessage: null, stopped: ended.promise, stop };
     },
   };
 }
@@ -79,7 +79,7 @@ export function restoreSenderService(source: string, values: RestoreToValues): S
  */
 async function* readSnapshotChunks(
   source: string,
-  values: RestoreToValues,
+  values: RestoreToFlagValues,
   replaced: string | null,
   log: Logger,
 ): AsyncGenerator<Uint8Array> {
@@ -89,13 +89,13 @@ async function* readSnapshotChunks(
     if (!fs.exists(source)) throw new RaftKvError("io", `${source} does not exist`);
     return yield* readFileInChunks(fs, source);
   }
-  const reading = { directory: spoolDirectory(), store: await archive.open() };
+  const reading = { scratchDirectory: spoolDirectory(), store: await archive.open() };
   await using archived = await openArchivedState(reading, archive.clusterId ?? replaced, archive.point);
   const { header, machine, appliedPosition } = archived.replay;
   for (const warning of archived.warnings) log.warn(warning);
   log.info(`sending cluster ${header.clusterId} at ${archivePositionText(appliedPosition)}`, {
-    keys: machine.size,
+    keys: machine.keyCount,
   });
-  for (const chunk of etcdSnapshot(header, machine.freezeWithHistory()))
+  for (const chunk of streamEtcdSnapshot(header, machine.freezeWithHistory()))
     if (chunk !== null) yield chunk.bytes;
 }

@@ -14,7 +14,7 @@
 import { randomUUID } from "node:crypto";
 import { RaftKvError } from "../../../base/errors.ts";
 import { initialConfiguration } from "../../../engine/raft/configuration.ts";
-import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
@@ -24,11 +24,11 @@ import { saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
 import { writeClusterRecord } from "../../../frontend/supervisor/cluster-record.ts";
 import { FrontendLock } from "../../../frontend/supervisor/frontend-lock.ts";
 import { eraseServers } from "../../../frontend/supervisor/stopped-servers.ts";
-import { NEW_LONG_IDS } from "../../../engine/storage/member-ids.ts";
+import { NO_INHERITED_ETCD_IDS } from "../../../engine/storage/member-ids.ts";
 
 export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warnings"> {
   readonly clusterId: string;
-  readonly position: SnapshotPosition;
+  readonly position: LogPosition;
   readonly keys: number;
   readonly revision: number;
 }
@@ -54,12 +54,12 @@ export async function restoreClusterFiles(
   await lock.take();
   try {
     await requireEmptyDirectory(fs, stateDir);
-    const clusterId = await createCluster(fs, content, stateDir, servers);
-    const { size: keys, revision } = content.state.store;
+    const clusterId = await writeNewClusterFiles(fs, content, stateDir, servers);
+    const { keyCount: keys, revision } = content.state.store;
     const { info, archived, warnings } = content;
     return { clusterId, position: info.position, keys, revision, archived, warnings };
   } catch (error) {
-    await cleanUpEmptyDirectory(fs, stateDir, isNew).catch(() => {});
+    await cleanUpAfterFailedRestore(fs, stateDir, isNew).catch(() => {});
     throw error;
   } finally {
     await lock.release();
@@ -70,7 +70,7 @@ export async function restoreClusterFiles(
  * Cleans up after a failed restore. Removes the lock file, and also the state directory if the restore created it.
  * Rejects if the directory holds other files.
  */
-async function cleanUpEmptyDirectory(fs: FileSystem, stateDir: string, isNew: boolean): Promise<void> {
+async function cleanUpAfterFailedRestore(fs: FileSystem, stateDir: string, isNew: boolean): Promise<void> {
   await requireEmptyDirectory(fs, stateDir);
   await fs.removeFile(`${stateDir}/frontend.lock`);
   if (isNew) await fs.removeDirectory(stateDir);
@@ -85,7 +85,7 @@ async function requireEmptyDirectory(fs: FileSystem, stateDir: string): Promise<
   );
 }
 
-async function createCluster(
+async function writeNewClusterFiles(
   fs: FileSystem,
   backup: RestoreSource,
   stateDir: string,
@@ -93,7 +93,7 @@ async function createCluster(
 ): Promise<string> {
   const clusterId = randomUUID();
   const members = initialConfiguration([...Array(servers).keys()]);
-  const cluster = { clusterId, members, longIds: NEW_LONG_IDS };
+  const cluster = { clusterId, members, longIds: NO_INHERITED_ETCD_IDS };
   const beginning = restoredInitialState(backup, cluster);
   const { auth } = beginning.snapshot.state;
   try {

@@ -10,7 +10,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { serverIdOfStateFile } from "../../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile, type ServerState, readStateCopy } from "../../../engine/storage/state-file.ts";
-import { backupSummaryOutput, outputName, writeBackup } from "./backup-output.ts";
+import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 import { exportStoreAsJsonLines } from "../../../backup/export.ts";
 import { joinIntoTextChunks } from "../../../backup/text-chunks.ts";
 import { argument, command } from "../../shared/command.ts";
@@ -38,7 +38,7 @@ export const salvageCommand = command({
     const { state, snapshotDamage } = await chooseLatestReadableFiles(
       fs,
       directory,
-      await readState(fs, server, directory),
+      await readStateFileOrCopy(fs, server, directory),
     );
     const machine = new KvStateMachine();
     const content =
@@ -47,7 +47,7 @@ export const salvageCommand = command({
       content === null ? [] : await loadCheckpoint(fs, directory, content, state.segments ?? [], -1);
     if (content === null) machine.setInitialClusterVersion(state.identity.firstVersion);
     else machine.restore(content.state);
-    const replayDamage = await replayLog(fs, directory, state, machine);
+    const replayDamage = await replayLogUntilDamage(fs, directory, state, machine);
     const logDamage =
       snapshotDamage === null
         ? replayDamage
@@ -67,9 +67,10 @@ export const salvageCommand = command({
       ...lost.map((key) => `lost: ${JSON.stringify(key)}`),
       ...(logDamage === null ? [] : [`lost: the writes after entry ${index}: ${logDamage}`]),
     ];
-    const text = [`saved ${keys} keys of the state at entry ${index} to ${outputName(file)}`, ...losses].join(
-      "\n",
-    );
+    const text = [
+      `saved ${keys} keys of the state at entry ${index} to ${outputDisplayName(file)}`,
+      ...losses,
+    ].join("\n");
     const json = { ok: losses.length === 0, file, index, keys, lost, logDamage };
     return {
       kind: "done",
@@ -80,7 +81,7 @@ export const salvageCommand = command({
 });
 
 /** Reads the state file, falling back to its copy if it is damaged or missing. */
-async function readState(fs: FileSystem, path: string, directory: string): Promise<ServerState> {
+async function readStateFileOrCopy(fs: FileSystem, path: string, directory: string): Promise<ServerState> {
   try {
     if (!fs.exists(path)) throw corruptFileError(path, null, "there is no such file, and no copy of it");
     return decodeStateFile(path, await readRequiredFile(fs, path));
@@ -95,7 +96,7 @@ async function readState(fs: FileSystem, path: string, directory: string): Promi
  * Applies the log, including uncommitted entries. Resolves to a description of the damage that stopped the replay, or
  * to null.
  */
-async function replayLog(
+async function replayLogUntilDamage(
   fs: FileSystem,
   directory: string,
   state: ServerState,
@@ -104,7 +105,7 @@ async function replayLog(
   try {
     await scanLog(fs, directory, state, machine.appliedIndex, ({ index, payload }) => {
       if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
-      else machine.skip(index);
+      else machine.skipNonCommandEntry(index);
     });
     const synced = (await readSyncedEnd(fs, directory, state))?.index ?? 0;
     return synced > machine.appliedIndex

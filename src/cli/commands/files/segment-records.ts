@@ -14,7 +14,7 @@ import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file
 import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
 
 /** Caps a key or value length, so that a damaged length cannot exhaust memory. No request is this large. */
-const MAX_FIELD_BYTES = 16 * 1024 * 1024;
+const MAX_KEY_OR_VALUE_BYTES = 16 * 1024 * 1024;
 
 /**
  * Yields the records of a segment. The values are included if `path` is the segment's values file. If the segment is
@@ -29,14 +29,14 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
   let [record, offset] = [0, 0];
   let damagedAt: number | null = null;
   try {
-    for await (const { head, key } of readKeyRecords(fs, keysPath)) {
-      const { modRevision, createRevision, version, lease, valueLength, valueChecksum } = head;
-      const isCovered = info !== null && record < info.records;
+    for await (const { header, key } of readKeyRecords(fs, keysPath)) {
+      const { modRevision, createRevision, version, lease, valueLength, valueChecksum } = header;
+      const isCovered = info !== null && record < info.recordCount;
       const dead = isCovered ? isDeadRecord(info, record) : null;
-      const hasStamps = key === "" && isStampRecord(head);
+      const hasStamps = key === "" && isStampRecord(header);
       const fields = hasStamps
         ? { record, stampsUpTo: modRevision, dead }
-        : isStagedRecord(head)
+        : isStagedRecord(header)
           ? { record, staged: true, dead }
           : { record, key: bytesToJson(key), modRevision, createRevision, version, lease, dead };
       if (values === null) yield { ...fields, valueOffset: offset, valueLength, valueChecksum };
@@ -72,5 +72,6 @@ export function decodeRevisionStamps(block: Buffer): readonly object[] {
 }
 
 async function* readKeyRecords(fs: FileSystem, path: string): AsyncGenerator<StreamedKeyRecord> {
-  for await (const records of keyRecords(path, readFileInChunks(fs, path), MAX_FIELD_BYTES)) yield* records;
+  for await (const records of keyRecords(path, readFileInChunks(fs, path), MAX_KEY_OR_VALUE_BYTES))
+    yield* records;
 }

@@ -1,7 +1,7 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
-import { inputFile } from "../../../backup/backup-input.ts";
-import { backupSummaryOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
+import { resolveFileOrStdin } from "../../../backup/backup-input.ts";
+import { backupSummaryOutput, isStdout, outputDisplayName, writeBackup } from "./backup-output.ts";
 import { dirname, resolve } from "node:path";
 import { SETTINGS } from "../../../base/config/settings.ts";
 import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
@@ -19,7 +19,7 @@ import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreClusterFiles } from "./restore.ts";
 import { RESTORE_TO_OPTIONS, restoreSenderService } from "./restore-to.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { countLiveKeys, openLiveKeyReader } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -53,7 +53,7 @@ export const snapshotSaveCommand = clientCommand({
     ...RESTORE_OPTIONS,
   },
   usesEtcdctlVariables: ({ from, "data-dir": directory }) => from === null && directory === null,
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: [
     "snapshot save backup.json",
     "snapshot save --data-dir raft_state backup.json",
@@ -84,7 +84,7 @@ export const snapshotSaveCommand = clientCommand({
         file,
         withByteProgress(snapshot.chunks(signal), totalBytes),
       );
-      const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${totalBytes} bytes`;
+      const text = `saved the state at entry ${position.index} to ${outputDisplayName(file)}, ${totalBytes} bytes`;
       // Count the keys only for --json, because counting has to sort all keys.
       await using saved =
         json && !isStdout(file) ? await openLiveKeyReader(new OsFileSystem(), file, dirname(file)) : null;
@@ -97,7 +97,7 @@ export const snapshotSaveCommand = clientCommand({
         bytes: totalBytes,
         checksum,
         ...(isLinearizable ? { leaderId: serverId } : { leaderId: null, serverId }),
-        clusterId: saved?.content.clusterId,
+        clusterId: saved?.snapshotMetadata.clusterId,
         keys: saved === null ? undefined : await countLiveKeys(saved),
       };
       const warnings = [...(isLinearizable ? [] : [warning]), ...fileWarnings];
@@ -123,7 +123,7 @@ export const snapshotRestoreCommand = command({
     ),
   },
   options: {
-    servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
+    servers: option("N", integerReader(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
     ...REVISION_BUMP_OPTIONS,
     ...RESTORE_OPTIONS,
     ...RESTORE_TO_OPTIONS,
@@ -145,7 +145,7 @@ export const snapshotRestoreCommand = command({
     if (directory === null)
       throw new UsageError("DIRECTORY is missing: raftkv snapshot restore FILE DIRECTORY");
     const archive = detectArchiveSource(file, flags, "an archive");
-    await using input = await inputFile(file);
+    await using input = await resolveFileOrStdin(file);
     using line = new ProgressLine();
     const fs = new OsFileSystem();
     const open = (): Promise<RestoreSource> =>

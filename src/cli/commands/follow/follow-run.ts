@@ -53,7 +53,7 @@ export const followRunCommand = command({
   async run(values) {
     configureLogging(values["log-level"]);
     const parts = await createFollowDependencies(values, 1000 * values["compare-every"]);
-    await (await parts.createScratch()).close();
+    await (await parts.createScratchFile()).close();
     startPeriodicGc();
     if (values.reload) {
       const revision = await reloadStandbyFromSource(parts);
@@ -68,7 +68,7 @@ export const followRunCommand = command({
     return {
       kind: "service",
       name: "follow",
-      start: async () => ({ announcement: null, stopped: agent.run(), stop: () => agent.stop() }),
+      start: async () => ({ startupMessage: null, stopped: agent.run(), stop: () => agent.stop() }),
     };
   },
 });

@@ -2,7 +2,7 @@ import { printable } from "../../../base/observability/printable.ts";
 import { isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { standbyPhaseOf } from "../../../health/standby-phase.ts";
 import {
-  formatSourceCost,
+  formatLoadOnSource,
   replicationHaltReason,
   standbyLagMs,
   standbyProblems,
@@ -71,7 +71,7 @@ function standbyStatusLines(state: StandbyState): readonly string[] {
     `lag:           ${lagMs === null ? "unknown" : `${(lagMs / 1000).toFixed(2)} s`}`,
     `proven equal:  ${equalMs === 0 ? "not yet" : `${isoTimeText(equalMs)}, at revision ${equalRevision}`}`,
     `loads:         ${loads}${loads === 0 ? "" : `; the last because ${loadReason}`}`,
-    `asked for:     ${cost ? formatSourceCost(cost) : "not counted: the agent or this member runs release 0.4"}`,
+    `asked for:     ${cost ? formatLoadOnSource(cost) : "not counted: the agent or this member runs release 0.4"}`,
   ];
 }
 

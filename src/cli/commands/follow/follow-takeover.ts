@@ -2,11 +2,11 @@ import { configureLogging } from "../../../base/observability/logger.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { connectSource } from "../../../standby/source.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
-import { abortTakeover, planWithLostSource } from "../../../standby/takeover/exits.ts";
+import { abortTakeover, planTakeoverOfLostSource } from "../../../standby/takeover/exits.ts";
 import {
-  corruptAlarmIds,
+  corruptAlarmMemberIds,
   fenceAlarmMemberId,
-  checkFenceAlarm,
+  isFenceAlarmRaised,
   isFenceAlarmId,
   setFence,
   FENCE_INEFFECTIVE_MESSAGE,
@@ -15,13 +15,13 @@ import {
 import { probeAuthEnabled, followPreconditionError, requireRoot } from "../../../standby/rpc/calls.ts";
 import type { ClusterLink, ClusterAccess } from "../../../standby/rpc/link.ts";
 import { advertisedAddresses } from "../../../standby/members.ts";
-import { hasUnsafeFence } from "../../../standby/users.ts";
+import { mayRunEtcdWithUnsafeFence } from "../../../standby/users.ts";
 import { UNSAFE_FENCE_WARNING, type TakeoverPlan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
-import { successResult, UsageError, type Job } from "../../shared/result.ts";
+import { successResult, UsageError, type InterruptibleJob } from "../../shared/result.ts";
 import { confirmInterruptibly, printNotice } from "../../shared/terminal.ts";
 import { anyTextReader } from "../../shared/values.ts";
 import {
@@ -65,16 +65,17 @@ export const followTakeoverCommand = command({
     configureLogging("warn");
     const parts = await createFollowDependencies(values, 0);
     const standby = new StandbyClient(parts);
-    if (values.abort) return confirmAndRunJob({ lines: [], run: () => abortTakeover(parts, standby) }, true);
+    if (values.abort)
+      return confirmThenRunJob({ confirmationLines: [], run: () => abortTakeover(parts, standby) }, true);
     if (values["source-is-lost"])
-      return confirmAndRunJob(await planWithLostSource(parts, standby), values.yes);
-    await (await parts.createScratch()).close();
+      return confirmThenRunJob(await planTakeoverOfLostSource(parts, standby), values.yes);
+    await (await parts.createScratchFile()).close();
     const takeover = new Takeover(
       parts,
       standby,
       values.stopped?.split(",").map((name) => name.trim()) ?? [],
     );
-    return confirmAndRunJob(await takeover.plan(), values.yes, () => takeover[Symbol.dispose]());
+    return confirmThenRunJob(await takeover.plan(), values.yes, () => takeover[Symbol.dispose]());
   },
 });
 
@@ -95,18 +96,18 @@ export const followFenceCommand = command({
     const side = await sourceAccessFromFlags(values);
     const source = await connectSource(side, systemClock);
     await requireRoot(source);
-    return confirmAndRunJob(await (values.abort ? planUnfence : planFence)(side, source), values.yes);
+    return confirmThenRunJob(await (values.abort ? planUnfence : planFence)(side, source), values.yes);
   },
 });
 
 async function planFence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
-  await checkFenceAlarm(source, MANUAL_FENCE_ALARM_ID);
+  await isFenceAlarmRaised(source, MANUAL_FENCE_ALARM_ID);
   const members = (await advertisedAddresses(source)).join() || "MEMBER";
   const lines = [
     `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
     `It will fail /health, so a load balancer may drop it. Then call its members: "raftkv follow fence ${members} --abort".`,
   ];
-  if ((await hasUnsafeFence(side, source)) && (await probeAuthEnabled(source)))
+  if ((await mayRunEtcdWithUnsafeFence(side, source)) && (await probeAuthEnabled(source)))
     lines.push(
       `${UNSAFE_FENCE_WARNING} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
     );
@@ -115,34 +116,38 @@ async function planFence(side: ClusterAccess, source: ClusterLink): Promise<Take
     if (await refusesWrites(source)) return "The source is fenced.";
     throw followPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
   };
-  return { lines, run };
+  return { confirmationLines: lines, run };
 }
 
 async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
-  const fences = (await corruptAlarmIds(source)).filter(isFenceAlarmId);
+  const fences = (await corruptAlarmMemberIds(source)).filter(isFenceAlarmId);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
   // Some etcd releases accept changes to users and authentication even while writes are fenced. Warn even if
   // authentication is disabled now, because a client may have disabled it during the fence.
-  const warning = (await hasUnsafeFence(side, source))
+  const warning = (await mayRunEtcdWithUnsafeFence(side, source))
     ? ` ${UNSAFE_FENCE_WARNING} If it had users, check them now.`
     : "";
   const run = async (): Promise<string> => {
     for (const fence of fences) await setFence(source, fence, false);
-    if ((await corruptAlarmIds(source)).length > 0)
+    if ((await corruptAlarmMemberIds(source)).length > 0)
       throw followPreconditionError("the source still has an alarm CORRUPT, and refuses writes");
     return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
   };
-  return { lines: fences.some((fence) => fence !== MANUAL_FENCE_ALARM_ID) ? [risk] : [], run };
+  return { confirmationLines: fences.some((fence) => fence !== MANUAL_FENCE_ALARM_ID) ? [risk] : [], run };
 }
 
-function confirmAndRunJob(plan: TakeoverPlan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
+function confirmThenRunJob(
+  plan: TakeoverPlan,
+  isAgreed: boolean,
+  interrupt: () => void = () => {},
+): InterruptibleJob {
   return {
     kind: "job",
     async run(signal) {
       signal.addEventListener("abort", interrupt);
-      for (const line of plan.lines) await printNotice(line);
-      if (!isAgreed && plan.lines.length > 0) {
+      for (const line of plan.confirmationLines) await printNotice(line);
+      if (!isAgreed && plan.confirmationLines.length > 0) {
         if (!process.stdin.isTTY) throw followPreconditionError("nothing was changed: go on with --yes");
         await confirmInterruptibly("Go on?", signal);
       }
@@ -152,7 +157,7 @@ function confirmAndRunJob(plan: TakeoverPlan, isAgreed: boolean, interrupt: () =
           () => false,
         );
       const outcome = await plan.run((line) => void printNotice(line), isAgreed ? undefined : ask);
-      return successResult(outcome, { plan: plan.lines, outcome });
+      return successResult(outcome, { plan: plan.confirmationLines, outcome });
     },
   };
 }

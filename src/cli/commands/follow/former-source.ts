@@ -47,9 +47,9 @@ export async function probeFormerSourceAddresses(
 async function probeClusterId(address: string, own: ConnectionSettings): Promise<string | null> {
   if ((await probePort(address)) !== "open") return null;
   const answers = await Promise.all(
-    [own.dialer.with(() => []), PLAIN_DIALER].map((dialer) =>
+    [own.dialer.withCredentials(() => []), PLAIN_DIALER].map((dialer) =>
       identifyServerAt(
-        { name: "source", addresses: [address], dialer, logins: async () => [] },
+        { name: "source", addresses: [address], dialer, loadAccounts: async () => [] },
         address,
         "callOnce",
       ),

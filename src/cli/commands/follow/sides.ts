@@ -17,9 +17,14 @@ import { SourceRateLimiter } from "../../../standby/rpc/budget.ts";
 import type { ClusterAccess } from "../../../standby/rpc/link.ts";
 import type { FollowDependencies } from "../../../standby/dependencies.ts";
 import { createCommandDialer, type ConnectionFlags } from "../../shared/client-command.ts";
-import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
+import { argument, option, type CommonFlagValues, type ValuesOf } from "../../shared/command.ts";
 import { resolveConnectionTarget, resolveTlsFiles } from "../../shared/connection/destination.ts";
-import { readCandidateAccounts, askPassword, reloadAccounts, withLogin } from "../../shared/password.ts";
+import {
+  readCandidateAccounts,
+  askPassword,
+  reloadAccounts,
+  withCandidateAccounts,
+} from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
 import {
   directoryPathReader,
@@ -78,12 +83,12 @@ export const REPLICATION_OPTIONS = {
   ),
 };
 
-type SourceValues = ValuesOf<typeof SOURCE_OPTIONS> &
-  CommonValues & { readonly source: string; readonly "allow-weak-certificates": boolean };
-type StandbyValues = ValuesOf<ConnectionFlags> & CommonValues;
+type SourceFlagValues = ValuesOf<typeof SOURCE_OPTIONS> &
+  CommonFlagValues & { readonly source: string; readonly "allow-weak-certificates": boolean };
+type StandbyFlagValues = ValuesOf<ConnectionFlags> & CommonFlagValues;
 
 /** Builds the source's connection settings from the --source-* flags. Rejects with UsageError or RaftKvError. */
-export async function sourceAccessFromFlags(values: SourceValues): Promise<ClusterAccess> {
+export async function sourceAccessFromFlags(values: SourceFlagValues): Promise<ClusterAccess> {
   const { source, given, "source-user": user, "source-password-file": file } = values;
   if (user === null && file !== null) throw new UsageError("--source-password-file needs --source-user");
   const own = Object.entries(given).flatMap(([name, text]) =>
@@ -93,16 +98,19 @@ export async function sourceAccessFromFlags(values: SourceValues): Promise<Clust
     const files = resolveTlsFiles(Object.fromEntries(own), {}, source);
     const allowsWeak = values["allow-weak-certificates"];
     const dialer = new Dialer(
-      files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
+      files && clientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
     );
-    const logins = reloadingAccountProvider(user === null ? [] : await sourceAccounts(user, file), file);
+    const logins = reloadingAccountProvider(
+      user === null ? [] : await readOrAskSourceAccounts(user, file),
+      file,
+    );
     const metrics = (address: string): Promise<string> => fetchBodyOrEmpty(address, "/metrics", files);
     const certificateName = files?.cert ? commonNameOf(new X509Certificate(readPem(files.cert))) : "";
     return {
       name: "source",
       addresses: dialAddressesReader.read(source) ?? [],
       dialer,
-      logins,
+      loadAccounts: logins,
       metrics,
       certificateName,
     };
@@ -112,7 +120,7 @@ export async function sourceAccessFromFlags(values: SourceValues): Promise<Clust
   }
 }
 
-async function sourceAccounts(user: string, file: string | null): Promise<readonly Account[]> {
+async function readOrAskSourceAccounts(user: string, file: string | null): Promise<readonly Account[]> {
   if (file !== null) return readCandidateAccounts(file, user);
   const [, name = user, given] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   const password = given ?? askPassword(`Password of ${user} at the source: `, "--source-password-file");
@@ -120,15 +128,15 @@ async function sourceAccounts(user: string, file: string | null): Promise<readon
 }
 
 /** Builds the standby's connection settings. ETCDCTL_* variables are ignored, because they may be meant for the source. */
-export async function standbyAccessFromFlags(values: StandbyValues): Promise<ClusterAccess> {
+export async function standbyAccessFromFlags(values: StandbyFlagValues): Promise<ClusterAccess> {
   try {
     const { addresses, tlsFiles, user } = await resolveConnectionTarget(values, false);
-    const accounts = user === null ? [] : await withLogin(user, async (given) => given);
+    const accounts = user === null ? [] : await withCandidateAccounts(user, async (given) => given);
     return {
       name: "standby",
       addresses,
       dialer: createCommandDialer(values, tlsFiles),
-      logins: reloadingAccountProvider(accounts, user?.passwordFile ?? null),
+      loadAccounts: reloadingAccountProvider(accounts, user?.passwordFile ?? null),
     };
   } catch (error) {
     throw error instanceof UsageError ? error : wrapErrorWithClusterName("standby", error);
@@ -147,7 +155,10 @@ function wrapErrorWithClusterName(name: ClusterAccess["name"], cause: unknown): 
  * Returns a provider that rereads the password file for each login. It also offers the previous password, because a
  * password change may not have reached the standby yet.
  */
-function reloadingAccountProvider(first: readonly Account[], file: string | null): ClusterAccess["logins"] {
+function reloadingAccountProvider(
+  first: readonly Account[],
+  file: string | null,
+): ClusterAccess["loadAccounts"] {
   let latest = first;
   let former: readonly Account[] = [];
   return async () => {
@@ -160,7 +171,7 @@ function reloadingAccountProvider(first: readonly Account[], file: string | null
 
 /** Builds the dependencies of the standby's agent from the flags. Rejects with UsageError or RaftKvError. */
 export async function createFollowDependencies(
-  values: SourceValues & StandbyValues & ValuesOf<typeof REPLICATION_OPTIONS>,
+  values: SourceFlagValues & StandbyFlagValues & ValuesOf<typeof REPLICATION_OPTIONS>,
   compareEveryMs: number,
 ): Promise<FollowDependencies> {
   refusePodFromOtherNamespace();
@@ -173,16 +184,19 @@ export async function createFollowDependencies(
   return {
     source: { ...source, budget },
     // The source's accounts are also tried at the standby, because the standby copies the source's users.
-    standby: { ...standby, logins: async () => [...(await standby.logins()), ...(await source.logins())] },
+    standby: {
+      ...standby,
+      loadAccounts: async () => [...(await standby.loadAccounts()), ...(await source.loadAccounts())],
+    },
     clock: systemClock,
     log: createLogger("follow"),
     retryTimeoutMs: values.timeout,
     compareEveryMs,
     maxWriteBytes: REPLICATION_BATCH_BYTES,
-    createScratch: (bytes = 0) => createScratchFile(directory, bytes),
+    createScratchFile: (bytes = 0) => createScratchFile(directory, bytes),
     probePort,
     newAgentId: () => randomInt(1, 2 ** 48),
-    newSecret: () => randomBytes(32).toString("base64url"),
+    newTokenKey: () => randomBytes(32).toString("base64url"),
   };
 }
 

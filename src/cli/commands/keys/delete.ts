@@ -13,7 +13,7 @@ export const deleteCommand = clientCommand({
     prefix: flag("Delete all keys that begin with KEY, at once"),
     ...BASE64_OPTION,
   },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["delete greeting", "delete /services/ --prefix"],
   async run({ key, prefix, base64, etcd }) {
     // Refuse an empty key. Otherwise `raftkv delete "$KEY" --prefix` would delete every key when the variable is unset.

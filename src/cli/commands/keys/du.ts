@@ -1,8 +1,12 @@
 import { formatSize } from "../../../base/config/amounts.ts";
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
-import { MAX_LISTED_CHILDREN, type Size, type Sizes } from "../../../engine/kv/sizes/size-types.ts";
+import {
+  MAX_LISTED_CHILDREN,
+  type KeyspaceSize,
+  type PrefixSizes,
+} from "../../../engine/kv/sizes/size-types.ts";
 import { CHILD_SIZES_RPC } from "../../../net/wire/sizes-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
@@ -21,14 +25,14 @@ export const duCommand = clientCommand({
   options: {
     limit: option(
       "N",
-      integer(1, MAX_LISTED_CHILDREN),
+      integerReader(1, MAX_LISTED_CHILDREN),
       "Print this many children, and the sum of the others",
       "20",
     ),
     separator: option("TEXT", utf8TextReader, "What ends the name of a child", "/"),
     ...BASE64_OPTION,
   },
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: ["du", "du /registry/ --limit 50", "du --separator :"],
   async run({ PREFIX, limit, separator, base64, address, timeout, dialer }) {
     const prefix = argumentBytes(PREFIX ?? "", base64).toString("latin1");
@@ -52,7 +56,7 @@ export const duCommand = clientCommand({
   },
 });
 
-function renderSizeTable({ children, others, otherChildren, total }: Sizes): string {
+function renderSizeTable({ children, others, otherChildren, total }: PrefixSizes): string {
   return renderTable(
     ["KEYS", "BYTES".padStart(SIZE_COLUMN_WIDTH), "HISTORY", "NAME"],
     [
@@ -65,13 +69,13 @@ function renderSizeTable({ children, others, otherChildren, total }: Sizes): str
 
 const SIZE_COLUMN_WIDTH = "12.3 MB".length;
 
-function sizeRow({ keys, bytes, historyBytes }: Size, name: string): readonly Cell[] {
+function sizeRow({ keys, bytes, historyBytes }: KeyspaceSize, name: string): readonly Cell[] {
   return [keys, ...[bytes, historyBytes].map((size) => formatSize(size).padStart(SIZE_COLUMN_WIDTH)), name];
 }
 
 function sizeReportJson(
   prefix: string,
-  { revision, total, children, others, otherChildren, partial }: Sizes,
+  { revision, total, children, others, otherChildren, partial }: PrefixSizes,
 ): object {
   return {
     prefix: bytesToJson(prefix),
@@ -88,6 +92,6 @@ function sizeReportJson(
 }
 
 /** Orders the JSON fields like the columns of the table. */
-function sizeJson({ keys, bytes, historyBytes }: Size): Size {
+function sizeJson({ keys, bytes, historyBytes }: KeyspaceSize): KeyspaceSize {
   return { keys, bytes, historyBytes };
 }

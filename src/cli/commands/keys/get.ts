@@ -1,12 +1,12 @@
 import { oneOf } from "../../../base/config/value-reader.ts";
-import { keysWithPrefix, singleKey } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { successResult } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
-import { openReadTarget, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
+import { openPointInTimeSource, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
 
 export const getCommand = clientCommand({
   name: "get",
@@ -28,7 +28,7 @@ export const getCommand = clientCommand({
     ...BASE64_OPTION,
   },
   usesEtcdctlVariables: ({ from }) => from === null,
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: [
     "get greeting",
     "get /services/ --prefix",
@@ -39,8 +39,8 @@ export const getCommand = clientCommand({
     const { key, prefix, consistency, base64, json } = values;
     const bytes = argumentBytes(key, base64);
     await using cleanup = new AsyncDisposableStack();
-    const { historySource, revision, extraJsonFields } = await openReadTarget(values, cleanup);
-    const range = (prefix ? keysWithPrefix : singleKey)(bytes.toString("latin1"));
+    const { historySource, revision, extraJsonFields } = await openPointInTimeSource(values, cleanup);
+    const range = (prefix ? prefixKeyRange : singleKey)(bytes.toString("latin1"));
     const query = { range, revision, serializable: consistency === "local" };
     if (prefix) return await printKeys(historySource, query, json, extraJsonFields);
     const [found] = (await Array.fromAsync(historySource.keys(query))).flat();

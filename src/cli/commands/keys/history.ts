@@ -1,6 +1,6 @@
 import {
   resolvePastPoint,
-  revisionBeforePoint,
+  startRevisionForChanges,
   revisionText,
   USE_ARCHIVE_HINT,
   type HistorySource,
@@ -10,7 +10,7 @@ import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { encodeText } from "../../../base/text.ts";
 import type { HistoryChange, RevisionTime, Stamp } from "../../../engine/kv/history/history-types.ts";
-import { keysWithPrefix, singleKey } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
@@ -47,7 +47,7 @@ export const historyCommand = clientCommand({
     ...BASE64_OPTION,
   },
   usesEtcdctlVariables: ({ from }) => from === null,
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: ["history greeting", "history /services/ --prefix --since 1h"],
   async run(values) {
     const { prefix, since, json } = values;
@@ -56,9 +56,9 @@ export const historyCommand = clientCommand({
     await using cleanup = new AsyncDisposableStack();
     const past = await openHistorySource(values, null, cleanup);
     const zone = since?.kind === "time" ? since.zone : localZone();
-    const start = await revisionBeforePoint(past, since);
+    const start = await startRevisionForChanges(past, since);
     const first = await firstRevisionToShow(past, since, start, zone);
-    const range = prefix ? keysWithPrefix(key) : singleKey(key);
+    const range = prefix ? prefixKeyRange(key) : singleKey(key);
     const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
     let count = 0;
     let isPartial = false;

@@ -1,12 +1,12 @@
-import { integer } from "../../../base/config/value-reader.ts";
-import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
+import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
-import { openReadTarget, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
+import { openPointInTimeSource, POINT_IN_TIME_OPTIONS } from "./past-options.ts";
 
 export const listCommand = clientCommand({
   name: "list",
@@ -17,20 +17,20 @@ export const listCommand = clientCommand({
   arguments: { PREFIX: optionalArgument(utf8TextReader, "Only keys that begin with this") },
   options: {
     prefix: option("TEXT", utf8TextReader, "The same as PREFIX"),
-    limit: option("N", integer(1, 1_000_000_000), "Print at most this many keys"),
+    limit: option("N", integerReader(1, 1_000_000_000), "Print at most this many keys"),
     "keys-only": flag("Print no values"),
     ...POINT_IN_TIME_OPTIONS,
     ...BASE64_OPTION,
   },
   usesEtcdctlVariables: ({ from }) => from === null,
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["list", "list /services/ --keys-only", "list /services/ --at 14:05"],
   async run(values) {
     const { PREFIX, prefix, limit, "keys-only": keysOnly, base64, json } = values;
     if (PREFIX !== null && prefix !== null) throw new UsageError("PREFIX and --prefix exclude each other");
-    const range = keysWithPrefix(argumentBytes(PREFIX ?? prefix ?? "", base64).toString("latin1"));
+    const range = prefixKeyRange(argumentBytes(PREFIX ?? prefix ?? "", base64).toString("latin1"));
     await using cleanup = new AsyncDisposableStack();
-    const { historySource, revision, extraJsonFields } = await openReadTarget(values, cleanup);
+    const { historySource, revision, extraJsonFields } = await openPointInTimeSource(values, cleanup);
     return await printKeys(
       historySource,
       { range, revision, limit: limit ?? Infinity, keysOnly },

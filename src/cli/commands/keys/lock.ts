@@ -24,7 +24,7 @@ export const lockCommand = clientCommand({
   options: {
     ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
   },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["lock backup -- ./backup.sh --full", "lock deploy --ttl 2m -- sh -c 'git pull && make install'"],
   run: async ({ name, rest, ttl, addresses, login, timeout, dialer }) => ({
     kind: "job",
@@ -44,7 +44,7 @@ export const lockCommand = clientCommand({
       );
       const exitCode =
         lock === null || signal.aborted ? Number(signal.reason) : await runUnderLock(lock, rest, signal);
-      lock?.lease.checkExpiry();
+      lock?.lease.abortIfRenewalOverdue();
       if (lock === null || !lock.signal.aborted) {
         return { kind: "done", exitCode, output: { stdout: null, stderr: null, json: null } };
       }
@@ -81,7 +81,7 @@ function lockLossReason(lock: HeldLock): string {
 /** Runs the user's command in a child process, and resolves to its exit code. The child is killed if the lock is lost. */
 async function runUnderLock(lock: HeldLock, words: readonly string[], signal: AbortSignal): Promise<number> {
   if (lock.signal.aborted) return 1;
-  const child = spawn(words);
+  const child = spawnInNewProcessGroup(words);
   const kill = (name: NodeJS.Signals | number): void => {
     try {
       process.kill(-child.pid, name);
@@ -110,7 +110,7 @@ async function runUnderLock(lock: HeldLock, words: readonly string[], signal: Ab
   return exitCode;
 }
 
-function spawn(words: readonly string[]): Bun.Subprocess {
+function spawnInNewProcessGroup(words: readonly string[]): Bun.Subprocess {
   try {
     // Use a new process group, so that signals also reach the command's children.
     return Bun.spawn([...words], { stdio: ["inherit", "inherit", "inherit"], detached: true });

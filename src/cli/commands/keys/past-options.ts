@@ -1,7 +1,7 @@
 /** The options --at and --from, with which commands read an earlier revision or a backup archive. */
-import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
-import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
-import { chooseCluster } from "../../../backup/archive/choice.ts";
+import { listArchivedHistories } from "../../../backup/archive/archive-objects.ts";
+import type { ArchivedHistory } from "../../../backup/archive/catalogue.ts";
+import { chooseHistoryToRestore } from "../../../backup/archive/choice.ts";
 import { ArchiveHistorySource } from "../../../backup/archive/archive-history-source.ts";
 import { ClusterHistorySource, MAX_PAGE_BYTES } from "../../../backup/undo/cluster-history-source.ts";
 import {
@@ -52,7 +52,7 @@ export const POINT_IN_TIME_OPTIONS = {
   ...FROM_ARCHIVE_OPTIONS,
 };
 
-type FromArchiveValues = ValuesOf<typeof FROM_ARCHIVE_OPTIONS>;
+type FromArchiveFlagValues = ValuesOf<typeof FROM_ARCHIVE_OPTIONS>;
 
 interface ConnectionSettings {
   readonly addresses: readonly string[];
@@ -72,14 +72,14 @@ export function openClusterHistory(
 }
 
 /** Opens the archive that --from names, or resolves to null without --from. `choose` picks one of the archived clusters. */
-export async function openArchive(
-  values: FromArchiveValues,
+export async function openArchiveIfGiven(
+  values: FromArchiveFlagValues,
   point: RevisionOrTime | null,
   cleanup: AsyncDisposableStack,
   choose: (
     location: string,
-    clusters: readonly HistoryCatalogue[],
-  ) => HistoryCatalogue | Promise<HistoryCatalogue>,
+    clusters: readonly ArchivedHistory[],
+  ) => ArchivedHistory | Promise<ArchivedHistory>,
   signal?: AbortSignal,
 ): Promise<HistorySource | null> {
   if (values.from === null) {
@@ -87,7 +87,7 @@ export async function openArchive(
     return null;
   }
   const store = await openArchiveAt(values.from, values, point, signal);
-  const clusters = await readCatalogue(store);
+  const clusters = await listArchivedHistories(store);
   const cluster = await choose(store.location, clusters);
   const others = clusters
     .filter((each) => each !== cluster)
@@ -110,20 +110,21 @@ export async function openArchive(
  * or time `point` selects one.
  */
 export async function openHistorySource(
-  values: ConnectionSettings & FromArchiveValues,
+  values: ConnectionSettings & FromArchiveFlagValues,
   point: RevisionOrTime | null,
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
 ): Promise<HistorySource> {
-  const choose = (location: string, clusters: readonly HistoryCatalogue[]): HistoryCatalogue =>
-    chooseCluster(location, clusters, values["from-cluster"], point);
+  const choose = (location: string, clusters: readonly ArchivedHistory[]): ArchivedHistory =>
+    chooseHistoryToRestore(location, clusters, values["from-cluster"], point);
   return (
-    (await openArchive(values, point, cleanup, choose, signal)) ?? openClusterHistory(values, cleanup).cluster
+    (await openArchiveIfGiven(values, point, cleanup, choose, signal)) ??
+    openClusterHistory(values, cleanup).cluster
   );
 }
 
 /** The data source and the revision that --from and --at select. */
-export interface ReadTarget {
+export interface PointInTimeSource {
   readonly historySource: HistorySource;
   /** The revision to read; null for the cluster's current keys. */
   readonly revision: Revision | null;
@@ -132,11 +133,11 @@ export interface ReadTarget {
 }
 
 /** Finds the revision that --at means, and reports it on stderr. Without --at, an archive is read at its newest revision. */
-export async function openReadTarget(
+export async function openPointInTimeSource(
   values: ConnectionSettings & ValuesOf<typeof POINT_IN_TIME_OPTIONS>,
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
-): Promise<ReadTarget> {
+): Promise<PointInTimeSource> {
   const past = await openHistorySource(values, values.at, cleanup, signal);
   if (values.at === null && past.kind === "cluster")
     return { historySource: past, revision: null, extraJsonFields: {} };

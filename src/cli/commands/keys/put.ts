@@ -20,7 +20,7 @@ export const putCommand = clientCommand({
     ttl: option("TIME", ttlSecondsReader, "Delete the key after this time, unless it is set again"),
     ...BASE64_OPTION,
   },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: [
     "put greeting hello",
     "put session/42 alice --ttl 30s",

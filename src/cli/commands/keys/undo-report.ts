@@ -13,16 +13,16 @@ const SKIP_REASON_TEXTS = {
 } as const;
 
 /** The preview of an undo lists at most this many skipped keys for each reason. The final report does not have this limit. */
-const MAX_SKIPPED_KEYS_IN_PLAN = 20;
+const PREVIEW_KEYS_PER_SKIP_REASON = 20;
 
 export function formatUndoPlan(tally: UndoTally): string {
-  const writes = tally.samples.map(({ key, value }) =>
+  const writes = tally.sampleWrites.map(({ key, value }) =>
     value === null ? `delete  ${keyText(key)}` : `put     ${keyText(key)} = ${valueToText(keyBytes(value))}`,
   );
   return [
     `would put ${keyCountText(tally.counts.put)} and delete ${tally.counts.delete}:`,
     ...indentWithOmittedCount(writes, tally.writeCount),
-    ...skippedKeyLines(tally, MAX_SKIPPED_KEYS_IN_PLAN),
+    ...skippedKeyLines(tally, PREVIEW_KEYS_PER_SKIP_REASON),
   ].join("\n");
 }
 
@@ -32,7 +32,7 @@ export function formatUndoPlan(tally: UndoTally): string {
  */
 export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string {
   const { put, delete: deleted } = tally.counts;
-  const revisions = [...undo.revisions].toSorted((a, b) => a - b);
+  const revisions = [...undo.writtenRevisions].toSorted((a, b) => a - b);
   const where =
     revisions.length > 1
       ? ` in ${revisions.length} revisions, from ${revisions[0]} to ${revisions.at(-1)}`
@@ -53,8 +53,8 @@ export function tallyToJson({ counts, skippedKeys }: UndoTally): object {
   return { counts, leftAlone: listed };
 }
 
-export function sampleWritesToJson({ samples }: UndoTally): readonly object[] {
-  return samples.map(({ key, value }) => ({
+export function sampleWritesToJson({ sampleWrites }: UndoTally): readonly object[] {
+  return sampleWrites.map(({ key, value }) => ({
     type: value === null ? "delete" : "put",
     key: bytesToJson(key),
   }));
@@ -62,14 +62,14 @@ export function sampleWritesToJson({ samples }: UndoTally): readonly object[] {
 
 /** Returns the command line that reverts the writes of this undo, or null if it wrote nothing. */
 export function commandToRevertUndo({
-  applied,
-  revisions,
+  appliedTally,
+  writtenRevisions,
   hasUnknownOutcome,
-  revisionBefore,
+  revisionBeforeUndo,
 }: UndoOperation): string | null {
-  if (applied.commonPrefix === null) return null;
-  if (revisions.size === 1 && !hasUnknownOutcome) return `raftkv undo ${[...revisions].join()}`;
-  return `raftkv undo ${prefixFlags(applied.commonPrefix)} --to ${revisionBefore}`;
+  if (appliedTally.commonPrefix === null) return null;
+  if (writtenRevisions.size === 1 && !hasUnknownOutcome) return `raftkv undo ${[...writtenRevisions].join()}`;
+  return `raftkv undo ${prefixFlags(appliedTally.commonPrefix)} --to ${revisionBeforeUndo}`;
 }
 
 /** Returns the flags that select a prefix, quoted for a shell. */

@@ -7,8 +7,8 @@ import {
   lastCommonIndex,
   type AppliedLineage,
 } from "../../../backup/archive/ancestry.ts";
-import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
-import { chooseCluster, reachesPointByIndex } from "../../../backup/archive/choice.ts";
+import type { ArchivedHistory } from "../../../backup/archive/catalogue.ts";
+import { chooseHistoryToRestore, isPointAtOrBeforeIndex } from "../../../backup/archive/choice.ts";
 import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
 import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import {
@@ -23,7 +23,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 const FOREIGN_CLUSTER_ADVICE =
   "To copy keys from another cluster, give --from-cluster ID with --prefix and --to";
 
-export interface RunningCluster extends AppliedLineage {
+export interface RunningClusterLineage extends AppliedLineage {
   readonly clusterId: string;
 }
 
@@ -34,13 +34,13 @@ export interface RunningCluster extends AppliedLineage {
  */
 export function historyToUndoFrom(
   location: string,
-  histories: readonly HistoryCatalogue[],
-  running: RunningCluster,
+  histories: readonly ArchivedHistory[],
+  running: RunningClusterLineage,
   namedId: string | null,
   { kind, point }: { readonly kind: UndoGoal["kind"]; readonly point: RevisionOrTime },
-): HistoryCatalogue {
+): ArchivedHistory {
   if (namedId !== null || histories.length === 0) {
-    const named = chooseCluster(location, histories, namedId, point);
+    const named = chooseHistoryToRestore(location, histories, namedId, point);
     if (kind === "to" || isHistoryOfCluster(named, running)) return named;
     throw foreignHistoryError(
       `a revision of cluster ${historyId(named)} cannot be undone in cluster ${running.clusterId}, which has another history`,
@@ -58,17 +58,17 @@ export function historyToUndoFrom(
     // not confirm that the cluster continued them.
     if (isHistoryOfCluster(each, running))
       return shared > 0 || own.every(({ branch }) => branch <= each.branch);
-    return kind === "to" && reachesPointByIndex(each, point, shared);
+    return kind === "to" && isPointAtOrBeforeIndex(each, point, shared);
   });
-  if (usable.length > 0) return chooseCluster(location, usable, null, point, Date.now(), histories);
+  if (usable.length > 0) return chooseHistoryToRestore(location, usable, null, point, Date.now(), histories);
   throw foreignHistoryError(
     `the running cluster has another history than ${location}: ${own.map(coverageText).join("; ")}`,
   );
 }
 
 export function isHistoryOfCluster(
-  { clusterId, objects }: HistoryCatalogue,
-  running: RunningCluster,
+  { clusterId, objects }: ArchivedHistory,
+  running: RunningClusterLineage,
 ): boolean {
   return (
     clusterId === running.clusterId &&
@@ -83,7 +83,7 @@ export function isHistoryOfCluster(
  * Without a match, the function normally rejects with RaftKvError. It resolves to false instead if the user gave
  * --from-cluster (`isNamed`), and either the undo uses --to or the cluster has compacted that revision.
  */
-export async function verifyLastRevisionTime(
+export async function verifyArchiveByRevisionTime(
   archive: HistorySource,
   cluster: HistorySource,
   isNamed: boolean,

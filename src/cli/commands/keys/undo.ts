@@ -1,5 +1,5 @@
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
-import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
+import type { ArchivedHistory } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { resolvePastPoint, type ResolvedPoint } from "../../../backup/undo/history-source.ts";
 import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
@@ -7,11 +7,11 @@ import { BatchFile } from "../../../backup/batch-file.ts";
 import type { UndoStep } from "../../../backup/undo/undo-step.ts";
 import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
@@ -21,7 +21,7 @@ import { confirmInterruptibly, printNotice, printText } from "../../shared/termi
 import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
 import {
   FROM_ARCHIVE_OPTIONS,
-  openArchive,
+  openArchiveIfGiven,
   openClusterHistory,
   resolvedPointJson,
   resolvedPointText,
@@ -37,14 +37,14 @@ import {
   findArchivedPoint,
   historyToUndoFrom,
   isHistoryOfCluster,
-  verifyLastRevisionTime,
+  verifyArchiveByRevisionTime,
 } from "./undo-source.ts";
 import { callBackupService } from "../../shared/archive/backup-calls.ts";
 import { lastCommonIndex } from "../../../backup/archive/ancestry.ts";
 
-/** The maximum number of retries of a failed call. With `BACKOFF`, the delays add up to 13 s. */
+/** The maximum number of retries of a failed call. With `CALL_RETRY_BACKOFF`, the delays add up to 13 s. */
 const MAX_RETRIES = 7;
-const BACKOFF: Backoff = { firstMs: 100 };
+const CALL_RETRY_BACKOFF: Backoff = { firstMs: 100 };
 /** The interval between progress messages when stderr is not a terminal. */
 const PROGRESS_LOG_INTERVAL_MS = 5000;
 
@@ -57,7 +57,7 @@ export const undoCommand = clientCommand({
     "brought back.\n\nAfter an interruption, run the same command again. The plan takes disk space in $TMPDIR or /var/tmp.",
   arguments: {
     revision: optionalArgument(
-      integer(1, Number.MAX_SAFE_INTEGER),
+      integerReader(1, Number.MAX_SAFE_INTEGER),
       "The revision whose changes are taken back",
     ),
   },
@@ -74,11 +74,11 @@ export const undoCommand = clientCommand({
     ...FROM_ARCHIVE_OPTIONS,
     ...BASE64_OPTION,
   },
-  timeoutSeconds: 30,
+  defaultTimeoutSeconds: 30,
   examples: ["undo 1042", "undo 1042 --prefix /services/", 'undo --prefix /services/ --to "10m ago"'],
   async run(values) {
     const { kind, point } = undoGoalFromFlags(values);
-    const range = keysWithPrefix(argumentBytes(values.prefix ?? "", values.base64).toString("latin1"));
+    const range = prefixKeyRange(argumentBytes(values.prefix ?? "", values.base64).toString("latin1"));
     return {
       kind: "job",
       async run(signal) {
@@ -88,8 +88,8 @@ export const undoCommand = clientCommand({
         let [isOwnArchive, isTraced] = [false, false];
         const choose = async (
           location: string,
-          clusters: readonly HistoryCatalogue[],
-        ): Promise<HistoryCatalogue> => {
+          clusters: readonly ArchivedHistory[],
+        ): Promise<ArchivedHistory> => {
           const running = await callBackupService(values, "ReadLineage", {}).catch(async (error: unknown) => {
             if (!isUnimplemented(error)) throw error;
             return { ...(await frontend.call("Status", {})), appliedIndex: Infinity, waypoints: [] };
@@ -102,9 +102,14 @@ export const undoCommand = clientCommand({
           isTraced = lastCommonIndex(history, running) > 0;
           return history;
         };
-        const source = (await openArchive(values, point, cleanup, choose, signal)) ?? cluster;
+        const source = (await openArchiveIfGiven(values, point, cleanup, choose, signal)) ?? cluster;
         if (isOwnArchive && !isTraced)
-          isOwnArchive = await verifyLastRevisionTime(source, cluster, values["from-cluster"] !== null, kind);
+          isOwnArchive = await verifyArchiveByRevisionTime(
+            source,
+            cluster,
+            values["from-cluster"] !== null,
+            kind,
+          );
         const found = await (isOwnArchive
           ? findArchivedPoint(source, cluster, point)
           : resolvePastPoint(source, point));
@@ -113,18 +118,18 @@ export const undoCommand = clientCommand({
         const progress = cleanup.use(new UndoProgress());
         const context = {
           etcd,
-          cluster,
-          source,
-          file,
+          clusterHistory: cluster,
+          oldValueSource: source,
+          planFile: file,
           signal,
-          mayRetry: backOffIfRetriesLeft,
+          backOffIfRetriesLeft: backOffIfRetriesLeft,
           onProgress: progress.show,
         };
         const undo = await UndoOperation.plan(context, { kind, revision: found.revision, range });
-        progress.endPlanning(undo.planned.total);
-        if (undo.hasUnreadableKeys) await printNotice("keys that you may not read are left out");
-        if (undo.planned.writeCount === 0 || values["dry-run"]) return unappliedPlanResult(undo, found);
-        if (!values.json) await printText(`${formatUndoPlan(undo.planned)}\n`);
+        progress.endPlanning(undo.plannedTally.totalKeyCount);
+        if (undo.hasReadDeniedKeys) await printNotice("keys that you may not read are left out");
+        if (undo.plannedTally.writeCount === 0 || values["dry-run"]) return unappliedPlanResult(undo, found);
+        if (!values.json) await printText(`${formatUndoPlan(undo.plannedTally)}\n`);
         if (!values.yes) await confirm(undo, values.json, signal);
         return await applyAndReport(undo, found, kind);
       },
@@ -150,7 +155,7 @@ function undoGoalFromFlags(values: {
 
 async function backOffIfRetriesLeft(failures: number): Promise<boolean> {
   if (failures > MAX_RETRIES) return false;
-  await Bun.sleep(backoffMs(BACKOFF, failures));
+  await Bun.sleep(backoffMs(CALL_RETRY_BACKOFF, failures));
   return true;
 }
 
@@ -160,24 +165,24 @@ async function confirm(undo: UndoOperation, json: boolean, signal: AbortSignal):
       "failedPrecondition",
       "nothing was changed: there is no terminal to ask at, so give --yes",
     );
-  if (json || !isTerminal("stdout")) await printNotice(formatUndoPlan(undo.planned));
+  if (json || !isTerminal("stdout")) await printNotice(formatUndoPlan(undo.plannedTally));
   await confirmInterruptibly("Go on?", signal);
 }
 
 function unappliedPlanResult(undo: UndoOperation, found: ResolvedPoint): FinishedResult {
-  const { planned } = undo;
+  const { plannedTally } = undo;
   const stdout =
-    planned.writeCount > 0
-      ? formatUndoPlan(planned)
-      : planned.total > 0
-        ? formatUndoResult(undo, planned)
+    plannedTally.writeCount > 0
+      ? formatUndoPlan(plannedTally)
+      : plannedTally.totalKeyCount > 0
+        ? formatUndoResult(undo, plannedTally)
         : "nothing to undo";
-  const ok = hasNoConflictsOrOversizedKeys(planned);
+  const ok = hasNoConflictsOrOversizedKeys(plannedTally);
   const plan = {
     applied: false,
     at: resolvedPointJson(found),
-    ...tallyToJson(planned),
-    firstWrites: sampleWritesToJson(planned),
+    ...tallyToJson(plannedTally),
+    firstWrites: sampleWritesToJson(plannedTally),
   };
   return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr: null, json: { ok, ...plan } } };
 }
@@ -199,18 +204,20 @@ async function applyAndReport(
   const again = `run the command again${kind === "to" ? ` with --to ${found.revision}` : ""}`;
   const advice = failure?.code === "permissionDenied" ? `check your login and --prefix, and ${again}` : again;
   const message = failure && `${failure.message}. The undo is not complete: ${advice}`;
-  const ok = failure === null && hasNoConflictsOrOversizedKeys(undo.applied);
+  const ok = failure === null && hasNoConflictsOrOversizedKeys(undo.appliedTally);
   const json = {
     ok,
     applied: true,
     at: resolvedPointJson(found),
-    ...tallyToJson(undo.applied),
-    revisions: [...undo.revisions].toSorted((a, b) => a - b),
+    ...tallyToJson(undo.appliedTally),
+    revisions: [...undo.writtenRevisions].toSorted((a, b) => a - b),
     undoWith: commandToRevertUndo(undo),
     ...(failure && { error: { code: failure.code, message } }),
   };
-  const isUnknown = failure !== null && undo.hasUnknownOutcome && undo.applied.writeCount === 0;
-  const stdout = isUnknown ? "it is unknown whether keys were written" : formatUndoResult(undo, undo.applied);
+  const isUnknown = failure !== null && undo.hasUnknownOutcome && undo.appliedTally.writeCount === 0;
+  const stdout = isUnknown
+    ? "it is unknown whether keys were written"
+    : formatUndoResult(undo, undo.appliedTally);
   return {
     kind: "done",
     exitCode: ok ? 0 : 1,
@@ -218,7 +225,7 @@ async function applyAndReport(
   };
 }
 
-function hasNoConflictsOrOversizedKeys({ counts }: UndoOperation["planned"]): boolean {
+function hasNoConflictsOrOversizedKeys({ counts }: UndoOperation["plannedTally"]): boolean {
   return counts.changedAgain + counts.tooLarge === 0;
 }
 

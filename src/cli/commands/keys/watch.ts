@@ -1,10 +1,10 @@
-import { countGarbage } from "../../../backup/garbage.ts";
+import { collectGarbageIfDue } from "../../../backup/garbage.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyValue } from "../../../../proto/etcd/kv.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { hasCode } from "../../../client-core/errors.ts";
 import { ResumingWatch } from "../../../sdk/watch.ts";
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import {
@@ -32,12 +32,12 @@ export const watchCommand = clientCommand({
     prefix: flag("Watch all keys that begin with KEY"),
     from: option(
       "REVISION",
-      integer(1, Number.MAX_SAFE_INTEGER),
+      integerReader(1, Number.MAX_SAFE_INTEGER),
       "Begin with the changes of this revision, instead of the next change",
     ),
     ...BASE64_OPTION,
   },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["watch greeting", "watch /services/ --prefix --from 100"],
   async run({ key, prefix, from, base64, json, address, addresses, login, timeout, dialer }) {
     // An empty key watches the smallest possible key, "\0".
@@ -67,7 +67,7 @@ export const watchCommand = clientCommand({
           )) {
             const line = json ? changeToJsonLine(kv) : changeToTextLine(kv);
             if (!(await (json ? printData(line) : printText(line)))) break;
-            countGarbage(line.length + kv.value.length);
+            collectGarbageIfDue(line.length + kv.value.length);
           }
         } catch (error) {
           if (!hasCode(error, "compacted", "permissionDenied", "unauthenticated"))

@@ -10,7 +10,12 @@ import {
   type LimitSubject,
   type LimitMeasure,
 } from "../../../engine/kv/limits.ts";
-import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT, type LimitStatus } from "../../../net/wire/limit-codec.ts";
+import {
+  LIST_LIMITS_RPC,
+  REMOVE_LIMIT_RPC,
+  SET_LIMIT_RPC,
+  type LimitStatus,
+} from "../../../net/wire/limit-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
@@ -67,7 +72,7 @@ export const limitSetCommand = withUserFlagAsLimitTarget(
       "dry-run": flag("Only count and log the calls that reach the limit"),
       ...LIMIT_TARGET_OPTIONS,
     },
-    timeoutSeconds: 5,
+    defaultTimeoutSeconds: 5,
     examples: [
       "limit set /registry/events/ --keys 100000 --bytes 1GB --writes-per-second 200",
       "limit set --user batch --read-bytes-per-second 20MB --dry-run",
@@ -83,7 +88,7 @@ export const limitSetCommand = withUserFlagAsLimitTarget(
         throw new UsageError(
           given.length > 0 ? problem : `${problem}, such as --keys or --writes-per-second`,
         );
-      const { former } = await callLimitsService(values, SET_LIMIT, limit);
+      const { former } = await callLimitsService(values, SET_LIMIT_RPC, limit);
       const lines = [`limited ${limitTargetText(limit)}: ${limitValuesText(limit)}`];
       if (former !== null) lines.push(`this replaces: ${limitValuesText(former)}`);
       if (limit.scope === "user") {
@@ -111,9 +116,9 @@ export const limitListCommand = clientCommand({
   details:
     "REACHED counts the calls that were refused or delayed, or would have been without --dry-run. Each member counts from its " +
     "start, or from the last change of the limit.",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   async run(values) {
-    const { limits, silentMembers } = await callLimitsService(values, LIST_LIMITS, { local: false });
+    const { limits, silentMembers } = await callLimitsService(values, LIST_LIMITS_RPC, { local: false });
     const table = renderTable(
       ["FOR", "MEASURE", "LIMIT", "USED", "REACHED", "MODE"],
       limits.flatMap(limitUsageRows),
@@ -139,11 +144,11 @@ export const limitRemoveCommand = withUserFlagAsLimitTarget(
     summary: "Remove the limit of a prefix or a user",
     arguments: { prefix: PREFIX_ARGUMENT },
     options: LIMIT_TARGET_OPTIONS,
-    timeoutSeconds: 5,
+    defaultTimeoutSeconds: 5,
     examples: ["limit remove /registry/events/", "limit remove --user batch"],
     async run(values) {
       const subject = parseLimitedPrefixOrUser(values);
-      const { former } = await callLimitsService(values, REMOVE_LIMIT, { ...subject, isDryRun: false });
+      const { former } = await callLimitsService(values, REMOVE_LIMIT_RPC, { ...subject, isDryRun: false });
       if (former === null)
         throw new RaftKvError(
           "failedPrecondition",
@@ -157,7 +162,7 @@ export const limitRemoveCommand = withUserFlagAsLimitTarget(
   }),
 );
 
-interface LimitTargetValues {
+interface LimitTargetFlagValues {
   readonly prefix: string | null;
   readonly "for-user": string | null;
   readonly user: string | null;
@@ -172,7 +177,7 @@ function parseLimitedPrefixOrUser({
   user: login,
   base64,
   ...rest
-}: LimitTargetValues): LimitSubject {
+}: LimitTargetFlagValues): LimitSubject {
   // A PREFIX together with a --user that has no password is refused. The operator probably wants to limit that user,
   // but --user would be read as the login, and the limit would apply to all users.
   const hasPassword =

@@ -7,15 +7,15 @@ import { UsageError } from "../../shared/result.ts";
 
 interface UserFlagOccurrence {
   readonly argIndex: number;
-  readonly text: string;
+  readonly flagValue: string;
 }
 
 export function withUserFlagAsLimitTarget(command: CliCommand): CliCommand {
-  return { ...command, run: async (args) => command.run(rewriteUserFlag(command, args)) };
+  return { ...command, run: async (args) => command.run(rewriteUserFlagToForUser(command, args)) };
 }
 
 /** Rewrites the --user that names the limited user to --for-user. Throws UsageError. */
-function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): readonly string[] {
+function rewriteUserFlagToForUser({ options }: CliCommand, args: readonly string[]): readonly string[] {
   const users: UserFlagOccurrence[] = [];
   for (let at = 0; at < args.length; at++) {
     const [, name, value] = /^--([^=]+)(=)?/.exec(args[at] ?? "") ?? [];
@@ -23,15 +23,15 @@ function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): read
     if (name === "user")
       users.push({
         argIndex: at,
-        text: value === undefined ? (args[at + 1] ?? "") : (args[at] ?? "").slice("--user=".length),
+        flagValue: value === undefined ? (args[at + 1] ?? "") : (args[at] ?? "").slice("--user=".length),
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
   // Choose the --user that names the user to limit. Never choose "root:PASSWORD", because the password would be stored
   // and logged as part of the limit's name. Choose a plain "root" only if there is no other candidate.
-  const names = users.filter(({ text }) => !text.startsWith("root:"));
-  const subject = names.findLast(({ text }) => text !== "root") ?? names.at(-1);
-  if (subject?.text.includes(":") === true)
+  const names = users.filter(({ flagValue }) => !flagValue.startsWith("root:"));
+  const subject = names.findLast(({ flagValue }) => flagValue !== "root") ?? names.at(-1);
+  if (subject?.flagValue.includes(":") === true)
     throw new UsageError(
       "the --user to limit has a colon, so it may contain a password. Give only the name. If the name itself has a colon, use --for-user NAME",
     );

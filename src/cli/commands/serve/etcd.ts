@@ -21,30 +21,30 @@ import { waitForIdentity, type DiscoveredIdentity } from "../../etcd/peers/own-i
 import { readInitialRootPassword, systemWithClusterSecret } from "../../etcd/secrets.ts";
 import { statefulSetPlatform } from "../../kubernetes/stateful-set.ts";
 import {
-  checkDiscovery,
+  checkFirstStartDiscoveryFlags,
   initialPeerAddresses,
   bootstrapSourceFromFlags,
   prepareEtcdConversion,
   manualIntentFromFlags,
 } from "../../etcd/initial-cluster.ts";
 import { buildClientPorts, buildPeerPortOptions } from "../../etcd/ports.ts";
-import { openLogOutputs, withLogFlagFallback } from "../../etcd/log-outputs.ts";
-import { MEMBER_RUNTIME_SETTINGS } from "../../../base/config/runtime-settings.ts";
-import { ensureRuntimeSettings } from "../../shared/execute-again.ts";
-import { verifiesPeerAddressesByDefault, persistPeerAddressCheck } from "../../etcd/source-check.ts";
+import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../etcd/log-outputs.ts";
+import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
+import { reexecUnlessBunTuned } from "../../shared/execute-again.ts";
+import { verifiesPeerAddressesByDefault, writeAddressCheckMarker } from "../../etcd/source-check.ts";
 import { raftTimingFromFlags } from "../../etcd/timing.ts";
 import {
-  CLIENT_FLAGS_WITH_FALLBACK,
-  PEER_FLAGS_WITH_FALLBACK,
-  TOKEN_FLAGS_WITH_FALLBACK,
-  withFlagFallback,
+  CLIENT_FLAGS_IGNORED_IF_INVALID,
+  PEER_FLAGS_IGNORED_IF_INVALID,
+  TOKEN_FLAGS_IGNORED_IF_INVALID,
+  withInvalidFlagsIgnored,
   warnOfIgnoredSettings,
 } from "../../legacy/tolerance.ts";
 import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
 import { successResult } from "../../shared/result.ts";
 import { RAFTKV_VERSION } from "../version.ts";
-import { reconcileWithMemberDirectory } from "../../../server/placeholder-db.ts";
+import { reconcileWithEtcdMemberDir } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { startMember } from "../../../server/lifecycle/member-loop.ts";
 import type { AutomaticIntent } from "../../../server/lifecycle/model/intent.ts";
@@ -66,9 +66,9 @@ export const etcdCommand: CliCommand = {
     const { flags } = settings;
     if (flags.version)
       return successResult(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${RAFTKV_VERSION}`, {});
-    ensureRuntimeSettings(MEMBER_RUNTIME_SETTINGS);
+    reexecUnlessBunTuned(MEMBER_BUN_TUNING);
     switchToImageUser(flags);
-    await withLogFlagFallback(settings, (usable) =>
+    await withInvalidLogFlagsIgnored(settings, (usable) =>
       configureLogging(flags["log-level"], openLogOutputs(usable)),
     );
     if (flags["wal-dir"] !== null) {
@@ -81,7 +81,7 @@ export const etcdCommand: CliCommand = {
     return {
       kind: "service",
       name: "server",
-      start: async (stop) => ({ ...(await startAsEtcd(settings, stop)), announcement: null }),
+      start: async (stop) => ({ ...(await startAsEtcd(settings, stop)), startupMessage: null }),
     };
   },
 };
@@ -89,8 +89,8 @@ export const etcdCommand: CliCommand = {
 async function startAsEtcd(settings: ParsedEtcdSettings, stop: AbortSignal): Promise<ServingMember> {
   const given = settings.flags;
   const stateDirectory = dataDirectoryOf(given);
-  await reconcileWithMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
-  await checkDiscovery(settings, stateDirectory);
+  await reconcileWithEtcdMemberDir(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
+  await checkFirstStartDiscoveryFlags(settings, stateDirectory);
   const checksSources = await verifiesPeerAddressesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
   const identity = await waitForIdentity(settings, stop);
@@ -102,7 +102,7 @@ async function startAsEtcd(settings: ParsedEtcdSettings, stop: AbortSignal): Pro
     intent,
     conversion: await prepareEtcdConversion(flags, stateDirectory),
   });
-  if (checksSources) await persistPeerAddressCheck(stateDirectory);
+  if (checksSources) await writeAddressCheckMarker(stateDirectory);
   return server;
 }
 
@@ -114,8 +114,12 @@ async function buildMemberOptions(
 ): Promise<MemberOptions> {
   const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
-  const limits = await withFlagFallback(settings, TOKEN_FLAGS_WITH_FALLBACK, clientLimitsFromFlags);
-  const peers = await withFlagFallback(settings, PEER_FLAGS_WITH_FALLBACK, (usable) =>
+  const limits = await withInvalidFlagsIgnored(
+    settings,
+    TOKEN_FLAGS_IGNORED_IF_INVALID,
+    clientLimitsFromFlags,
+  );
+  const peers = await withInvalidFlagsIgnored(settings, PEER_FLAGS_IGNORED_IF_INVALID, (usable) =>
     buildPeerPortOptions(usable, stateDirectory),
   );
   return {
@@ -124,30 +128,31 @@ async function buildMemberOptions(
     rootPassword: await readInitialRootPassword(flags, process.env),
     requiresAuth: flags["require-auth"],
     awaitsStandby: flags["await-standby"],
-    asksForRestore: flags.restore !== null,
+    hasRestoreFlag: flags.restore !== null,
     hasEtcdFlags: true,
     ...limits,
     ...peers,
-    clientPorts: await withFlagFallback(settings, CLIENT_FLAGS_WITH_FALLBACK, (usable) =>
+    clientPorts: await withInvalidFlagsIgnored(settings, CLIENT_FLAGS_IGNORED_IF_INVALID, (usable) =>
       buildClientPorts(usable, stateDirectory),
     ),
-    contacts: initialPeerAddresses(flags),
+    contactAddresses: initialPeerAddresses(flags),
     config: configFromEtcdFlags(flags),
     stateDirectory,
-    description: {
+    publishedAttributes: {
       name: Buffer.from(flags.name).toString("latin1"),
       clientUrls: (flags["advertise-client-urls"] ?? flags["listen-client-urls"]).map((url) =>
         Buffer.from(formatUrl(url)).toString("latin1"),
       ),
     },
-    progressMs: progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_NOTIFY_INTERVAL_MS, progressMs),
-    sites: { origins: flags.cors ?? [], hosts: flags["host-whitelist"] ?? [] },
-    isOpen: flags.insecure,
-    trustsClients: true,
+    watchProgressIntervalMs:
+      progressMs === 0 ? undefined : Math.max(MIN_PROGRESS_NOTIFY_INTERVAL_MS, progressMs),
+    siteAllowlist: { origins: flags.cors ?? [], hosts: flags["host-whitelist"] ?? [] },
+    allowsRemotePlaintext: flags.insecure,
+    allowsAnonymousAdmin: true,
     stopsWhenRemoved: true,
-    hasPlaceholderDb: true,
-    version: RAFTKV_VERSION,
-    pages: pageResponse,
+    writesPlaceholderDb: true,
+    releaseVersion: RAFTKV_VERSION,
+    webPageHandler: pageResponse,
     stop,
   };
 }
@@ -159,7 +164,7 @@ function buildAutoJoinIntent({ flags, selfAndPeers }: DiscoveredIdentity): Autom
     kind: "automatic",
     ...selfAndPeers,
     platform,
-    order: recoveryOrderFromFlags(flags),
+    recoveryOrderText: recoveryOrderFromFlags(flags),
     origin: bootstrapSourceFromFlags(flags),
   };
 }
@@ -175,10 +180,10 @@ function configFromEtcdFlags(flags: EtcdFlags): Config {
   return {
     ...config,
     corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
-    hasAccounting: !flags["no-accounting"],
-    slow: {
-      callMs: flags["warning-unary-request-duration"] || config.slow.callMs,
-      applyMs: flags["warning-apply-duration"] || config.slow.applyMs,
+    tracksUsageStatistics: !flags["no-accounting"],
+    slowLogThresholds: {
+      callMs: flags["warning-unary-request-duration"] || config.slowLogThresholds.callMs,
+      applyMs: flags["warning-apply-duration"] || config.slowLogThresholds.applyMs,
     },
     raft,
     retention: retentionOf(flags["auto-compaction-mode"], flags["auto-compaction-retention"]),

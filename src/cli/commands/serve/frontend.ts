@@ -4,7 +4,7 @@ import { selfCommand } from "../../../base/process/self-command.ts";
 import type { Seed } from "../../../frontend/seed-search.ts";
 import { serverAddress, serverPort, type Config } from "../../../base/config/config.ts";
 import { formatAddress, listenHosts } from "../../../base/config/peers.ts";
-import { integer, oneOf, port } from "../../../base/config/value-reader.ts";
+import { integerReader, oneOf, portReader } from "../../../base/config/value-reader.ts";
 import {
   startFrontend,
   startRoutingFrontend,
@@ -48,7 +48,7 @@ export const frontendCommand = command({
     mode: option("MODE", oneOf(["frontend", "server"]), "Run a frontend or a server", "frontend"),
     start: option(
       "N",
-      integer(1, MAX_MEMBERS),
+      integerReader(1, MAX_MEMBERS),
       "Start the cluster on disk or, if there is none, a new one of N servers",
     ),
     "force-new-cluster": flag(
@@ -86,7 +86,7 @@ export const frontendCommand = command({
       filePathReader,
       "Read the settings from this file instead of config.ini in the working directory",
     ),
-    port: option("PORT", port, "Listen on this port instead of the one in config.ini, or 8001"),
+    port: option("PORT", portReader, "Listen on this port instead of the one in config.ini, or 8001"),
     "state-dir": option(
       "DIRECTORY",
       directoryPathReader,
@@ -111,29 +111,33 @@ export const frontendCommand = command({
     if (values["backup-to"] !== null && servers !== null)
       throw new UsageError('--backup-to and --servers exclude each other: run "raftkv backup run"');
     const bump = revisionBumpFromFlags(values);
-    const forced = values["force-new-cluster"] ? { bump } : null;
+    const forced = values["force-new-cluster"] ? { revisionBump: bump } : null;
     if (bump > 0 && forced === null) throw new UsageError("--bump-revision needs --force-new-cluster");
     if (forced !== null && servers !== null)
       throw new UsageError(
         "--force-new-cluster and --servers exclude each other: give it to the surviving server",
       );
-    const { config: loaded, tls, dialer } = await configureProcess("frontend", values);
+    const { config: loaded, listenerTls, dialer } = await configureProcess("frontend", values);
     const config: Config = {
       ...loaded,
       stateDirectory: values["state-dir"] ?? loaded.stateDirectory,
       frontEnd: { ...loaded.frontEnd, port: values.port ?? loaded.frontEnd.port },
     };
-    const owner = [0, ...config.active].find((id) => serverPort(config, id) === values.port);
+    const owner = [0, ...config.seedServerIds].find((id) => serverPort(config, id) === values.port);
     if (owner !== undefined && servers === null)
       throw new UsageError(`--port ${values.port} is the port of server ${owner}: choose another one`);
     const hosts = listenHosts(config.baseAddress);
-    checkInsecureExposure("frontend", config, hosts, tls);
-    const { clientAuth, isInsecure } = config.tls;
-    const distrustsClients = !clientAuth && !isInsecure && !hosts.every(isLoopback);
+    checkInsecureExposure("frontend", config, hosts, listenerTls);
+    const { clientAuth, allowsInsecureRemoteAccess } = config.tls;
+    const distrustsClients = !clientAuth && !allowsInsecureRemoteAccess && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
-    const base = { config, tls, authenticator: new Authenticator({ dialer, secretPath, distrustsClients }) };
+    const base = {
+      config,
+      tls: listenerTls,
+      authenticator: new Authenticator({ dialer, secretPath, distrustsClients }),
+    };
     const agentCommand = await backupAgentCommandLine(values, config, secretPath);
-    if (servers !== null) return routingFrontend(base, servers);
+    if (servers !== null) return routingFrontendService(base, servers);
     // Pass the frontend's config, TLS and secret files on to the servers that it starts.
     const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
     const files = [...names.map((name) => [name, values[name]] as const), ["secret", secretPath] as const];
@@ -144,7 +148,7 @@ export const frontendCommand = command({
       ...(values["allow-weak-certificates"] ? ["--allow-weak-certificates"] : []),
     ];
     const sharesMachine = values.port !== null || values["state-dir"] !== null;
-    return supervisingFrontend(
+    return supervisingFrontendService(
       { ...base, agentCommand, sharesMachine },
       [...selfCommand(), ...args],
       start,
@@ -154,7 +158,7 @@ export const frontendCommand = command({
 });
 
 /** Returns a frontend that starts and supervises the servers of this machine. */
-function supervisingFrontend(
+function supervisingFrontendService(
   base: CommonFrontendOptions & Pick<FrontendOptions, "agentCommand" | "sharesMachine">,
   command: readonly string[],
   initialServers: number | null,
@@ -175,7 +179,7 @@ function supervisingFrontend(
         command,
       });
       return {
-        announcement: startupBanner(config, {
+        startupMessage: startupBanner(config, {
           serversSummary: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
           notes: forced === null ? existingClusterNotice(frontend.existingMemberCount, initialServers) : [],
           exampleCommands:
@@ -210,7 +214,7 @@ function existingClusterNotice(size: number | null, requested: number | null): r
 }
 
 /** Returns a frontend that only routes calls to a running cluster, and starts no servers itself. */
-function routingFrontend(base: CommonFrontendOptions, seeds: readonly Seed[]): Service {
+function routingFrontendService(base: CommonFrontendOptions, seeds: readonly Seed[]): Service {
   return {
     kind: "service",
     name: "frontend",
@@ -222,7 +226,7 @@ function routingFrontend(base: CommonFrontendOptions, seeds: readonly Seed[]): S
         pages: pageResponse,
       });
       return {
-        announcement: startupBanner(base.config, {
+        startupMessage: startupBanner(base.config, {
           serversSummary: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
           notes: [],
           exampleCommands: [],
@@ -249,11 +253,11 @@ function startupBanner(
 ): Output {
   const address = `127.0.0.1:${config.frontEnd.port}`;
   const program = Bun.isStandaloneExecutable ? process.argv0 : `bun ${process.argv[1] ?? "src/main.ts"}`;
-  const { clients } = config.tls;
+  const { clientPortFiles } = config.tls;
   const options = [
     ...(address === DEFAULT_ADDRESS ? [] : ["--address", address]),
-    ...(clients === null ? [] : ["--tls", dirname(clients.ca)]),
-    ...(config.tls.allowsWeak ? ["--allow-weak-certificates"] : []),
+    ...(clientPortFiles === null ? [] : ["--tls", dirname(clientPortFiles.ca)]),
+    ...(config.tls.allowsWeakCertificates ? ["--allow-weak-certificates"] : []),
   ];
   const [host = ""] = listenHosts(config.baseAddress);
   const bound = formatAddress({ host, port: config.frontEnd.port });
@@ -267,7 +271,7 @@ function startupBanner(
       (line) => `  ${[program, line, ...options].join(" ")}`,
     ),
     "",
-    `Dashboard: ${clients === null ? "http" : "https"}://${address}/`,
+    `Dashboard: ${clientPortFiles === null ? "http" : "https"}://${address}/`,
     closingLine,
   ].join("\n");
   return { stdout, stderr: null, json: { version: RAFTKV_VERSION, address, pid: process.pid } };

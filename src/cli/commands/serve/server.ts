@@ -8,7 +8,7 @@ import {
   type HostAndPort,
   type PeerAddress,
 } from "../../../base/config/peers.ts";
-import { oneOf, serverId } from "../../../base/config/value-reader.ts";
+import { oneOf, serverIdReader } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { Addresses } from "../../../net/member-addresses.ts";
 import { etcdRequestSizeLimit } from "../../../net/wire/arguments.ts";
@@ -18,7 +18,7 @@ import {
   type ServerOptions,
   type MemberOptions,
 } from "../../../server/options.ts";
-import { MEMBER_RUNTIME_SETTINGS } from "../../../base/config/runtime-settings.ts";
+import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
@@ -65,7 +65,7 @@ export const serverCommand = command({
     "reboot: a server that has files continues with them, and ignores --bootstrap, --restore, --join and --rejoin.",
   options: {
     mode: option("MODE", oneOf(["server"]), "Run a server instead of a frontend", "server"),
-    id: option("ID", serverId, "Id of this server: 0, 1, 2, … Required"),
+    id: option("ID", serverIdReader, "Id of this server: 0, 1, 2, … Required"),
     bootstrap: flag("Create the files of this server, as a member of a new cluster. Needs --peers"),
     restore: option(
       "FILE|ARCHIVE",
@@ -132,21 +132,21 @@ export const serverCommand = command({
   async run({ id, via, peers, ...values }) {
     if (id === null) throw new UsageError("--id is missing: give the server's number, from 0 up");
     const bump = revisionBumpFromFlags(values);
-    const forced = values["force-new-cluster"] ? { bump } : null;
+    const forced = values["force-new-cluster"] ? { revisionBump: bump } : null;
     if (bump > 0 && values.restore === null && forced === null) {
       throw new UsageError("--bump-revision needs --restore or --force-new-cluster");
     }
-    const creation = firstStartModeFromFlags({
+    const creation = creationMethodFromFlags({
       id,
       peers,
       clusterId: values["cluster-id"],
-      bump: values.restore === null ? 0 : bump,
+      revisionBump: values.restore === null ? 0 : bump,
       archive: detectArchiveSource(values.restore, values, "--restore ARCHIVE"),
       ...values,
     });
     if (values["auto-rejoin"] && !values.bootstrap)
       throw new UsageError("--auto-rejoin needs --bootstrap and --peers");
-    const { config, tls, dialer } = await configureProcess("server", values);
+    const { config, listenerTls, dialer } = await configureProcess("server", values);
     const clientAddress =
       values["listen-client"] ?? clientAddressFromBasePort(config, values["client-base-port"], id);
     if (values["advertise-client"] !== null && clientAddress === null) {
@@ -156,14 +156,14 @@ export const serverCommand = command({
     const ownAddress = peers?.find((peer) => peer.id === id)?.address ?? "";
     const listening = {
       ...resolveListenAddress(id, config, values.listen ?? parseHostAndPort(ownAddress)),
-      tls,
+      tls: listenerTls,
     };
-    reexecWithServerName(id, stateDirectory);
+    reexecToSetProcessName(id, stateDirectory);
     return {
       kind: "service",
       name: "server",
       async start(stop) {
-        const isOpen = checkInsecureExposure("server", config, listening.hosts, tls);
+        const isOpen = checkInsecureExposure("server", config, listening.hosts, listenerTls);
         // Warn if this server's host name resolves to a loopback address. The lookup runs in the background, so that
         // slow DNS does not delay startup.
         if (values.listen === null && peers !== null)
@@ -171,7 +171,7 @@ export const serverCommand = command({
             (text) => text === null || createLogger("server").warn(text),
           );
         const addresses = new Addresses(config, via ?? []);
-        const own = addresses.advertised({ id, address: ownAddress });
+        const own = addresses.advertisedAddress({ id, address: ownAddress });
         const options: MemberOptions = {
           ...DEFAULT_OPTIONS,
           requestLimits: { ...DEFAULT_OPTIONS.requestLimits, maxBytes: etcdRequestSizeLimit(config.limits) },
@@ -186,22 +186,22 @@ export const serverCommand = command({
           intent: {
             kind: "manual",
             id,
-            addresses: [own],
-            creation,
+            ownAddresses: [own],
+            creationMethod: creation,
             rejoinsIfListed: values["auto-rejoin"],
-            force: forced,
+            forceNewCluster: forced,
           },
-          asksForRestore: values.restore !== null,
-          listening,
+          hasRestoreFlag: values.restore !== null,
+          peerListenOptions: listening,
           dialer,
-          contacts:
+          contactAddresses:
             values.join ??
             (peers ?? []).filter((peer) => peer.id !== id).map((peer) => addresses.dialAddress(peer)),
-          via: via ?? [],
+          peerAddressOverrides: via ?? [],
           secretPath: values.secret,
-          isOpen,
-          version: RAFTKV_VERSION,
-          pages: pageResponse,
+          allowsRemotePlaintext: isOpen,
+          releaseVersion: RAFTKV_VERSION,
+          webPageHandler: pageResponse,
           stop,
         };
         const server = await startMember(options).catch((error: unknown) => {
@@ -214,7 +214,12 @@ export const serverCommand = command({
         // before it runs `member add` would wait forever.
         const untilReady = async (): Promise<void> =>
           announcement === null ? server.untilReady() : undefined;
-        return { announcement, untilReady, stopped: server.stopped, stop: () => server.stop() };
+        return {
+          startupMessage: announcement,
+          untilReady,
+          stopped: server.stopped,
+          stop: () => server.stop(),
+        };
       },
     };
   },
@@ -229,12 +234,12 @@ interface FirstStartFlags {
   readonly clusterId: string | null;
   readonly restore: string | null;
   readonly archive: ArchiveSource | null;
-  readonly bump: number;
+  readonly revisionBump: number;
   readonly "new-cluster-id": string | null;
 }
 
 /** Returns whether a server without files should bootstrap, join or rejoin a cluster; null if no flag asks for any of these. */
-function firstStartModeFromFlags({
+function creationMethodFromFlags({
   id,
   bootstrap,
   rejoin,
@@ -243,7 +248,7 @@ function firstStartModeFromFlags({
   clusterId,
   restore,
   archive,
-  bump,
+  revisionBump,
   "new-cluster-id": name,
 }: FirstStartFlags): MemberCreationMethod | null {
   if ([bootstrap, rejoin, join !== null].filter((isGiven) => isGiven).length > 1) {
@@ -265,9 +270,9 @@ function firstStartModeFromFlags({
       kind: "bootstrap",
       id,
       members: voters,
-      origin: { token: null, backupPath: restore, archive, bump },
+      origin: { token: null, backupPath: restore, archive, revisionBump },
       ...(name === null ? {} : { clusterId: name }),
-      matchingFlagsText: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
+      flagsThatMustMatch: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
     };
   }
   if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");
@@ -316,10 +321,18 @@ function clientPortOptions(
   const isEverywhere = listen.host === "0.0.0.0" || listen.host === "::";
   const host = (isEverywhere ? parseHostAndPort(peerAddress)?.host : null) ?? listen.host;
   const address = advertised ?? formatAddress({ host, port: listen.port });
-  const trustsServerCertificates = config.tls.clients?.ca === config.tls.servers?.ca;
+  const grantsPeerRightsToMemberCerts = config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca;
   return {
-    clientPorts: [{ hosts, port: listen.port, tls, serves: "all", trustsServerCertificates }],
-    description: { clientUrls: [`${tls === null ? "http" : "https"}://${address}`] },
+    clientPorts: [
+      {
+        hosts,
+        port: listen.port,
+        tls,
+        serves: "all",
+        grantsPeerRightsToMemberCerts,
+      },
+    ],
+    publishedAttributes: { clientUrls: [`${tls === null ? "http" : "https"}://${address}`] },
   };
 }
 
@@ -341,10 +354,10 @@ function memberAddInstructions(
  * frontends find servers by that name. Does nothing if the process already has the name, as it does when a frontend
  * started it.
  */
-function reexecWithServerName(id: number, stateDirectory: string): void {
+function reexecToSetProcessName(id: number, stateDirectory: string): void {
   const name = processName(id);
   if (process.argv0 === name) return;
   const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
   const args = [name, ...selfCommand().slice(1), ...identity, ...process.argv.slice(2)];
-  process.execve?.(process.execPath, args, { ...MEMBER_RUNTIME_SETTINGS, ...process.env });
+  process.execve?.(process.execPath, args, { ...MEMBER_BUN_TUNING, ...process.env });
 }

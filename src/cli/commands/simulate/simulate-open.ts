@@ -25,7 +25,7 @@ export function playbackService(run: SingleRunOptions): Service {
       openBrowser(url);
       const stdout = `${text}\n\nThe playground shows this run at ${url} until you press Ctrl-C.`;
       return {
-        announcement: { stdout, stderr: null, json: { ...json, url } },
+        startupMessage: { stdout, stderr: null, json: { ...json, url } },
         stopped: new Promise(() => {}),
         stop: () => server.stop(true),
       };

@@ -104,13 +104,13 @@ const settingsSchema = lazyShape((z) => {
   }) satisfies ZodType<SimulationSettings>;
 });
 
-const NESTED_SETTING_NAMES = ["network", "disk", "snapshot", "history", "store"] as const;
+const SETTING_GROUP_NAMES = ["network", "disk", "snapshot", "history", "store"] as const;
 
 /** Returns the settings that are derived from `seed`, overridden by the JSON object in `text`. Throws UsageError. */
 export function parseSimulationSettings(seed: number, text: string): SimulationSettings {
   const changes = parseSettingsJson(text);
   const drawn = settingsFromSeed(seed);
-  const groups = NESTED_SETTING_NAMES.flatMap((name) =>
+  const groups = SETTING_GROUP_NAMES.flatMap((name) =>
     isObject(changes[name]) ? [[name, { ...drawn[name], ...changes[name] }]] : [],
   );
   const parsed = settingsSchema().safeParse({ ...drawn, ...changes, ...Object.fromEntries(groups) });

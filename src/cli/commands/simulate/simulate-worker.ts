@@ -1,11 +1,11 @@
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { readStreamLines, SIMULATE_WORKER_COMMAND } from "../../../sim/campaign/workers.ts";
 import { seedReport } from "../../../sim/campaign/tally.ts";
 import { simulate } from "../../../sim/simulation.ts";
 import { command, flag } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 
-const seedReader = integer(0, Number.MAX_SAFE_INTEGER);
+const seedReader = integerReader(0, Number.MAX_SAFE_INTEGER);
 
 /** The hidden worker command of `raftkv simulate`. It reads seeds from stdin, and prints a JSON report for each run. */
 export const simulateWorkerCommand = command({

@@ -1,5 +1,5 @@
 import { availableParallelism } from "node:os";
-import { integer, type ValueReader } from "../../../base/config/value-reader.ts";
+import { integerReader, type ValueReader } from "../../../base/config/value-reader.ts";
 import { runCampaign } from "../../../sim/campaign/campaign.ts";
 import type { SimulationReport } from "../../../sim/campaign/report.ts";
 import { runSingleSeed } from "../../../sim/campaign/single-run.ts";
@@ -10,7 +10,7 @@ import { anyTextReader } from "../../shared/values.ts";
 import { playbackService } from "./simulate-open.ts";
 import { parseSimulationSettings } from "./simulate-settings.ts";
 
-const seedReader = integer(0, 999_999_999_999);
+const seedReader = integerReader(0, 999_999_999_999);
 
 const firstSeedReader: ValueReader<number> = {
   expected: `${seedReader.expected}, or random`,
@@ -24,9 +24,9 @@ export const simulateCommand = command({
     "Each seed is one cluster in virtual time, with its own sizes, speeds and faults. The same seed and version always " +
     "give the same run. The exit code is 1 if a property was violated; the output then says how to replay the run.",
   options: {
-    seeds: option("N", integer(1, 100_000_000), "Number of seeds to run", "100"),
+    seeds: option("N", integerReader(1, 100_000_000), "Number of seeds to run", "100"),
     from: option("SEED", firstSeedReader, 'The first seed, or "random"', "1"),
-    jobs: option("N", integer(1, 256), "Number of processes. If not given, one for each core"),
+    jobs: option("N", integerReader(1, 256), "Number of processes. If not given, one for each core"),
     replay: flag("Run every seed twice and fail if the two runs differ"),
     seed: option("SEED", seedReader, "Run only this seed, and describe the run"),
     trace: flag("With --seed: print every event"),
@@ -44,11 +44,16 @@ export const simulateCommand = command({
     if (seed === null) {
       if (trace || open || minimise || settings !== null)
         throw new UsageError("--trace, --open, --settings and --minimise need --seed");
-      const campaign = { seeds, from, replay, jobs: jobs ?? availableParallelism() };
+      const campaign = {
+        seedCount: seeds,
+        firstSeed: from,
+        runsEachSeedTwice: replay,
+        workerCount: jobs ?? availableParallelism(),
+      };
       return { kind: "job", run: async (signal) => reportToCliResult(await runCampaign(campaign, signal)) };
     }
     const runSettings = settings === null ? settingsFromSeed(seed) : parseSimulationSettings(seed, settings);
-    const run = { seed, settings: runSettings, trace, replay, minimise };
+    const run = { seed, settings: runSettings, trace, runsSeedTwice: replay, minimise };
     if (open && runSettings.lifecycle !== null)
       throw new UsageError(
         `--open cannot play a lifecycle run: use --trace, or --settings '{"lifecycle":null}'`,

@@ -12,7 +12,7 @@ export const authEnableCommand = clientCommand({
     'user ("raftkv cert client --help"). A change of users and roles takes effect at once.\n\n' +
     "Commands that can read the secret of the cluster, raft_state/secret, act as root without a password, unless they get " +
     "--user. So you can set a new password if that of root is lost.",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: [
     "user add root",
     "user grant root root",
@@ -33,7 +33,7 @@ export const authDisableCommand = clientCommand({
   name: "auth disable",
   summary: "Let all clients read and write everything",
   details: 'The users and roles are kept, for the next "raftkv auth enable".',
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   async run({ etcd }) {
     await etcd.call("Auth/AuthDisable", {});
     return successResult("authentication is disabled", { ok: true });
@@ -43,7 +43,7 @@ export const authDisableCommand = clientCommand({
 export const authStatusCommand = clientCommand({
   name: "auth status",
   summary: "Show whether authentication is enabled",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   async run({ etcd }) {
     const enabled = await etcd.isAuthEnabled();
     return successResult(`authentication is ${enabled ? "enabled" : "disabled"}`, { enabled });

@@ -3,16 +3,16 @@ import { X509Certificate } from "node:crypto";
 import { join } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
 import { isPeerCertificate } from "../../../auth/identity.ts";
-import { replacedPath } from "../../../frontend/supervisor/stopped-servers.ts";
+import { timestampedSetAsidePath } from "../../../frontend/supervisor/stopped-servers.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
-import { integer } from "../../../base/config/value-reader.ts";
+import { integerReader } from "../../../base/config/value-reader.ts";
 import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import {
   createCa,
   createCertificate,
-  type Certificate,
+  type CertificateWithKey,
   type CertificateSubject,
 } from "../../shared/certificates.ts";
 import { argument, command, option } from "../../shared/command.ts";
@@ -26,7 +26,7 @@ const CA_KEY_PATH = join(CA_DIRECTORY, "ca.key");
 /** Hosts added to every server certificate, for local clients and frontends. */
 const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "::1"];
 
-const validityDaysReader = integer(1, 36_500);
+const validityDaysReader = integerReader(1, 36_500);
 
 export const certServerCommand = command({
   name: "cert server",
@@ -47,9 +47,9 @@ export const certServerCommand = command({
   examples: ["cert server 10.0.0.1,10.0.0.2,10.0.0.3"],
   run: ({ hosts, out, days }) =>
     issueCertificateFiles(out, {
-      name: hosts[0] ?? "",
+      commonName: hosts[0] ?? "",
       hosts: [...new Set([...hosts, ...LOOPBACK_HOSTS])],
-      days,
+      validityDays: days,
     }),
 });
 
@@ -60,7 +60,7 @@ export const certClientCommand = command({
   arguments: { name: argument(clientNameReader, "The name in the certificate, and of the new directory") },
   options: { days: option("N", validityDaysReader, "How long the certificate is valid", "365") },
   examples: ["cert client alice", "get greeting --tls alice"],
-  run: ({ name, days }) => issueCertificateFiles(name, { name, hosts: [], days }),
+  run: ({ name, days }) => issueCertificateFiles(name, { commonName: name, hosts: [], validityDays: days }),
 });
 
 export const certCaCommand = command({
@@ -106,7 +106,7 @@ async function issueCertificateFiles(directory: string, subject: CertificateSubj
   const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
   const oldFiles = isForeign ? await backUpFiles(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
   await writeFiles(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
-  const until = new Date(Date.now() + subject.days * 86_400_000).toISOString().slice(0, 10);
+  const until = new Date(Date.now() + subject.validityDays * 86_400_000).toISOString().slice(0, 10);
   const lines = [
     ...(isNew ? [`created a CA: keep ${CA_KEY_PATH} secret`] : []),
     `created ${directory}/, valid until ${until}: use it with --tls ${directory}`,
@@ -136,7 +136,7 @@ function isIssuedByOneOf(certificate: X509Certificate, cas: string): boolean {
 
 /** Copies files that are about to be replaced, and resolves to the directory of the copies. */
 async function backUpFiles(fs: OsFileSystem, directory: string, names: readonly string[]): Promise<string> {
-  const aside = replacedPath(directory, new Date());
+  const aside = timestampedSetAsidePath(directory, new Date());
   for (const name of names) {
     const text = await readText(fs, join(directory, name));
     if (text !== null) await writeFiles(fs, aside, { [name]: text });
@@ -146,7 +146,7 @@ async function backUpFiles(fs: OsFileSystem, directory: string, names: readonly 
 
 async function findOrCreateCa(
   fs: OsFileSystem,
-): Promise<{ readonly ca: Certificate; readonly isNew: boolean }> {
+): Promise<{ readonly ca: CertificateWithKey; readonly isNew: boolean }> {
   const cert = await readText(fs, CA_CERT_PATH);
   const key = await readText(fs, CA_KEY_PATH);
   if (cert !== null && key !== null) return { ca: { cert, key }, isNew: false };

@@ -16,10 +16,10 @@ export const chartSecretsCommand = command({
     hosts: option("HOSTS", hostListReader, "Create NAME-ca, NAME-client, and NAME-tls for these hosts"),
     password: flag("Create NAME, with a password for root"),
   },
-  async run(wanted) {
+  async run({ name, hosts, password }) {
     await createSecrets(
       new KubernetesApi({ ...inClusterApiAccess(), timeoutMs: KUBERNETES_API_TIMEOUT_MS }),
-      wanted,
+      { baseName: name, certificateHosts: hosts, wantsPassword: password },
     );
     return successResult("All Secrets exist.", { ok: true });
   },

@@ -2,7 +2,7 @@
 import { printable } from "../../../base/observability/printable.ts";
 import type { EtcdPermission } from "../../../cli-client/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
-import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, keyOrPrefixFields } from "../../shared/keys.ts";
@@ -26,7 +26,7 @@ const RANGE_OPTIONS = {
 export const roleListCommand = clientCommand({
   name: "role list",
   summary: "List the roles",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   async run({ etcd }) {
     const { roles } = await etcd.call("Auth/RoleList", {});
     const rows = roles.map((role) => [role]);
@@ -38,7 +38,7 @@ export const roleGetCommand = clientCommand({
   name: "role get",
   summary: "List the keys that a role allows to read and write",
   arguments: { role: ROLE_ARGUMENT },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["role get web"],
   async run({ role, etcd }) {
     const { perm } = await etcd.call("Auth/RoleGet", { role });
@@ -56,7 +56,7 @@ export const roleAddCommand = clientCommand({
   summary: "Create a role",
   details: 'A new role allows nothing, until it gets rights with "raftkv role grant".',
   arguments: { role: ROLE_ARGUMENT },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["role add web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleAdd", { name: role });
@@ -74,7 +74,7 @@ export const roleGrantCommand = clientCommand({
     key: KEY_ARGUMENT,
   },
   options: RANGE_OPTIONS,
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["role grant web readwrite services/web/ --prefix", "role grant web read config"],
   async run({ role, access, key, etcd, ...options }) {
     const range = selectedRange(key, options);
@@ -92,7 +92,7 @@ export const roleRevokeCommand = clientCommand({
     'Give the key and the options with which the right was granted. "raftkv role get" lists the rights.',
   arguments: { role: ROLE_ARGUMENT, key: KEY_ARGUMENT },
   options: RANGE_OPTIONS,
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["role revoke web services/web/ --prefix"],
   async run({ role, key, etcd, ...options }) {
     const range = selectedRange(key, options);
@@ -108,7 +108,7 @@ export const roleDeleteCommand = clientCommand({
   name: "role delete",
   summary: "Delete a role, and take it from its users",
   arguments: { role: ROLE_ARGUMENT },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["role delete web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleDelete", { role });
@@ -137,7 +137,7 @@ function describeKeys({ key, range_end: end }: KeyRange): string {
   const isToLast = end.equals(Buffer.of(0));
   if (isToLast && (key.length === 0 || key.equals(end))) return "all keys";
   if (isToLast) return `all keys from ${keyToText(key)} on`;
-  const isPrefix = keysWithPrefix(key.toString("latin1")).end === end.toString("latin1");
+  const isPrefix = prefixKeyRange(key.toString("latin1")).end === end.toString("latin1");
   return isPrefix
     ? `all keys that begin with ${keyToText(key)}`
     : `all keys from ${keyToText(key)} to the last one before ${keyToText(end)}`;

@@ -23,7 +23,7 @@ const NEW_PASSWORD_OPTION = {
 export const userListCommand = clientCommand({
   name: "user list",
   summary: "List the users",
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   async run({ etcd }) {
     const { users } = await etcd.call("Auth/UserList", {});
     const rows = users.map((user) => [user]);
@@ -35,7 +35,7 @@ export const userGetCommand = clientCommand({
   name: "user get",
   summary: "List the roles of a user",
   arguments: { name: USER_ARGUMENT },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["user get alice"],
   async run({ name, etcd }) {
     const { roles } = await etcd.call("Auth/UserGet", { name });
@@ -53,7 +53,7 @@ export const userAddCommand = clientCommand({
     "without-password": flag("Let the user in only with a certificate"),
     ...NEW_PASSWORD_OPTION,
   },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["user add alice", "user add backup --new-password-file backup.password"],
   async run({ name, "without-password": withoutPassword, [NEW_PASSWORD_FILE_FLAG]: file, etcd }) {
     if (withoutPassword && file !== null) {
@@ -72,7 +72,7 @@ export const userPasswordCommand = clientCommand({
   details: "Clients that have logged in with the old password must log in again.",
   arguments: { name: USER_ARGUMENT },
   options: NEW_PASSWORD_OPTION,
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["user password alice"],
   async run({ name, [NEW_PASSWORD_FILE_FLAG]: file, etcd }) {
     const password = await readNewPassword(name, file);
@@ -86,7 +86,7 @@ export const userGrantCommand = clientCommand({
   summary: "Give a role to a user",
   details: "A user with the role root may do everything. This role need not be created.",
   arguments: { name: USER_ARGUMENT, role: ROLE_ARGUMENT },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["user grant alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserGrantRole", { user: name, role });
@@ -98,7 +98,7 @@ export const userRevokeCommand = clientCommand({
   name: "user revoke",
   summary: "Take a role from a user",
   arguments: { name: USER_ARGUMENT, role: ROLE_ARGUMENT },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["user revoke alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserRevokeRole", { name, role });
@@ -114,7 +114,7 @@ export const userDeleteCommand = clientCommand({
   name: "user delete",
   summary: "Delete a user",
   arguments: { name: USER_ARGUMENT },
-  timeoutSeconds: 5,
+  defaultTimeoutSeconds: 5,
   examples: ["user delete alice"],
   async run({ name, etcd }) {
     await etcd.call("Auth/UserDelete", { name });

@@ -4,7 +4,7 @@ import { dirname, join } from "node:path";
 import { decodeTextFile } from "../../../base/text-encoding.ts";
 import { UsageError } from "../../shared/result.ts";
 import type { EnvVariables } from "../flags.ts";
-import { readSecretFlagFile } from "../secrets.ts";
+import { readNonEmptySecretFile } from "../secrets.ts";
 import { isOnVolume, type Container } from "./container.ts";
 
 export const BITNAMI_DATA_DIR = "bitnami/etcd/data";
@@ -15,7 +15,7 @@ const BITNAMI_UID = 1001;
  * Matches variables of the form NAME_FILE, which name a file that holds the value of NAME. ETCD_ROOT_PASSWORD_FILE does
  * not match, because the flag parser reads it as --root-password-file.
  */
-const FILE_VARIABLE_PATTERN =
+const FILE_SUFFIX_VARIABLE_PATTERN =
   /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
 
 /** Returns the environment with etcd's variables in place of Bitnami's. Throws UsageError. */
@@ -59,7 +59,7 @@ export function translateBitnamiEnv(
 function expandFileAndCfgVariables(given: EnvVariables): Record<string, string | undefined> {
   const environment = new Map(Object.entries(given));
   for (const [name, value] of Object.entries(given)) {
-    const isInFile = FILE_VARIABLE_PATTERN.test(name);
+    const isInFile = FILE_SUFFIX_VARIABLE_PATTERN.test(name);
     const plain = isInFile
       ? name.replace(/_FILE$/, "")
       : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");
@@ -67,7 +67,7 @@ function expandFileAndCfgVariables(given: EnvVariables): Record<string, string |
     environment.delete(name);
     environment.set(
       plain,
-      isInFile ? decodeTextFile(readSecretFlagFile(value, name)).replace(/[\r\n]+$/, "") : value,
+      isInFile ? decodeTextFile(readNonEmptySecretFile(value, name)).replace(/[\r\n]+$/, "") : value,
     );
   }
   return Object.fromEntries(environment);

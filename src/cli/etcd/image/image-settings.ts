@@ -7,7 +7,7 @@ import { createLogger } from "../../../base/observability/logger.ts";
 import { UsageError } from "../../shared/result.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "../flag-table.ts";
 import { dataDirectoryOf, readFlags, type EnvVariables } from "../flags.ts";
-import { MEMBER_RUNTIME_SETTINGS } from "../../../base/config/runtime-settings.ts";
+import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { reexecSelf } from "../../shared/execute-again.ts";
 import { BITNAMI_DATA_DIR, translateBitnamiEnv, uidForDataDirectory } from "./bitnami.ts";
 import { detectContainer, isOnVolume, mayHoldMemberData, type Container } from "./container.ts";
@@ -16,7 +16,14 @@ import { detectContainer, isOnVolume, mayHoldMemberData, type Container } from "
  * The directories that may contain etcd's default data directory, NAME.etcd. They include the working directories of
  * other etcd images, and the volume that etcd's manual suggests.
  */
-const DATA_DIR_PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
+const CANDIDATE_DATA_DIR_PARENTS = [
+  "var/lib/etcd",
+  "var/etcd",
+  "",
+  "etcd-data",
+  "opt/bitnami/etcd",
+  "var/lib/raftkv",
+];
 
 /** Parses etcd's settings. In the image, also translates Bitnami's variables and picks the data directory. Throws UsageError. */
 export function readEtcdSettings(
@@ -26,7 +33,7 @@ export function readEtcdSettings(
 ): ParsedEtcdSettings {
   if (container === null || args.some((arg) => /^--?version$/.test(arg))) return readFlags(args, environment);
   const settings = readFlags(args, translateBitnamiEnv(args, environment, container));
-  const directory = chooseDirectory(settings, container);
+  const directory = chooseDataDirectory(settings, container);
   const ignored = new Map(settings.ignoredFlagsByReason);
   if (settings.flags["data-dir"] !== null && directory !== dataDirectoryOf(settings.flags))
     ignored.set(`as in the image that this one replaces, the data is in ${directory}`, ["data-dir"]);
@@ -34,7 +41,7 @@ export function readEtcdSettings(
 }
 
 /** Chooses the data directory: the candidate that already has data, or else the first candidate on a mounted volume. */
-function chooseDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, container: Container): string {
+function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, container: Container): string {
   const own = dataDirectoryOf(flags);
   const bitnami = join(container.root, BITNAMI_DATA_DIR);
   const isKept = (path: string): boolean => isOnVolume(container, path);
@@ -48,7 +55,9 @@ function chooseDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, container:
     ];
     return meant.find(mayHoldMemberData) ?? meant.find(isKept) ?? own;
   }
-  const named = DATA_DIR_PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
+  const named = CANDIDATE_DATA_DIR_PARENTS.map((parent) =>
+    resolve(container.root, parent, `${flags.name}.etcd`),
+  );
   const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA_DIR)])];
   const [used, other] = candidates.filter(mayHoldMemberData);
   if (other !== undefined)
@@ -70,7 +79,7 @@ export function switchToImageUser(flags: EtcdFlags): void {
     return createLogger("server").warn(`cannot change the user: run this container as the user ${user}`);
   }
   // Re-execute after setuid, or the files in /proc/self would still belong to root.
-  reexecSelf(MEMBER_RUNTIME_SETTINGS);
+  reexecSelf(MEMBER_BUN_TUNING);
 }
 
 export function warnOfMissingVolume(flags: EtcdFlags): void {

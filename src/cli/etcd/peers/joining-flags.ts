@@ -3,7 +3,7 @@ import { UsageError } from "../../shared/result.ts";
 import type { EtcdFlags } from "../flag-table.ts";
 import { parseRecoveryOrder } from "../../../server/lifecycle/model/order.ts";
 
-const FORCE_IGNORED_REASON =
+const WHY_FORCE_NEW_CLUSTER_IGNORED =
   "with --auto-join, every member that shares this setting would become a cluster of its own. " +
   "Use --replace-cluster ID@TERM:force:NAME: a member without a leader logs the value";
 
@@ -24,7 +24,7 @@ export function flagsIgnoredByAutoJoin(
     [
       given["force-new-cluster"] && !recoveryOrderFromFlags(given).includes(":force:"),
       "force-new-cluster",
-      FORCE_IGNORED_REASON,
+      WHY_FORCE_NEW_CLUSTER_IGNORED,
     ],
     [given["initial-cluster-state"] === "existing", "initial-cluster-state", chooses],
     [given.rejoin, "rejoin", chooses],

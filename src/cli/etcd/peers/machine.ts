@@ -4,13 +4,13 @@ import { isLocalInterfaceIp } from "../../../net/dialing/own-hosts.ts";
 import { SystemNameResolver } from "../../../net/dialing/system-names.ts";
 
 /** The host name, addresses and DNS lookups with which a member identifies itself among its peers. */
-export interface LocalHost extends Pick<SystemNameResolver, "lookUpSrvTargets"> {
+export interface LocalMachine extends Pick<SystemNameResolver, "lookUpSrvTargets"> {
   readonly hostName: string;
   addressesOf(host: string): Promise<readonly string[]>;
   hasAddress(ip: string): boolean;
 }
 
-export function thisMachine(): LocalHost {
+export function thisMachine(): LocalMachine {
   return {
     hostName: hostname().toLowerCase(),
     lookUpSrvTargets: (service) => new SystemNameResolver().lookUpSrvTargets(service),

@@ -11,20 +11,20 @@ import { isLoopback } from "../../../base/loopback.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { makeDirectoryDurably, replaceFile } from "../../../engine/storage/fs/durable-files.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import type { AutoJoin } from "../../../server/lifecycle/model/platform.ts";
+import type { AutoJoinSettings } from "../../../server/lifecycle/model/platform.ts";
 import { UsageError } from "../../shared/result.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "../flag-table.ts";
-import type { NamedUrl } from "../flag-values.ts";
+import type { NamedPeerUrl } from "../flag-values.ts";
 import { dataDirectoryOf } from "../flags.ts";
 import { directoryHasMemberData } from "../initial-cluster.ts";
-import { isWildcard, shortHostName, thisMachine, type LocalHost } from "./machine.ts";
+import { isWildcard, shortHostName, thisMachine, type LocalMachine } from "./machine.ts";
 import {
   checkInitialMembers,
   initialMemberUrls,
   peerListFromUrls,
   findMemberInPattern,
   peerListFromPattern,
-  peerNameOf,
+  namedPeerFromUrl,
 } from "./peer-lists.ts";
 import { asInitialCluster, nameUrlsAfterHosts, findOwnSrvRecord, lookUpSrvPeerUrls } from "./srv-records.ts";
 
@@ -36,7 +36,7 @@ export interface DiscoveredIdentity {
   /** The flags, completed with the discovered name, URLs and initial cluster. */
   readonly flags: EtcdFlags;
   /** This member and its peers; null if no discovery was needed. */
-  readonly selfAndPeers: Pick<AutoJoin, "self" | "peers"> | null;
+  readonly selfAndPeers: Pick<AutoJoinSettings, "self" | "peers"> | null;
 }
 
 /** Retries `discoverIdentity` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
@@ -47,7 +47,7 @@ export async function waitForIdentity(
   for (; ; await Bun.sleep(DNS_RETRY_DELAY_MS)) {
     try {
       const identity = await discoverIdentity(settings);
-      await cacheSrvRecord(identity);
+      await cacheOwnSrvRecord(identity);
       return identity;
     } catch (error) {
       if (stop.aborted || !(error instanceof RaftKvError && error.code === "unavailable")) throw error;
@@ -62,7 +62,7 @@ export async function waitForIdentity(
  */
 export async function discoverIdentity(
   given: ParsedEtcdSettings,
-  machine: LocalHost = thisMachine(),
+  machine: LocalMachine = thisMachine(),
 ): Promise<DiscoveredIdentity> {
   const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
   const name = joins && !given.sourceByFlag.has("name") ? shortHostName(machine.hostName) : given.flags.name;
@@ -78,7 +78,7 @@ export async function discoverIdentity(
   validateOwnPeerUrl(settings, own);
   const peers =
     pattern === undefined ? peerListFromUrls(async () => listed) : peerListFromPattern(pattern, listed);
-  return { flags: withDefaultUrls(settings, own), selfAndPeers: { self: peerNameOf(own), peers } };
+  return { flags: withDefaultUrls(settings, own), selfAndPeers: { self: namedPeerFromUrl(own), peers } };
 }
 
 function validateOwnPeerUrl({ flags, sourceByFlag }: ParsedEtcdSettings, own: ServerUrl): void {
@@ -95,7 +95,7 @@ function validateOwnPeerUrl({ flags, sourceByFlag }: ParsedEtcdSettings, own: Se
     );
 }
 
-function ownUrlFromPattern({ flags }: ParsedEtcdSettings, pattern: string): NamedUrl {
+function ownUrlFromPattern({ flags }: ParsedEtcdSettings, pattern: string): NamedPeerUrl {
   const own = findMemberInPattern(pattern, flags.name);
   if (own === null) {
     const how = "correct the pattern, or give --name";
@@ -112,9 +112,9 @@ function ownUrlFromPattern({ flags }: ParsedEtcdSettings, pattern: string): Name
 
 function ownUrlFromList(
   settings: ParsedEtcdSettings,
-  listed: readonly [NamedUrl, ...NamedUrl[]],
-  machine: LocalHost,
-): NamedUrl {
+  listed: readonly [NamedPeerUrl, ...NamedPeerUrl[]],
+  machine: LocalMachine,
+): NamedPeerUrl {
   const { name } = settings.flags;
   const named = listed.find((url) => url.name === name);
   if (named !== undefined) return named;
@@ -136,7 +136,7 @@ function ownUrlFromList(
  * Derives the URL of a member that is not in --initial-cluster from the URL of a member that is. For example, if member
  * a has http://a.example:2380, member d gets http://d.example:2380.
  */
-function deriveUrlFromPeer(other: NamedUrl, name: string, { hostName }: LocalHost): ServerUrl {
+function deriveUrlFromPeer(other: NamedPeerUrl, name: string, { hostName }: LocalMachine): ServerUrl {
   const host =
     shortHostName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
   const url = parseUrl(formatUrl({ ...other, host }));
@@ -147,7 +147,7 @@ function deriveUrlFromPeer(other: NamedUrl, name: string, { hostName }: LocalHos
 
 async function identityFromDns(
   settings: ParsedEtcdSettings,
-  machine: LocalHost,
+  machine: LocalMachine,
 ): Promise<DiscoveredIdentity> {
   const { flags } = settings;
   const identityAt = (url: ServerUrl, all: readonly ServerUrl[]): DiscoveredIdentity => {
@@ -155,7 +155,7 @@ async function identityFromDns(
     const peers = peerListFromUrls(async () => nameUrlsAfterHosts(await lookUpSrvPeerUrls(flags, machine)));
     return {
       flags: { ...withDefaultUrls(settings, own), "initial-cluster": asInitialCluster(all, own) },
-      selfAndPeers: { self: peerNameOf(own), peers },
+      selfAndPeers: { self: namedPeerFromUrl(own), peers },
     };
   };
   if (await directoryHasMemberData(dataDirectoryOf(flags))) {
@@ -176,7 +176,7 @@ async function readCachedSrvRecord(flags: EtcdFlags): Promise<ServerUrl | null> 
   return bytes && parseUrl(Buffer.from(bytes).toString());
 }
 
-async function cacheSrvRecord({ flags, selfAndPeers }: DiscoveredIdentity): Promise<void> {
+async function cacheOwnSrvRecord({ flags, selfAndPeers }: DiscoveredIdentity): Promise<void> {
   if (selfAndPeers === null || flags["discovery-srv"] === null || flags["initial-cluster"] === null) return;
   const fs = new OsFileSystem();
   await makeDirectoryDurably(fs, dataDirectoryOf(flags));
@@ -189,7 +189,7 @@ function explicitPeerUrls({ flags, sourceByFlag }: ParsedEtcdSettings): readonly
   return flags["initial-advertise-peer-urls"] ?? listening.filter((url) => !isWildcard(url));
 }
 
-function withDefaultUrls({ flags, sourceByFlag }: ParsedEtcdSettings, own: NamedUrl): EtcdFlags {
+function withDefaultUrls({ flags, sourceByFlag }: ParsedEtcdSettings, own: NamedPeerUrl): EtcdFlags {
   // If the peer URL has a host name, listen on all addresses. The name may not resolve yet, or may resolve only to the
   // loopback address 127.0.1.1.
   const listening = isIP(own.host) !== 0 || isLoopback(own.host) ? own : { ...own, host: "0.0.0.0" };

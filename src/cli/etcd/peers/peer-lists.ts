@@ -1,11 +1,15 @@
 /** Builds a PeerList from --initial-cluster, which holds either explicit URLs or a pattern such as m{n}=http://m{n}:2380. */
 import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
-import { type PeerList, type PeerName, candidateOrdinals } from "../../../server/lifecycle/model/platform.ts";
+import {
+  type PeerList,
+  type NamedPeer,
+  candidateOrdinals,
+} from "../../../server/lifecycle/model/platform.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { UsageError } from "../../shared/result.ts";
-import { expandMemberPattern, type NamedUrl } from "../flag-values.ts";
+import { expandMemberPattern, type NamedPeerUrl } from "../flag-values.ts";
 
-export function peerNameOf(url: NamedUrl): PeerName {
+export function namedPeerFromUrl(url: NamedPeerUrl): NamedPeer {
   return { name: url.name, address: formatAddress(url), url: formatUrl(url) };
 }
 
@@ -13,14 +17,14 @@ export function peerNameOf(url: NamedUrl): PeerName {
  * Returns the first URL of each member, sorted. A member's position becomes its id, so the result must not depend on
  * the order in --initial-cluster.
  */
-export function initialMemberUrls(urls: readonly NamedUrl[]): readonly NamedUrl[] {
+export function initialMemberUrls(urls: readonly NamedPeerUrl[]): readonly NamedPeerUrl[] {
   return urls
     .filter((url) => url === urls.find(({ name }) => name === url.name))
     .toSorted((a, b) => ((a.sortKey ?? a.name) < (b.sortKey ?? b.name) ? -1 : 1));
 }
 
 /** Throws UsageError if there are too many initial members, or two share a URL. */
-export function checkInitialMembers(initialMembers: readonly NamedUrl[]): void {
+export function checkInitialMembers(initialMembers: readonly NamedPeerUrl[]): void {
   if (
     initialMembers.length > MAX_MEMBERS ||
     new Set(initialMembers.map(formatAddress)).size < initialMembers.length
@@ -29,18 +33,18 @@ export function checkInitialMembers(initialMembers: readonly NamedUrl[]): void {
 }
 
 /** Returns a PeerList for explicitly listed URLs. Unlike the members of a pattern with {n}, these peers are not numbered. */
-export function peerListFromUrls(urls: () => Promise<readonly NamedUrl[]>): PeerList {
+export function peerListFromUrls(urls: () => Promise<readonly NamedPeerUrl[]>): PeerList {
   return {
-    initialMembers: async () => initialMemberUrls(await urls()).map(peerNameOf),
+    initialMembers: async () => initialMemberUrls(await urls()).map(namedPeerFromUrl),
     at: () => null,
     ordinalOf: () => null,
   };
 }
 
-export function peerListFromPattern(pattern: string, initialMembers: readonly NamedUrl[]): PeerList {
-  const at = (ordinal: number): PeerName | null => {
+export function peerListFromPattern(pattern: string, initialMembers: readonly NamedPeerUrl[]): PeerList {
+  const at = (ordinal: number): NamedPeer | null => {
     const url = expandMemberPattern(pattern, ordinal);
-    return url && peerNameOf(url);
+    return url && namedPeerFromUrl(url);
   };
   return {
     ...peerListFromUrls(async () => initialMembers),
@@ -50,7 +54,7 @@ export function peerListFromPattern(pattern: string, initialMembers: readonly Na
 }
 
 /** Returns the member with this name in an --initial-cluster pattern; null if the name does not fit the pattern. */
-export function findMemberInPattern(pattern: string, name: string): NamedUrl | null {
+export function findMemberInPattern(pattern: string, name: string): NamedPeerUrl | null {
   const members = candidateOrdinals(name).map((n) => expandMemberPattern(pattern, n));
   return members.find((member) => member?.name === name) ?? null;
 }

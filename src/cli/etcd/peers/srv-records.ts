@@ -9,15 +9,18 @@ import {
 import { RaftKvError } from "../../../base/errors.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { EtcdFlags } from "../flag-table.ts";
-import type { NamedUrl } from "../flag-values.ts";
-import { shortHostName, type LocalHost } from "./machine.ts";
+import type { NamedPeerUrl } from "../flag-values.ts";
+import { shortHostName, type LocalMachine } from "./machine.ts";
 
 /**
  * Looks up the peer URLs in the SRV records for https and for http. Rejects with RaftKvError "unavailable" if there are
  * no records. Also rejects if just one lookup fails, because a member with a partial list could bootstrap a second
  * cluster.
  */
-export async function lookUpSrvPeerUrls(flags: EtcdFlags, machine: LocalHost): Promise<readonly ServerUrl[]> {
+export async function lookUpSrvPeerUrls(
+  flags: EtcdFlags,
+  machine: LocalMachine,
+): Promise<readonly ServerUrl[]> {
   const suffix = flags["discovery-srv-name"] === null ? "" : `-${flags["discovery-srv-name"]}`;
   const secure = `_etcd-server-ssl${suffix}._tcp.${flags["discovery-srv"]}`;
   const plain = `_etcd-server${suffix}._tcp.${flags["discovery-srv"]}`;
@@ -43,7 +46,7 @@ export async function lookUpSrvPeerUrls(flags: EtcdFlags, machine: LocalHost): P
  * Names each SRV target after its host. The local --name is ignored, because all members must derive the same names.
  * Otherwise they could disagree about which member the flag --survivor refers to.
  */
-export function nameUrlsAfterHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
+export function nameUrlsAfterHosts(urls: readonly ServerUrl[]): readonly NamedPeerUrl[] {
   const areDistinct = new Set(urls.map(({ host }) => shortHostName(host))).size === urls.length;
   return Array.from(urls, (url) => {
     const name = areDistinct ? shortHostName(url.host) : `${url.host}-${url.port}`;
@@ -52,7 +55,10 @@ export function nameUrlsAfterHosts(urls: readonly ServerUrl[]): readonly NamedUr
 }
 
 /** Returns the --initial-cluster value that is equivalent to the SRV records, for the member `own`. */
-export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): EtcdFlags["initial-cluster"] {
+export function asInitialCluster(
+  urls: readonly ServerUrl[],
+  own: NamedPeerUrl,
+): EtcdFlags["initial-cluster"] {
   const [first, ...further] = Array.from(urls, (url) => {
     const address = formatAddress(url);
     return { ...url, name: address === formatAddress(own) ? own.name : address, sortKey: address };
@@ -69,7 +75,7 @@ export async function findOwnSrvRecord(
   urls: readonly ServerUrl[],
   given: readonly ServerUrl[],
   flags: EtcdFlags,
-  machine: LocalHost,
+  machine: LocalMachine,
 ): Promise<ServerUrl> {
   const isNamed = (url: ServerUrl): boolean =>
     given.length > 0
@@ -88,7 +94,7 @@ export async function findOwnSrvRecord(
 async function recordsMatchingOwnIp(
   urls: readonly ServerUrl[],
   given: readonly ServerUrl[],
-  machine: LocalHost,
+  machine: LocalMachine,
 ): Promise<readonly ServerUrl[]> {
   const resolve = async ({ host, port }: ServerUrl): Promise<readonly HostAndPort[]> =>
     (await machine.addressesOf(host)).map((ip) => ({ host: ip, port }));

@@ -87,7 +87,7 @@ export function givenS3Flag(values: ArchiveFlagValues): string | null {
 }
 
 /** Opens the objects of an archive. Rejects with UsageError or RaftKvError. */
-export async function openArchiveObjects(
+export async function openArchiveObjectStore(
   location: string,
   values: ArchiveFlagValues,
   purpose: "read" | "write",

@@ -3,7 +3,7 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { type RequestOf, type ResponseOf, nativeRpc } from "../../../net/rpc-client.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 
-export interface BackupConnection {
+export interface BackupConnectionSettings {
   readonly address: string;
   readonly timeout: number;
   readonly dialer: Dialer;
@@ -11,7 +11,7 @@ export interface BackupConnection {
 
 /** Makes one call to the Backup service on a new connection. Rejects with RaftKvError. */
 export async function callBackupService<M extends "ForgetArchive" | "ReadLineage">(
-  { address, timeout, dialer }: BackupConnection,
+  { address, timeout, dialer }: BackupConnectionSettings,
   method: M,
   request: RequestOf<"Backup", M>,
 ): Promise<ResponseOf<"Backup", M>> {

@@ -17,7 +17,7 @@ import {
   ARCHIVE_OPTIONS,
   archiveLocationReader,
   givenS3Flag,
-  openArchiveObjects,
+  openArchiveObjectStore,
 } from "./archive-options.ts";
 
 export const FROM_CLUSTER_OPTION = option(
@@ -45,7 +45,7 @@ export async function openArchiveAt(
   point: ArchivePoint | null,
   signal?: AbortSignal,
 ): Promise<ObjectStore> {
-  const store = await openArchiveObjects(location, values, "read");
+  const store = await openArchiveObjectStore(location, values, "read");
   const pause = async (ms: number): Promise<void> => {
     await setTimeout(ms);
     if (signal?.aborted === true) throw new RaftKvError("unavailable", "interrupted");
@@ -54,7 +54,7 @@ export async function openArchiveAt(
     await waitUntilArchiveCoversTime(store, point.timeMs, {
       wallMs: Date.now,
       pause,
-      onWait: printUploadWaitNotice,
+      onWaitStarted: printUploadWaitNotice,
     });
   return store;
 }
@@ -121,7 +121,7 @@ export function archiveReadContextForCli(
   signal?: AbortSignal,
 ): Omit<ArchiveReadContext, "store"> {
   return {
-    directory: spoolDirectory(),
+    scratchDirectory: spoolDirectory(),
     onProgress(text) {
       if (signal?.aborted === true) throw new RaftKvError("unavailable", "interrupted");
       line.show(text);

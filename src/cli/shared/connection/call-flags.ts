@@ -7,7 +7,14 @@ import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import type { GivenOptions } from "../command.ts";
 import { dialAddressesReader } from "../values.ts";
 
-const FILE_OPTIONS: readonly string[] = ["tls", "cacert", "cert", "key", "password-file", "secret"];
+const CREDENTIAL_PATH_OPTIONS: readonly string[] = [
+  "tls",
+  "cacert",
+  "cert",
+  "key",
+  "password-file",
+  "secret",
+];
 
 interface ConnectionSettings {
   readonly given: GivenOptions;
@@ -28,7 +35,7 @@ export function connectionFlagsForAdvice(
   const isDefault = !("endpoints" in given) && addresses.length === 1;
   const where = "address" in given ? { address } : { endpoints: isDefault ? null : url };
   const user = "user" in given ? login?.name : null;
-  const files = Object.fromEntries(FILE_OPTIONS.map((name) => [name, given[name]]));
+  const files = Object.fromEntries(CREDENTIAL_PATH_OPTIONS.map((name) => [name, given[name]]));
   const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
   // etcdctl refuses a flag if the matching ETCDCTL_* variable is also set, so such a flag is normally omitted. The flag
   // is kept if the user typed it, or if the variable may refer to a different cluster.

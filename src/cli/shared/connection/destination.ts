@@ -3,11 +3,11 @@ import { existsSync } from "node:fs";
 import { loadFrontendPort } from "../../../base/config/config.ts";
 import { clientTlsFilesIn } from "../../../base/config/tls.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
-import { requireTlsForHttpsUrls, type CommonValues, type GivenOptions } from "../command.ts";
+import { requireTlsForHttpsUrls, type CommonFlagValues, type GivenOptions } from "../command.ts";
 import type { LoginOptions } from "../password.ts";
 import { UsageError } from "../result.ts";
 import { dialAddressesReader } from "../values.ts";
-import { etcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts";
+import { resolveEtcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts";
 
 export interface ConnectionTarget {
   readonly addresses: readonly string[];
@@ -26,13 +26,13 @@ const SYSTEM_CA_BUNDLE_PATHS: readonly string[] = [
 
 /** Resolves the addresses, TLS files and user from options and variables. Rejects with UsageError or RaftKvError. */
 export async function resolveConnectionTarget(
-  values: Pick<CommonValues, "given" | "httpsOption">,
+  values: Pick<CommonFlagValues, "given" | "httpsOption">,
   usesVariables: boolean = true,
 ): Promise<ConnectionTarget> {
   const { given } = values;
   if ("address" in given && "endpoints" in given)
     throw new UsageError("--address and --endpoints exclude each other");
-  const variables = usesVariables ? await etcdctlVariables(given) : {};
+  const variables = usesVariables ? await resolveEtcdctlVariables(given) : {};
   const endpoints = given["endpoints"] ?? variables.endpoints ?? "";
   const tlsFiles = resolveTlsFiles(given, variables, endpoints);
   requireTlsForHttpsUrls(values, tlsFiles !== null);
@@ -70,13 +70,13 @@ function resolveLoginOptions(given: GivenOptions, { user, password }: EtcdctlVar
   const { user: typed, "password-file": passwordFile = null } = given;
   if (typed !== undefined) {
     const isItsPassword = user === undefined ? !typed.includes(":") : user === typed;
-    return { name: typed, passwordFile, password: isItsPassword ? password : undefined };
+    return { userName: typed, passwordFile, etcdctlPassword: isItsPassword ? password : undefined };
   }
   if (user === undefined) {
     if (passwordFile !== null) throw new UsageError("--password-file needs --user");
     return null;
   }
-  if (password !== undefined) return { name: user, passwordFile, password };
+  if (password !== undefined) return { userName: user, passwordFile, etcdctlPassword: password };
   const [name = "", ...rest] = user.split(":");
-  return { name, passwordFile, password: rest.join(":"), isFromVariable: true };
+  return { userName: name, passwordFile, etcdctlPassword: rest.join(":"), isFromVariable: true };
 }

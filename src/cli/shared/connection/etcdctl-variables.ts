@@ -23,7 +23,7 @@ const DEFAULT_ENDPOINT = "127.0.0.1:2379";
  * local frontend.
  */
 const RAFTKV_ONLY_OPTIONS: readonly string[] = ["tls", "secret", "password-file"];
-const LOCAL_FRONTEND_FILES: readonly string[] = [
+const PATHS_IMPLYING_LOCAL_FRONTEND: readonly string[] = [
   "config.ini",
   SETTINGS.Servers.persistent_state_path.default,
 ];
@@ -35,7 +35,7 @@ const FRONTEND_PROBE_TIMEOUT_MS = 1000;
  * Resolves to the ETCDCTL_* variables that apply to this command. Prints a notice on stderr if the variables are
  * ignored for a reason other than --address, or if they determine the address to call. Rejects with UsageError.
  */
-export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
+export async function resolveEtcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(
     (name) => [name, process.env[`ETCDCTL_${name.toUpperCase()}`]] as const,
   );
@@ -77,7 +77,7 @@ async function reasonToUseLocalFrontend(given: GivenOptions): Promise<string | n
   const option = RAFTKV_ONLY_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;
   if (process.env["RAFTKV_PASSWORD"]) return "RAFTKV_PASSWORD is set";
-  const file = LOCAL_FRONTEND_FILES.find((path) => existsSync(path));
+  const file = PATHS_IMPLYING_LOCAL_FRONTEND.find((path) => existsSync(path));
   if (file !== undefined) return `this directory has ${file}`;
   return (await mayBeFrontend(DEFAULT_ADDRESS)) ? `a frontend seems to run at ${DEFAULT_ADDRESS}` : null;
 }

@@ -3,7 +3,7 @@ import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import type { KeyRange } from "../key-range.ts";
 import { ACCESS_TYPES, type Access } from "./permission.ts";
 
@@ -76,18 +76,19 @@ export function decodeAuthChange(cursor: MessageCursor): AuthChange {
   let [kindAt, user, role, secret] = [0, "", "", ""];
   let [start, end, hasNoEnd, accessAt] = ["", "", false, 0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(KIND_FIELD)) kindAt = cursor.integer();
-    else if (tag === bytesTag(USER_FIELD)) user = cursor.byteString();
-    else if (tag === bytesTag(ROLE_FIELD)) role = cursor.byteString();
-    else if (tag === bytesTag(KEY_OR_HASH_FIELD)) secret = cursor.byteString();
-    else if (tag === bytesTag(RANGE_START_FIELD)) start = cursor.byteString();
-    else if (tag === bytesTag(RANGE_END_FIELD)) end = cursor.byteString();
-    else if (tag === integerTag(IS_UNBOUNDED_FIELD)) hasNoEnd = cursor.integer() !== 0;
-    else if (tag === integerTag(ACCESS_FIELD)) accessAt = cursor.integer();
+    if (tag === integerTag(KIND_FIELD)) kindAt = cursor.readInteger();
+    else if (tag === bytesTag(USER_FIELD)) user = cursor.readByteString();
+    else if (tag === bytesTag(ROLE_FIELD)) role = cursor.readByteString();
+    else if (tag === bytesTag(KEY_OR_HASH_FIELD)) secret = cursor.readByteString();
+    else if (tag === bytesTag(RANGE_START_FIELD)) start = cursor.readByteString();
+    else if (tag === bytesTag(RANGE_END_FIELD)) end = cursor.readByteString();
+    else if (tag === integerTag(IS_UNBOUNDED_FIELD)) hasNoEnd = cursor.readInteger() !== 0;
+    else if (tag === integerTag(ACCESS_FIELD)) accessAt = cursor.readInteger();
     else cursor.skip(tag & 7);
   }
   const [kind, access] = [CHANGE_KINDS[kindAt], ACCESS_TYPES[accessAt]];
-  if (kind === undefined) throw invalid(`change ${kindAt} of users and roles is not known to this version`);
+  if (kind === undefined)
+    throw invalidArgumentError(`change ${kindAt} of users and roles is not known to this version`);
   const range = { start, end: hasNoEnd ? null : end };
   const passwordHash = secret === "" ? null : secret;
   switch (kind) {
@@ -107,7 +108,7 @@ export function decodeAuthChange(cursor: MessageCursor): AuthChange {
     case "deleteRole":
       return { kind, role };
     case "grantPermission":
-      if (access === undefined) throw invalid(`access ${accessAt} is not known to this version`);
+      if (access === undefined) throw invalidArgumentError(`access ${accessAt} is not known to this version`);
       return { kind, role, range, access };
     case "revokePermission":
       return { kind, role, range };

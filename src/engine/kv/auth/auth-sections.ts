@@ -9,10 +9,10 @@
  *   {"userRoles":["ann","reader"]}                 user, granted role
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { ROOT } from "../log-rules.ts";
+import { ROOT_NAME } from "../log-rules.ts";
 import { AuthState, type User } from "./auth-state.ts";
 import { ACCESS_TYPES, comparePermissionRanges, type Permission } from "./permission.ts";
-import { isCount } from "../state/sections.ts";
+import { isNonNegativeInteger } from "../state/sections.ts";
 
 export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;
 
@@ -75,13 +75,13 @@ export class AuthLoader {
   finish(): AuthState | null {
     const [revision, tokenKey, users, roles] = [this.#revision, this.#tokenKey, this.#users, this.#roles];
     const state = new AuthState({ revision, tokenKey, users, roles });
-    return state.isEnabled && !state.isRoot(ROOT) ? null : state;
+    return state.isEnabled && !state.isRoot(ROOT_NAME) ? null : state;
   }
 
   #addItem(section: AuthSection, [first, second, third, fourth]: readonly unknown[]): boolean {
     if (section === "auth") {
       if (this.#revision !== new AuthState().revision || typeof second !== "string") return false;
-      if (!isCount(first) || first <= this.#revision) return false;
+      if (!isNonNegativeInteger(first) || first <= this.#revision) return false;
       [this.#revision, this.#tokenKey] = [first, second === "" ? null : second];
       return true;
     }
@@ -98,7 +98,7 @@ export class AuthLoader {
         return this.#addPermission(first, second, third, fourth);
       case "users":
         if (this.#users.has(first) || typeof second !== "string") return false;
-        if (!isCount(third) || third > this.#revision) return false;
+        if (!isNonNegativeInteger(third) || third > this.#revision) return false;
         this.#users.set(first, {
           passwordHash: second === "" ? null : second,
           passwordRevision: third,
@@ -108,7 +108,7 @@ export class AuthLoader {
       case "userRoles": {
         const roles = this.#users.get(first)?.roles;
         if (roles === undefined || typeof second !== "string" || second <= (roles.at(-1) ?? "")) return false;
-        if (second !== ROOT && !this.#roles.has(second)) return false;
+        if (second !== ROOT_NAME && !this.#roles.has(second)) return false;
         roles.push(second);
         return true;
       }

@@ -1,7 +1,7 @@
 import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
-import { ROOT } from "../log-rules.ts";
+import { ROOT_NAME } from "../log-rules.ts";
 import type { AuthChange } from "./auth-change.ts";
 import { comparePermissionRanges, PermittedKeys, type Permission } from "./permission.ts";
 
@@ -47,7 +47,7 @@ interface EffectivePermissions {
  * uses this value if no user has a password. No user can log in then, so no token is issued. Once a password is set,
  * its hash replaces the placeholder.
  */
-export const NO_TOKEN_KEY = "none";
+export const PLACEHOLDER_TOKEN_KEY = "none";
 
 const INITIAL_CONTENT: AuthContent = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
 
@@ -58,7 +58,7 @@ export class AuthState implements AuthContent {
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
   /** A lazily filled cache of each user's merged permissions. */
-  readonly #rightsByUser = new Map<ByteString, EffectivePermissions>();
+  readonly #permissionsByUser = new Map<ByteString, EffectivePermissions>();
 
   constructor({ revision, tokenKey, users, roles }: AuthContent = INITIAL_CONTENT) {
     this.revision = revision;
@@ -78,12 +78,12 @@ export class AuthState implements AuthContent {
 
   /** Returns whether the user may do everything. */
   isRoot(user: ByteString): boolean {
-    return this.#rightsOf(user).isRoot;
+    return this.#permissionsOf(user).isRoot;
   }
 
   /** Returns whether the user may read, or write, every key of the range. */
   permits(user: ByteString, access: "read" | "write", range: KeyRange): boolean {
-    const rights = this.#rightsOf(user);
+    const rights = this.#permissionsOf(user);
     return rights.isRoot || rights[access].covers(range);
   }
 
@@ -92,8 +92,8 @@ export class AuthState implements AuthContent {
     switch (change.kind) {
       case "enable":
         if (this.isEnabled) return this;
-        if (!this.users.has(ROOT)) return "rootUserMissing";
-        return this.isRoot(ROOT) ? this.#withFields({ tokenKey: change.tokenKey }) : "rootRoleMissing";
+        if (!this.users.has(ROOT_NAME)) return "rootUserMissing";
+        return this.isRoot(ROOT_NAME) ? this.#withFields({ tokenKey: change.tokenKey }) : "rootRoleMissing";
       case "disable":
         return this.isEnabled ? this.#withFields({ tokenKey: null }) : this;
       case "addRole":
@@ -128,8 +128,8 @@ export class AuthState implements AuthContent {
       const { passwordHash } = change;
       return this.#withUser(name, { passwordHash, passwordRevision: this.revision + 1, roles: [] });
     }
-    const isRootNeeded = this.isEnabled && name === ROOT;
-    if (isRootNeeded && (kind === "deleteUser" || (kind === "revokeRole" && change.role === ROOT))) {
+    const isRootNeeded = this.isEnabled && name === ROOT_NAME;
+    if (isRootNeeded && (kind === "deleteUser" || (kind === "revokeRole" && change.role === ROOT_NAME))) {
       return "rootNeeded";
     }
     if (user === undefined) return "userNotFound";
@@ -142,7 +142,7 @@ export class AuthState implements AuthContent {
         return this.#withFields({ users: withoutKey(this.users, name) });
       case "grantRole": {
         const { role } = change;
-        if (role !== ROOT && !this.roles.has(role)) return "roleNotFound";
+        if (role !== ROOT_NAME && !this.roles.has(role)) return "roleNotFound";
         if (user.roles.includes(role)) return this;
         return this.#withUser(name, { ...user, roles: [...user.roles, role].toSorted() });
       }
@@ -159,7 +159,7 @@ export class AuthState implements AuthContent {
 
   /** Deletes a role, and revokes it from all users. */
   #withoutRole(name: ByteString): AuthState | AuthRefusal {
-    if (this.isEnabled && name === ROOT) return "rootNeeded";
+    if (this.isEnabled && name === ROOT_NAME) return "rootNeeded";
     if (!this.roles.has(name)) return "roleNotFound";
     const users = new Map(
       Array.from(this.users, ([user, { roles, ...rest }]) => {
@@ -170,7 +170,8 @@ export class AuthState implements AuthContent {
   }
 
   #withUser(name: ByteString, user: User): AuthState {
-    const tokenKey = this.tokenKey === NO_TOKEN_KEY ? (user.passwordHash ?? NO_TOKEN_KEY) : this.tokenKey;
+    const tokenKey =
+      this.tokenKey === PLACEHOLDER_TOKEN_KEY ? (user.passwordHash ?? PLACEHOLDER_TOKEN_KEY) : this.tokenKey;
     return this.#withFields({ tokenKey, users: new Map(this.users).set(name, user) });
   }
 
@@ -183,18 +184,18 @@ export class AuthState implements AuthContent {
     return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
   }
 
-  #rightsOf(user: ByteString): EffectivePermissions {
-    let rights = this.#rightsByUser.get(user);
+  #permissionsOf(user: ByteString): EffectivePermissions {
+    let rights = this.#permissionsByUser.get(user);
     if (rights === undefined) {
       const roles = this.users.get(user)?.roles ?? [];
       const permissions = roles.flatMap((role) => this.roles.get(role) ?? []);
       rights = {
-        isRoot: roles.includes(ROOT),
+        isRoot: roles.includes(ROOT_NAME),
         read: new PermittedKeys(permissions, "read"),
         write: new PermittedKeys(permissions, "write"),
       };
       // Unknown users are not cached, because any client could grow the cache with made-up names.
-      if (this.users.has(user)) this.#rightsByUser.set(user, rights);
+      if (this.users.has(user)) this.#permissionsByUser.set(user, rights);
     }
     return rights;
   }

@@ -11,7 +11,7 @@ import type { StoreReader } from "../store/store-reader.ts";
  */
 export type RequiredPermission = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
 
-export type LeaseStore = Pick<StoreReader, "leases">;
+export type StoreWithLeases = Pick<StoreReader, "leases">;
 
 /**
  * Yields the permissions that an operation needs. `checked` holds the leases that were already handled for earlier puts
@@ -20,7 +20,7 @@ export type LeaseStore = Pick<StoreReader, "leases">;
  */
 export function* permissionsOfOperation(
   operation: KvOperation,
-  store: LeaseStore,
+  store: StoreWithLeases,
   checked?: Set<LeaseId>,
 ): Generator<RequiredPermission, void, undefined> {
   switch (operation.kind) {
@@ -57,7 +57,7 @@ export function* permissionsOfOperation(
 /** Yields the permissions that are needed to revoke or renew a lease: write access to each of its keys. */
 export function* permissionsOfLease(
   lease: LeaseId,
-  { leases }: LeaseStore,
+  { leases }: StoreWithLeases,
 ): Generator<RequiredPermission, void, undefined> {
   for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKey(key) };
 }

@@ -6,7 +6,7 @@
 import type { Command } from "./command.ts";
 
 /** The default of --max-txn-ops, the same as etcd's. */
-export const MAX_OPERATIONS = 128;
+export const DEFAULT_MAX_TXN_OPS = 128;
 
 /**
  * The maximum number of keys in a transaction's result. It bounds memory: every member needs 8 bytes per key while it

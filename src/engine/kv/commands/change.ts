@@ -1,7 +1,7 @@
 /** Applies transactions, lease commands and compactions to the store. Their results are cached to answer retries. */
 import { unreachable } from "../../../base/assert.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
-import { FIRST_VERSION } from "../cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../cluster-version.ts";
 import type {
   AuthCommand,
   MigratedWritesCommand,
@@ -42,7 +42,7 @@ export function* applyStoreCommand(
   switch (command.kind) {
     case "operation": {
       const { operation, maxResultKeys = null } = command;
-      const run = { store, writer: store.writer, pace, revision: Infinity, maxResultKeys };
+      const run = { store, writer: store.writer, workBudget: pace, readRevision: Infinity, maxResultKeys };
       if (operation.kind === "transaction") return yield* runTransaction(run, operation);
       const single = { kind: "transaction", compare: [], success: [operation], failure: [] } as const;
       const outcome = yield* runTransaction(run, single);
@@ -54,7 +54,8 @@ export function* applyStoreCommand(
       return grantLease(store, command, index, clusterVersion);
     case "leaseTimes":
       for (const { id, grantIndex, remainingSeconds } of command.savedTtls) {
-        if (store.leases.get(id)?.grantIndex === grantIndex) store.leases.setRemaining(id, remainingSeconds);
+        if (store.leases.get(id)?.grantIndex === grantIndex)
+          store.leases.setRemainingSeconds(id, remainingSeconds);
       }
       return { kind: "done", result: EMPTY_RESPONSE };
     case "revokeLease": {
@@ -99,7 +100,7 @@ function grantLease(
   let id: LeaseId = lease;
   if (lease === 0n) for (id = BigInt(index); store.leases.has(id);) id += 1n;
   // Snapshots of cluster version 1 cannot store the grant index.
-  const grantIndex = clusterVersion > FIRST_VERSION ? index : 0;
+  const grantIndex = clusterVersion > FIRST_CLUSTER_VERSION ? index : 0;
   if (!store.leases.grant(id, ttlSeconds, grantIndex)) return { kind: "refused", why: "leaseExists" };
   return { kind: "done", result: encodeLeaseGrant(id, ttlSeconds) };
 }

@@ -7,7 +7,7 @@ import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byt
 import { ChainWriter } from "../../../base/protobuf/chain-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import type { Command, PutCommand, RoutedCall, CommandIds, CommandStamp } from "./command.ts";
 import type { LeaseId } from "../key-version.ts";
 import { decodeOperation, writeOperation } from "../txn/transaction-codec.ts";
@@ -77,29 +77,29 @@ export function encodeCommand(
   author: ByteString | undefined = command.author,
 ): Buffer {
   writer.clear();
-  if (author !== undefined) writer.field(AUTHOR_FIELD, author);
+  if (author !== undefined) writer.writeField(AUTHOR_FIELD, author);
   if (routed !== null) {
-    writer.field(ROUTER_PENDING_FIELD, routed.pending);
-    writer.field(ROUTER_CALL_FIELD, routed.routerCall);
-    writer.field(ROUTER_ID_FIELD, routed.routerId);
+    writer.writeField(ROUTER_PENDING_FIELD, routed.pending);
+    writer.writeField(ROUTER_CALL_FIELD, routed.routerCall);
+    writer.writeField(ROUTER_ID_FIELD, routed.routerId);
   }
   if (command.request !== null) {
-    writer.field(REQUEST_ID_FIELD, command.request.requestId);
-    writer.field(CLIENT_ID_FIELD, command.request.clientId);
+    writer.writeField(REQUEST_ID_FIELD, command.request.requestId);
+    writer.writeField(CLIENT_ID_FIELD, command.request.clientId);
   }
   if (command.kind === "put") {
-    if (command.valueBytes === undefined) writer.field(VALUE_FIELD, command.value);
-    else writer.rangeField(VALUE_FIELD, command.valueBytes);
-    writer.field(KEY_FIELD, command.key);
+    if (command.valueBytes === undefined) writer.writeField(VALUE_FIELD, command.value);
+    else writer.writeRangeField(VALUE_FIELD, command.valueBytes);
+    writer.writeField(KEY_FIELD, command.key);
   } else if (command.kind === "operation") {
-    writer.field(MAX_RESULT_KEYS_FIELD, command.maxResultKeys ?? 0);
+    writer.writeField(MAX_RESULT_KEYS_FIELD, command.maxResultKeys ?? 0);
     const before = writer.byteLength;
     writeOperation(writer, command.operation);
     writer.prependFieldHeader(OPERATION_FIELD, before);
-    writer.field(KIND_FIELD, OPERATION_KIND);
+    writer.writeField(KIND_FIELD, OPERATION_KIND);
   } else {
-    writer.bytes(encodeMessage(commandCodecOf(command.kind).encode(command)));
-    writer.field(KIND_FIELD, declarationOf(command).number);
+    writer.writeBytes(encodeMessage(commandCodecOf(command.kind).encode(command)));
+    writer.writeField(KIND_FIELD, declarationOf(command).number);
   }
   if (author === undefined && command.timeMs === undefined) return writer.toBuffer(0);
   return writeTime(writer.toBuffer(TIME_FIELD_BYTES), command.timeMs ?? 0);
@@ -136,8 +136,9 @@ function writeTime(bytes: Buffer, timeMs: number): Buffer {
 
 function readTime(cursor: MessageCursor): number {
   cursor.advance(8);
-  const timeMs = cursor.bytes.readDoubleLE(cursor.at - 8);
-  if (!Number.isSafeInteger(timeMs) || timeMs < 0) throw invalid("the time of an entry is invalid");
+  const timeMs = cursor.bytes.readDoubleLE(cursor.offset - 8);
+  if (!Number.isSafeInteger(timeMs) || timeMs < 0)
+    throw invalidArgumentError("the time of an entry is invalid");
   return timeMs;
 }
 
@@ -145,13 +146,13 @@ let lastDecodedAuthor: ByteString = "";
 
 /** Reads the author. Reuses the previous string if it is equal, which is common and cheaper than allocating. */
 function readAuthor(cursor: MessageCursor): ByteString {
-  const length = cursor.integer();
-  const { bytes, at } = cursor;
+  const length = cursor.readInteger();
+  const { bytes, offset } = cursor;
   cursor.advance(length);
   let same = 0;
   if (length === lastDecodedAuthor.length)
-    while (same < length && bytes[at + same] === lastDecodedAuthor.charCodeAt(same)) same++;
-  if (same < length || length === 0) lastDecodedAuthor = bytes.toString("latin1", at, at + length);
+    while (same < length && bytes[offset + same] === lastDecodedAuthor.charCodeAt(same)) same++;
+  if (same < length || length === 0) lastDecodedAuthor = bytes.toString("latin1", offset, offset + length);
   return lastDecodedAuthor;
 }
 
@@ -225,7 +226,10 @@ export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
  */
 export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
   const cursor = new MessageCursor(bytes);
-  if (!cursor.find(integerTag(KIND_FIELD)) || cursor.integer() !== COMMAND_DECLARATIONS.revokeLease.number)
+  if (
+    !cursor.seekToTag(integerTag(KIND_FIELD)) ||
+    cursor.readInteger() !== COMMAND_DECLARATIONS.revokeLease.number
+  )
     return null;
   const command = decodeCommand(bytes);
   return command.kind === "revokeLease" ? command.lease : null;
@@ -233,7 +237,7 @@ export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
 
 /** Returns whether a valid command has a change of the cluster info, without decoding any field. */
 export function mayChangeClusterInfo(bytes: Buffer): boolean {
-  return new MessageCursor(bytes).find(bytesTag(INFO_CHANGE_FIELD));
+  return new MessageCursor(bytes).seekToTag(bytesTag(INFO_CHANGE_FIELD));
 }
 
 function isCacheable(operation: KvOperation): boolean {
@@ -263,22 +267,22 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
   let author: ByteString | undefined;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === KEY_TAG && wanted !== "nothing") key = cursor.byteString();
-    else if (tag === KEY_TAG) cursor.advance(cursor.integer());
+    if (tag === KEY_TAG && wanted !== "nothing") key = cursor.readByteString();
+    else if (tag === KEY_TAG) cursor.advance(cursor.readInteger());
     else if (tag === VALUE_TAG) {
-      valueLength = cursor.integer();
-      valueStart = cursor.at;
+      valueLength = cursor.readInteger();
+      valueStart = cursor.offset;
       cursor.advance(valueLength);
-    } else if (tag === ROUTER_ID_TAG) routerId = cursor.wideInteger();
-    else if (tag === ROUTER_CALL_TAG) routerCall = cursor.integer();
-    else if (tag === ROUTER_PENDING_TAG) routerPending = cursor.integer();
-    else if (tag === TIME_TAG && cursor.at === 2) timeMs = readTime(cursor);
+    } else if (tag === ROUTER_ID_TAG) routerId = cursor.readLongVarint();
+    else if (tag === ROUTER_CALL_TAG) routerCall = cursor.readInteger();
+    else if (tag === ROUTER_PENDING_TAG) routerPending = cursor.readInteger();
+    else if (tag === TIME_TAG && cursor.offset === 2) timeMs = readTime(cursor);
     else if (tag === AUTHOR_TAG) author = readAuthor(cursor);
-    else if (tag === KIND_TAG) kind = cursor.integer();
-    else if (tag === OPERATION_TAG) operation = decodeOperation(cursor.message(), Infinity);
-    else if (tag === MAX_RESULT_KEYS_TAG) maxResultKeys = cursor.integer();
-    else if (tag === CLIENT_ID_TAG) clientId = cursor.wideInteger();
-    else if (tag === REQUEST_ID_TAG) requestId = cursor.wideInteger();
+    else if (tag === KIND_TAG) kind = cursor.readInteger();
+    else if (tag === OPERATION_TAG) operation = decodeOperation(cursor.readMessage(), Infinity);
+    else if (tag === MAX_RESULT_KEYS_TAG) maxResultKeys = cursor.readInteger();
+    else if (tag === CLIENT_ID_TAG) clientId = cursor.readLongVarint();
+    else if (tag === REQUEST_ID_TAG) requestId = cursor.readLongVarint();
     else cursor.skip(tag & 7);
   }
   const request = parseRequestId({ clientId, requestId });
@@ -297,7 +301,8 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
     return { kind: "put", key, value, request, routed, timeMs, author };
   }
   if (kind !== OPERATION_KIND) return readWithCodec(bytes, kind, { request, routed, timeMs, author });
-  if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
+  if (operation === null || operation.kind === "range")
+    throw invalidArgumentError("an entry has no operation");
   if (maxResultKeys > 0)
     return { kind: "operation", operation, maxResultKeys, request, routed, timeMs, author };
   return { kind: "operation", operation, request, routed, timeMs, author };
@@ -305,6 +310,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
 
 function readWithCodec(bytes: Buffer, kind: number, shared: CommandIds & CommandStamp): Command {
   const codec = CODEC_BY_KIND_NUMBER.get(kind);
-  if (typeof codec !== "object") throw invalid(`entry kind ${kind} is not known to this version`);
+  if (typeof codec !== "object")
+    throw invalidArgumentError(`entry kind ${kind} is not known to this version`);
   return { ...codec.decode(bytes, shared), ...shared };
 }

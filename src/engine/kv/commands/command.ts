@@ -5,7 +5,7 @@ import type { ClusterInfoChange } from "../cluster-info.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
 import type { DeleteOperation, PutOperation, TxnOperation, TransactionRefusal } from "../txn/transaction.ts";
-import type { StandbyStep, StepRefusal } from "../standby/standby-step.ts";
+import type { StandbyStep, StandbyStepRefusal } from "../standby/standby-step.ts";
 
 /**
  * A replicated command of the state machine. Existing logs must stay readable, so new kinds may be added, but an
@@ -128,7 +128,7 @@ type WithoutIds<C> = C extends unknown ? Omit<C, keyof CommandIds> : never;
 
 /** Why a command was refused. A refused command changes nothing. */
 export type CommandRefusal =
-  TransactionRefusal | AuthRefusal | StepRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
+  TransactionRefusal | AuthRefusal | StandbyStepRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
 export interface CommandIds {

@@ -4,9 +4,9 @@
  */
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange } from "../auth/auth-change.ts";
-import { parseInfoChange, type ClusterInfoChange } from "../cluster-info.ts";
+import { parseClusterInfoChange, type ClusterInfoChange } from "../cluster-info.ts";
 import type { Command, PutCommand, Write, CommandContent, CommandIds } from "./command.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
@@ -14,16 +14,16 @@ import { isFingerprint } from "../retries/retry-window.ts";
 import type { KvOperation, PutOperation } from "../txn/transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
 import {
-  FIRST_VERSION,
-  LIMITS_VERSION,
-  LINEAGE_VERSION,
-  SAVED_TTLS_VERSION,
-  STANDBY_VERSION,
+  FIRST_CLUSTER_VERSION,
+  MIN_VERSION_FOR_LIMITS,
+  MIN_VERSION_FOR_LINEAGE,
+  MIN_VERSION_FOR_SAVED_TTLS,
+  MIN_VERSION_FOR_STANDBY,
 } from "../cluster-version.ts";
 import {
   permissionsOfOperation,
   permissionsOfLease,
-  type LeaseStore,
+  type StoreWithLeases,
   type RequiredPermission,
 } from "../auth/required-permissions.ts";
 import { singleKey } from "../key-range.ts";
@@ -44,12 +44,12 @@ interface CommandDeclaration<C extends CommandContent> {
   /** Returns the cluster version from which the command may be proposed. */
   minClusterVersion(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
-  requiredPermissions(command: C, store: LeaseStore): Iterable<RequiredPermission>;
+  requiredPermissions(command: C, store: StoreWithLeases): Iterable<RequiredPermission>;
   /**
    * Returns whether `requiredPermissions` depends on the keys of a lease. If so, a member catches up with the leader
    * before it checks permissions.
    */
-  readsLeaseKeys(command: C): boolean;
+  authDependsOnLeaseKeys(command: C): boolean;
   /**
    * What the command modifies:
    * - "store": keys, their history, or leases. The CORRUPT alarm blocks these commands.
@@ -61,14 +61,14 @@ interface CommandDeclaration<C extends CommandContent> {
    * Returns whether the command may add data. Such a command is refused if the disk is full, the store's quota is
    * exceeded, or the NOSPACE alarm is active.
    */
-  needsSpace(command: C): boolean;
+  mayAddData(command: C): boolean;
   /** Returns every key that the command may set. Quotas count these keys and values. */
-  puts(command: C): readonly PossiblePut[];
+  possiblePuts(command: C): readonly PossiblePut[];
   /**
    * Returns whether the command changes user data. A continuous backup counts as out of date only while it lacks such a
    * command.
    */
-  isUserWrite(command: C): boolean;
+  changesUserData(command: C): boolean;
   /** Returns the label in metrics, which is etcd's name where etcd has one. */
   metricLabel(command: C): string;
 }
@@ -93,34 +93,34 @@ const SAVED_TTL_FIELD = 33;
 const FINGERPRINT_FIELD = 40;
 const STANDBY_STEP_FIELD = 43;
 
-const OPERATION_LABELS = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
+const METRIC_LABEL_BY_OPERATION = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
 
 const MIN_VERSION_BY_CHANGE_KIND: Readonly<Record<ClusterInfoChange["kind"], number>> = {
-  member: FIRST_VERSION,
-  alarm: FIRST_VERSION,
+  member: FIRST_CLUSTER_VERSION,
+  alarm: FIRST_CLUSTER_VERSION,
   // Raising the version is always allowed, because the leader first checks that all members support the new one.
-  version: FIRST_VERSION,
-  limit: LIMITS_VERSION,
-  noLimit: LIMITS_VERSION,
-  archive: LINEAGE_VERSION,
-  standby: STANDBY_VERSION,
+  version: FIRST_CLUSTER_VERSION,
+  limit: MIN_VERSION_FOR_LIMITS,
+  noLimit: MIN_VERSION_FOR_LIMITS,
+  archive: MIN_VERSION_FOR_LINEAGE,
+  standby: MIN_VERSION_FOR_STANDBY,
 };
 
-const always = (): boolean => true;
-const never = (): boolean => false;
-const none = (): readonly never[] => [];
+const alwaysTrue = (): boolean => true;
+const alwaysFalse = (): boolean => false;
+const alwaysEmpty = (): readonly never[] => [];
 
 export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]: CommandDeclaration<C> } = {
   put: {
     number: 0,
     codec: "inline",
-    minClusterVersion: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: (put) => [writePermissionFor(put)],
-    readsLeaseKeys: never,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
-    needsSpace: always,
-    puts: (put) => [put],
-    isUserWrite: always,
+    mayAddData: alwaysTrue,
+    possiblePuts: (put) => [put],
+    changesUserData: alwaysTrue,
     metricLabel: () => "Put",
   },
   putMany: {
@@ -129,31 +129,31 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ writes }) => [[BATCH_FIELD, encodeWriteList(writes)]],
       decode: (entry) => {
         const writes = decodeBatch(entry);
-        if (writes.length === 0) throw invalid("the batch of an entry is empty");
+        if (writes.length === 0) throw invalidArgumentError("the batch of an entry is empty");
         return { kind: "putMany", writes };
       },
     },
-    minClusterVersion: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
-    readsLeaseKeys: never,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
-    needsSpace: always,
-    puts: ({ writes }) => writes,
-    isUserWrite: always,
+    mayAddData: alwaysTrue,
+    possiblePuts: ({ writes }) => writes,
+    changesUserData: alwaysTrue,
     metricLabel: () => "Txn",
   },
   operation: {
     number: 4,
     codec: "inline",
-    minClusterVersion: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ operation }, store) => permissionsOfOperation(operation, store),
-    readsLeaseKeys: ({ operation }) =>
+    authDependsOnLeaseKeys: ({ operation }) =>
       putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
     changes: "store",
-    needsSpace: ({ operation }) => putsOf(operation).length > 0,
-    puts: ({ operation }) => putsOf(operation),
-    isUserWrite: always,
-    metricLabel: ({ operation }) => OPERATION_LABELS[operation.kind],
+    mayAddData: ({ operation }) => putsOf(operation).length > 0,
+    possiblePuts: ({ operation }) => putsOf(operation),
+    changesUserData: alwaysTrue,
+    metricLabel: ({ operation }) => METRIC_LABEL_BY_OPERATION[operation.kind],
   },
   grantLease: {
     number: 5,
@@ -164,32 +164,32 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       ],
       decode: (entry) => ({
         kind: "grantLease",
-        lease: decodeLease(entry),
-        ttlSeconds: findLastField(entry, integerTag(TTL_SECONDS_FIELD))?.integer() ?? 0,
+        lease: decodeLeaseId(entry),
+        ttlSeconds: findLastField(entry, integerTag(TTL_SECONDS_FIELD))?.readInteger() ?? 0,
       }),
     },
-    minClusterVersion: () => FIRST_VERSION,
-    requiredPermissions: none,
-    readsLeaseKeys: never,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
+    requiredPermissions: alwaysEmpty,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
-    needsSpace: always,
-    puts: none,
-    isUserWrite: always,
+    mayAddData: alwaysTrue,
+    possiblePuts: alwaysEmpty,
+    changesUserData: alwaysTrue,
     metricLabel: () => "LeaseGrant",
   },
   revokeLease: {
     number: 6,
     codec: {
       encode: ({ lease }) => [[LEASE_FIELD, lease]],
-      decode: (entry) => ({ kind: "revokeLease", lease: decodeLease(entry) }),
+      decode: (entry) => ({ kind: "revokeLease", lease: decodeLeaseId(entry) }),
     },
-    minClusterVersion: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ lease }, store) => permissionsOfLease(lease, store),
-    readsLeaseKeys: ({ lease }) => lease !== NO_LEASE,
+    authDependsOnLeaseKeys: ({ lease }) => lease !== NO_LEASE,
     changes: "store",
-    needsSpace: never,
-    puts: none,
-    isUserWrite: always,
+    mayAddData: alwaysFalse,
+    possiblePuts: alwaysEmpty,
+    changesUserData: alwaysTrue,
     metricLabel: () => "LeaseRevoke",
   },
   compact: {
@@ -198,16 +198,16 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ revision }) => [[REVISION_FIELD, revision]],
       decode: (entry) => ({
         kind: "compact",
-        revision: findLastField(entry, integerTag(REVISION_FIELD))?.integer() ?? 0,
+        revision: findLastField(entry, integerTag(REVISION_FIELD))?.readInteger() ?? 0,
       }),
     },
-    minClusterVersion: () => FIRST_VERSION,
-    requiredPermissions: none,
-    readsLeaseKeys: never,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
+    requiredPermissions: alwaysEmpty,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
-    needsSpace: never,
-    puts: none,
-    isUserWrite: never,
+    mayAddData: alwaysFalse,
+    possiblePuts: alwaysEmpty,
+    changesUserData: alwaysFalse,
     metricLabel: () => "Compaction",
   },
   auth: {
@@ -215,18 +215,18 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ change }) => [[AUTH_CHANGE_FIELD, encodeAuthChange(change)]],
       decode: (entry) => {
-        const message = findLastField(entry, bytesTag(AUTH_CHANGE_FIELD))?.message();
-        if (message === undefined) throw invalid("an entry has no change of users or roles");
+        const message = findLastField(entry, bytesTag(AUTH_CHANGE_FIELD))?.readMessage();
+        if (message === undefined) throw invalidArgumentError("an entry has no change of users or roles");
         return { kind: "auth", change: decodeAuthChange(message) };
       },
     },
-    minClusterVersion: () => FIRST_VERSION,
-    requiredPermissions: none,
-    readsLeaseKeys: never,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
+    requiredPermissions: alwaysEmpty,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "rights",
-    needsSpace: never,
-    puts: none,
-    isUserWrite: always,
+    mayAddData: alwaysFalse,
+    possiblePuts: alwaysEmpty,
+    changesUserData: alwaysTrue,
     metricLabel: () => "Auth",
   },
   clusterInfo: {
@@ -234,18 +234,20 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ change }) => [[INFO_CHANGE_FIELD, JSON.stringify(change)]],
       decode: (entry) => {
-        const change = parseInfoChange(findLastField(entry, bytesTag(INFO_CHANGE_FIELD))?.byteString() ?? "");
-        if (change === null) throw invalid("an entry has no change of a member or an alarm");
+        const change = parseClusterInfoChange(
+          findLastField(entry, bytesTag(INFO_CHANGE_FIELD))?.readByteString() ?? "",
+        );
+        if (change === null) throw invalidArgumentError("an entry has no change of a member or an alarm");
         return { kind: "clusterInfo", change };
       },
     },
     minClusterVersion: ({ change }) => MIN_VERSION_BY_CHANGE_KIND[change.kind],
     requiredPermissions: () => ["root"],
-    readsLeaseKeys: never,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "metadata",
-    needsSpace: never,
-    puts: none,
-    isUserWrite: ({ change }) => change.kind !== "archive",
+    mayAddData: alwaysFalse,
+    possiblePuts: alwaysEmpty,
+    changesUserData: ({ change }) => change.kind !== "archive",
     metricLabel: () => "ClusterInfo",
   },
   leaseTimes: {
@@ -254,18 +256,18 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       encode: ({ savedTtls }) => savedTtls.map(savedTtlField),
       decode: (entry) => ({
         kind: "leaseTimes",
-        savedTtls: repeatedField(entry, bytesTag(SAVED_TTL_FIELD)).map((each) =>
-          decodeSavedTtl(each.message()),
+        savedTtls: repeatedFieldCursors(entry, bytesTag(SAVED_TTL_FIELD)).map((each) =>
+          decodeSavedTtl(each.readMessage()),
         ),
       }),
     },
-    minClusterVersion: () => SAVED_TTLS_VERSION,
+    minClusterVersion: () => MIN_VERSION_FOR_SAVED_TTLS,
     requiredPermissions: () => ["root"],
-    readsLeaseKeys: never,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "metadata",
-    needsSpace: never,
-    puts: none,
-    isUserWrite: never,
+    mayAddData: alwaysFalse,
+    possiblePuts: alwaysEmpty,
+    changesUserData: alwaysFalse,
     metricLabel: () => "leaseTimes",
   },
   standby: {
@@ -273,18 +275,18 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ step }) => [[STANDBY_STEP_FIELD, encodeStandbyStep(step)]],
       decode: (entry) => {
-        const message = findLastField(entry, bytesTag(STANDBY_STEP_FIELD))?.message();
-        if (message === undefined) throw invalid("an entry has no step of a standby");
+        const message = findLastField(entry, bytesTag(STANDBY_STEP_FIELD))?.readMessage();
+        if (message === undefined) throw invalidArgumentError("an entry has no step of a standby");
         return { kind: "standby", step: decodeStandbyStep(message) };
       },
     },
-    minClusterVersion: () => STANDBY_VERSION,
+    minClusterVersion: () => MIN_VERSION_FOR_STANDBY,
     requiredPermissions: () => ["root"],
-    readsLeaseKeys: never,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
-    needsSpace: ({ step }) => addsData(step),
-    puts: none,
-    isUserWrite: ({ step }) => addsData(step) || step.users !== "" || step.revision > 0,
+    mayAddData: ({ step }) => addsData(step),
+    possiblePuts: alwaysEmpty,
+    changesUserData: ({ step }) => addsData(step) || step.users !== "" || step.revision > 0,
     metricLabel: () => "Standby",
   },
   baseWrites: {
@@ -295,20 +297,21 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
         [FINGERPRINT_FIELD, fingerprint],
       ],
       decode: (entry, { request }) => {
-        const fingerprint = findLastField(entry, bytesTag(FINGERPRINT_FIELD))?.byteString() ?? "";
-        if (request !== null && !isFingerprint(fingerprint)) throw invalid("an entry has no fingerprint");
+        const fingerprint = findLastField(entry, bytesTag(FINGERPRINT_FIELD))?.readByteString() ?? "";
+        if (request !== null && !isFingerprint(fingerprint))
+          throw invalidArgumentError("an entry has no fingerprint");
         return { kind: "baseWrites", writes: decodeBatch(entry), fingerprint };
       },
     },
-    minClusterVersion: () => FIRST_VERSION,
+    minClusterVersion: () => FIRST_CLUSTER_VERSION,
     requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
-    readsLeaseKeys: never,
+    authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
     // These migrated writes were acknowledged to clients before the upgrade, so they must be applied even if space is
     // short.
-    needsSpace: never,
-    puts: ({ writes }) => writes,
-    isUserWrite: always,
+    mayAddData: alwaysFalse,
+    possiblePuts: ({ writes }) => writes,
+    changesUserData: alwaysTrue,
     metricLabel: () => "Txn",
   },
 };
@@ -321,16 +324,16 @@ export function commandCodecOf(kind: Exclude<Command["kind"], "put" | "operation
   return COMMAND_DECLARATIONS[kind].codec;
 }
 
-export function needsSpace(command: CommandContent): boolean {
-  return declarationOf(command).needsSpace(command);
+export function mayAddData(command: CommandContent): boolean {
+  return declarationOf(command).mayAddData(command);
 }
 
-export function isUserWrite(command: CommandContent): boolean {
-  return declarationOf(command).isUserWrite(command);
+export function changesUserData(command: CommandContent): boolean {
+  return declarationOf(command).changesUserData(command);
 }
 
 export function possiblePuts(command: CommandContent): readonly PossiblePut[] {
-  return declarationOf(command).puts(command);
+  return declarationOf(command).possiblePuts(command);
 }
 
 /** Returns all puts that an operation may perform. As in etcd, both branches of a transaction count. */
@@ -344,25 +347,25 @@ function writePermissionFor({ key }: Write): RequiredPermission {
 }
 
 /** Returns a cursor at each value of a field. */
-function repeatedField(entry: Buffer, tag: number): MessageCursor[] {
+function repeatedFieldCursors(entry: Buffer, tag: number): MessageCursor[] {
   const values: MessageCursor[] = [];
-  for (const cursor = new MessageCursor(entry); cursor.find(tag); cursor.skip(tag & 7))
-    values.push(new MessageCursor(entry, cursor.at));
+  for (const cursor = new MessageCursor(entry); cursor.seekToTag(tag); cursor.skip(tag & 7))
+    values.push(new MessageCursor(entry, cursor.offset));
   return values;
 }
 
 /** Returns a cursor at the last value of a field, which is the one that counts in protobuf. */
 function findLastField(entry: Buffer, tag: number): MessageCursor | undefined {
-  return repeatedField(entry, tag).at(-1);
+  return repeatedFieldCursors(entry, tag).at(-1);
 }
 
 function decodeBatch(entry: Buffer): readonly Write[] {
   const batch = findLastField(entry, bytesTag(BATCH_FIELD));
-  return batch === undefined ? [] : decodeWriteList(batch.view());
+  return batch === undefined ? [] : decodeWriteList(batch.readBytes());
 }
 
-function decodeLease(entry: Buffer): LeaseId {
-  return findLastField(entry, integerTag(LEASE_FIELD))?.bigInteger() ?? NO_LEASE;
+function decodeLeaseId(entry: Buffer): LeaseId {
+  return findLastField(entry, integerTag(LEASE_FIELD))?.readBigInt() ?? NO_LEASE;
 }
 
 function savedTtlField({ id, grantIndex, remainingSeconds }: SavedTtl): Field {
@@ -381,9 +384,9 @@ function decodeSavedTtl(cursor: MessageCursor): SavedTtl {
   let grantIndex = 0;
   let seconds = 0;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(1)) id = cursor.bigInteger();
-    else if (tag === integerTag(2)) grantIndex = cursor.integer();
-    else if (tag === integerTag(3)) seconds = cursor.integer();
+    if (tag === integerTag(1)) id = cursor.readBigInt();
+    else if (tag === integerTag(2)) grantIndex = cursor.readInteger();
+    else if (tag === integerTag(3)) seconds = cursor.readInteger();
     else cursor.skip(tag & 7);
   }
   return { id, grantIndex, remainingSeconds: seconds > 0 ? seconds : null };

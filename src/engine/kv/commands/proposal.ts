@@ -7,7 +7,7 @@ import { COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
 
 export interface Proposal {
   readonly bytes: Buffer;
-  readonly changesRights: boolean;
+  readonly changesAuth: boolean;
 }
 
 /** The cluster version is too low for a command. */
@@ -33,10 +33,10 @@ export function encodeProposal(
     return { kind: "unsupported", error };
   }
   const bytes = encodeCommand(withResultLimit(command, clusterVersion), routed, author);
-  return { bytes, changesRights: declaration.changes === "rights" };
+  return { bytes, changesAuth: declaration.changes === "rights" };
 }
 
 /** Validates a command that another member has encoded. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function forwardedProposal(bytes: Buffer): Proposal {
-  return { bytes, changesRights: COMMAND_DECLARATIONS[validateEncodedCommand(bytes)].changes === "rights" };
+  return { bytes, changesAuth: COMMAND_DECLARATIONS[validateEncodedCommand(bytes)].changes === "rights" };
 }

@@ -32,8 +32,8 @@ export function splitKeyAndValue(bytes: Buffer): EncodedWrite {
   let [key, value] = [EMPTY, EMPTY];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(KEY_FIELD)) key = cursor.view();
-    else if (tag === bytesTag(VALUE_FIELD)) value = cursor.view();
+    if (tag === bytesTag(KEY_FIELD)) key = cursor.readBytes();
+    else if (tag === bytesTag(VALUE_FIELD)) value = cursor.readBytes();
     else cursor.skip(tag & 7);
   }
   return { key, value };
@@ -48,7 +48,7 @@ export function decodeWriteList(bytes: Buffer): readonly Write[] {
   const writes: Write[] = [];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(WRITES_FIELD)) writes.push(decodeWrite(cursor.view()));
+    if (tag === bytesTag(WRITES_FIELD)) writes.push(decodeWrite(cursor.readBytes()));
     else cursor.skip(tag & 7);
   }
   return writes;
@@ -58,8 +58,8 @@ function decodeWrite(bytes: Buffer): Write {
   let [key, value] = ["", ""];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(KEY_FIELD)) key = cursor.byteString();
-    else if (tag === bytesTag(VALUE_FIELD)) value = cursor.byteString();
+    if (tag === bytesTag(KEY_FIELD)) key = cursor.readByteString();
+    else if (tag === bytesTag(VALUE_FIELD)) value = cursor.readByteString();
     else cursor.skip(tag & 7);
   }
   return { key, value };
@@ -74,5 +74,5 @@ export function truncateEncodedWrites(bytes: Buffer, count: number): Buffer {
     if (tag === bytesTag(WRITES_FIELD)) found += 1;
     cursor.skip(tag & 7);
   }
-  return bytes.subarray(0, cursor.at);
+  return bytes.subarray(0, cursor.offset);
 }

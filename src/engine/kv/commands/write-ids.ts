@@ -1,5 +1,5 @@
 /** Validates the ids by which retries of a write are recognised. The functions throw RaftKvError "invalidArgument". */
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import type { RequestId, RoutedCall } from "./command.ts";
 import { isClientSession } from "../log-rules.ts";
 
@@ -11,8 +11,8 @@ interface RoutedCallFields {
 
 /** Validates a client's request id. Returns null if both numbers are 0, because proto3 cannot tell 0 from an absent field. */
 export function parseRequestId({ clientId, requestId }: RequestId): RequestId | null {
-  checkInteger("clientId", clientId);
-  checkInteger("requestId", requestId);
+  requireSafeInteger("clientId", clientId);
+  requireSafeInteger("requestId", requestId);
   return clientId === 0 && requestId === 0 ? null : { clientId, requestId };
 }
 
@@ -22,12 +22,14 @@ export function parseRoutedCall({
   routerCall,
   routerPending: pending,
 }: RoutedCallFields): RoutedCall | null {
-  checkInteger("routerId", routerId);
-  checkInteger("routerCall", routerCall);
-  checkInteger("routerPending", pending);
+  requireSafeInteger("routerId", routerId);
+  requireSafeInteger("routerCall", routerCall);
+  requireSafeInteger("routerPending", pending);
   if (routerId === 0) return null;
   if (pending < 1 || pending > routerCall) {
-    throw invalid(`routerPending is ${pending}; it must be from 1 to routerCall, which is ${routerCall}`);
+    throw invalidArgumentError(
+      `routerPending is ${pending}; it must be from 1 to routerCall, which is ${routerCall}`,
+    );
   }
   return { routerId, routerCall, pending };
 }
@@ -37,11 +39,13 @@ export function parseRoutedCall({
  * another client's session without knowing that session's secret.
  */
 export function parseFrontendCall(fields: RoutedCallFields): RoutedCall | null {
-  if (isClientSession(fields.routerId)) throw invalid("a routerId from 2^51 to 2^52 is reserved");
+  if (isClientSession(fields.routerId))
+    throw invalidArgumentError("a routerId from 2^51 to 2^52 is reserved");
   return parseRoutedCall(fields);
 }
 
 /** Throws unless `value` is a safe integer. 64-bit fields are decoded as doubles, which are exact only up to 2^53. */
-function checkInteger(name: string, value: number): void {
-  if (!Number.isSafeInteger(value)) throw invalid(`${name} must be from -(2^53 - 1) to 2^53 - 1`);
+function requireSafeInteger(name: string, value: number): void {
+  if (!Number.isSafeInteger(value))
+    throw invalidArgumentError(`${name} must be from -(2^53 - 1) to 2^53 - 1`);
 }

@@ -1,6 +1,6 @@
 /** Lists the past changes in a key range, with their times and authors, one page at a time. */
 import { RaftKvError } from "../../../base/errors.ts";
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
 import { isInRange, onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
@@ -13,11 +13,11 @@ import { THRESHOLDS } from "../store/tuning.ts";
 /** The keys and client addresses that the caller of a history query is permitted to see. */
 export interface HistoryVisibility {
   /** The key ranges that the reader may see, or null for all keys. */
-  readonly ranges: readonly KeyRange[] | null;
+  readonly readableRanges: readonly KeyRange[] | null;
   readonly showsClientAddresses: boolean;
 }
 
-export const FULL_VISIBILITY: HistoryVisibility = { ranges: null, showsClientAddresses: true };
+export const FULL_VISIBILITY: HistoryVisibility = { readableRanges: null, showsClientAddresses: true };
 
 const MAX_CHANGES_PER_PAGE = 4096;
 /** The size overhead of a change in a page, excluding its key, values and author. */
@@ -33,8 +33,8 @@ const MAX_STEPS_PER_PAGE = 200;
  * `startChange` (inclusive) and `endChange` (exclusive) are the corresponding positions in the store's list of changes.
  */
 interface HistoryRange {
-  readonly first: Revision;
-  readonly last: Revision;
+  readonly firstRevision: Revision;
+  readonly lastRevision: Revision;
   readonly startChange: ChangeNumber;
   readonly endChange: ChangeNumber;
 }
@@ -55,7 +55,8 @@ export function* changesPage(
     const pace = store.newWorkBudget();
     const limit = Math.min(query.limit || MAX_CHANGES_PER_PAGE, MAX_CHANGES_PER_PAGE);
     const isVisible = (key: string): boolean =>
-      isInRange(key, query.range) && (visibility.ranges?.some((range) => isInRange(key, range)) ?? true);
+      isInRange(key, query.range) &&
+      (visibility.readableRanges?.some((range) => isInRange(key, range)) ?? true);
     const candidates = yield* findCandidateVersions(store, query, span, limit + 1, isVisible, pace);
     const changes: HistoryChange[] = [];
     let [cursor, bytes, skipped, steps] = ["", 0, 0, 0];
@@ -66,7 +67,7 @@ export function* changesPage(
         const at = store.numericField(id, "modRevision");
         const position =
           at < compactedRevision || at === 1 ? 0 : history.changeNumberOf(id) - history.firstChangeSince(at);
-        cursor = `${at}.${position}.${span.last}`;
+        cursor = `${at}.${position}.${span.lastRevision}`;
         break;
       }
       const before = bytes;
@@ -82,7 +83,7 @@ export function* changesPage(
       steps += 1;
       yield;
     }
-    return { changes, cursor, revision, compactedRevision, isPartial: visibility.ranges !== null };
+    return { changes, cursor, revision, compactedRevision, isPartial: visibility.readableRanges !== null };
   } finally {
     unpin();
   }
@@ -97,7 +98,8 @@ function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange
   const { firstRevision = 0, lastRevision = 0, newestFirst = false, cursor = "" } = query;
   const [, at = 0, position = 0, end = 0] =
     /^(\d{1,16})\.(\d{1,10})\.(\d{1,16})$/.exec(cursor)?.map(Number) ?? [];
-  if (cursor !== "" && (at === 0 || at > end)) throw invalid("the cursor is not one of an earlier page");
+  if (cursor !== "" && (at === 0 || at > end))
+    throw invalidArgumentError("the cursor is not one of an earlier page");
   let [first, last] = [firstRevision, end || lastRevision || revision];
   // `first` may be one past the current revision, so that a reader that is up to date can poll for new changes.
   if (last > revision || first > revision + 1) {
@@ -112,8 +114,8 @@ function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange
   }
   const from = history.firstChangeSince(Math.max(first, compactedRevision));
   const span = {
-    first,
-    last,
+    firstRevision: first,
+    lastRevision: last,
     startChange: from,
     endChange: Math.max(from, history.firstChangeSince(last + 1)),
   };
@@ -147,9 +149,9 @@ function* findCandidateVersions(
   let found: ChangeNumber[] = [];
   const trimmed = (): ChangeNumber[] =>
     found.toSorted((a, b) => (newestFirst ? b - a : a - b)).slice(0, count);
-  const oldest = Math.max(2, compactedRevision, span.first);
+  const oldest = Math.max(2, compactedRevision, span.firstRevision);
   const base =
-    key !== null && span.first <= 1 ? store.versionIdAt(key, Math.max(1, compactedRevision)) : null;
+    key !== null && span.firstRevision <= 1 ? store.versionIdAt(key, Math.max(1, compactedRevision)) : null;
   const baseRevision = base === null ? Infinity : store.numericField(base, "modRevision");
   // Stop following a key's versions at the pinned revision. A compaction may free older versions whenever this
   // generator yields.
@@ -183,7 +185,7 @@ function* findCandidateVersions(
     }
   }
   const ids = trimmed().map((change) => history.versionIdOf(change));
-  if (base === null || baseRevision >= oldest || baseRevision > span.last) return ids;
+  if (base === null || baseRevision >= oldest || baseRevision > span.lastRevision) return ids;
   return newestFirst ? [...ids, base] : [base, ...ids];
 }
 

@@ -17,16 +17,16 @@
  * Clock differences up to this size are treated as ordinary skew. The value must not change: from cluster version 4 on,
  * it affects which timestamps each member stores.
  */
-export const STAMP_TOLERANCE_MS = 10_000;
+export const CLOCK_SKEW_TOLERANCE_MS = 10_000;
 
 /** The start of 2001. Earlier timestamps are implausible, because a clock that was reset starts in 1970 or 2000. */
-const EARLIEST_PLAUSIBLE_MS = 978_307_200_000;
+const EARLIEST_PLAUSIBLE_TIME_MS = 978_307_200_000;
 
 /**
  * Limits how far from a backward clock jump to look for the matching forward jump, as a multiple of the backward jump's
  * size. Without a limit, a jump of seconds could make weeks of timestamps suspect.
  */
-const CLOCK_JUMP_SEARCH_FACTOR = 100;
+const MAX_SEARCH_SPAN_TO_JUMP_RATIO = 100;
 
 /**
  * A backward clock jump is normally matched with a forward gap of the same size. A gap of this length (30 days) also
@@ -44,7 +44,7 @@ const MIN_GAP_TO_JUMP_RATIO = 1 / 8;
  * A clock's error is assumed to be at most this multiple of the backward jump between two timestamps. The observed jump
  * is smaller than the error, because real time also passed between the two writes.
  */
-const MAX_CLOCK_ERROR_FACTOR = 2;
+const MAX_CLOCK_ERROR_TO_JUMP_RATIO = 2;
 
 interface TimeSpan {
   readonly firstMs: number;
@@ -71,16 +71,21 @@ export interface CandidatePositions {
 
 /**
  * Returns the timestamp to record for a log entry, given the previous one (`beforeMs`). Normally that is `entryMs`. If
- * the clock went back by at most STAMP_TOLERANCE_MS, the previous timestamp is kept instead.
+ * the clock went back by at most CLOCK_SKEW_TOLERANCE_MS, the previous timestamp is kept instead.
  */
-export function nextLogTimeMs(beforeMs: number, entryMs: number): number {
-  return entryMs > beforeMs || entryMs < beforeMs - STAMP_TOLERANCE_MS ? entryMs : beforeMs;
+export function skewAdjustedTimestampMs(beforeMs: number, entryMs: number): number {
+  return entryMs > beforeMs || entryMs < beforeMs - CLOCK_SKEW_TOLERANCE_MS ? entryMs : beforeMs;
 }
 
 /** Returns whether a timestamp must be from a wrong clock: in the future, or before 2001. `nowMs` is Infinity if unknown. */
 export function isImpossibleTime(timeMs: number, nowMs: number): boolean {
-  if (timeMs > nowMs + STAMP_TOLERANCE_MS) return true;
-  return timeMs > 0 && timeMs < EARLIEST_PLAUSIBLE_MS && nowMs >= EARLIEST_PLAUSIBLE_MS && nowMs < Infinity;
+  if (timeMs > nowMs + CLOCK_SKEW_TOLERANCE_MS) return true;
+  return (
+    timeMs > 0 &&
+    timeMs < EARLIEST_PLAUSIBLE_TIME_MS &&
+    nowMs >= EARLIEST_PLAUSIBLE_TIME_MS &&
+    nowMs < Infinity
+  );
 }
 
 export class TimeSearch {
@@ -97,7 +102,7 @@ export class TimeSearch {
     this.#lastPosition = position;
     if (timeMs === 0) return;
     let run = this.#runs.at(-1);
-    if (run === undefined || timeMs < run.lastMs || timeMs > run.lastMs + STAMP_TOLERANCE_MS)
+    if (run === undefined || timeMs < run.lastMs || timeMs > run.lastMs + CLOCK_SKEW_TOLERANCE_MS)
       this.#runs.push((run = { firstMs: timeMs, lastMs: timeMs, positionAtQueryTime: position - 1 }));
     run.lastMs = timeMs;
     if (timeMs <= this.#queryTimeMs) run.positionAtQueryTime = position;
@@ -128,7 +133,7 @@ function findRunsWithWrongClock(
   nowMs: number,
 ): readonly boolean[] {
   // Treat the current time as one more timestamp, to detect a clock correction since the last write.
-  const endMs = nextLogTimeMs(stamped.at(-1)?.lastMs ?? 0, nowMs);
+  const endMs = skewAdjustedTimestampMs(stamped.at(-1)?.lastMs ?? 0, nowMs);
   const runs = nowMs === Infinity ? stamped : [...stamped, { firstMs: endMs, lastMs: endMs }];
   const doubted = runs.map(({ firstMs }) => isImpossibleTime(firstMs, nowMs));
   const fromMs = (at: number): number => runs[at - 1]?.lastMs ?? NaN;
@@ -142,11 +147,11 @@ function findRunsWithWrongClock(
       // Skip this direction if the timestamp on the opposite side of the backward jump is impossible. That already
       // shows on which side the clock was wrong.
       if (isImpossibleTime(far(step), nowMs)) continue;
-      const neededMs = Math.min(backMs - STAMP_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
+      const neededMs = Math.min(backMs - CLOCK_SKEW_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
       for (
         let at = step + direction;
-        Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_FACTOR * backMs;
+        Math.abs(far(at) - near(step)) <= MAX_SEARCH_SPAN_TO_JUMP_RATIO * backMs;
         at += direction
       ) {
         const pauseMs = toMs(at) - fromMs(at);
@@ -157,17 +162,17 @@ function findRunsWithWrongClock(
       doubted.fill(true, Math.min(end, step), Math.max(end, step));
       isExplained ||= end !== step;
       let [at, farthest] = [step + direction, step];
-      for (; Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_FACTOR * backMs; at += direction) {
+      for (; Math.abs(far(at) - near(step)) <= MAX_SEARCH_SPAN_TO_JUMP_RATIO * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
         // Stop at another backward clock jump of similar size, because the gaps beyond it belong to that jump.
         if (pauseMs <= -backMs / 2) break;
-        if (pauseMs >= backMs - STAMP_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
+        if (pauseMs >= backMs - CLOCK_SKEW_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }
       // No forward jump matches this backward jump, so the clock drifted ahead gradually or was ahead from the start.
       // Any of the earlier runs that were searched may be wrong.
-      if (direction < 0 && !isExplained && near(step) - soughtMs <= CLOCK_JUMP_SEARCH_FACTOR * backMs)
+      if (direction < 0 && !isExplained && near(step) - soughtMs <= MAX_SEARCH_SPAN_TO_JUMP_RATIO * backMs)
         farthest = at;
-      const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_FACTOR * backMs;
+      const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_TO_JUMP_RATIO * backMs;
       for (let run = Math.min(farthest, step); run < Math.max(farthest, step); run++)
         doubted[run] ||=
           toMs(run) <= Math.max(soughtMs, shiftedMs) && fromMs(run + 1) > Math.min(soughtMs, shiftedMs);

@@ -29,7 +29,7 @@ const MIN_DEDUPLICATED_VALUE_BYTES = 64;
  * Every 32nd version of a key stores its value even if unchanged. This limits how far a reader must search for an
  * omitted value.
  */
-const FULL_VALUE_INTERVAL = 32;
+const VERSIONS_PER_FULL_VALUE = 32;
 
 export interface ChangeRecord {
   readonly revision: Revision;
@@ -46,13 +46,13 @@ const writer = new MessageWriter();
 export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buffer {
   const { key, modRevision: revision } = change;
   writer.clear();
-  if (isLive(former)) writer.integer(writePreviousVersion(former, change));
+  if (isLive(former)) writer.writeInteger(writePreviousVersion(former, change));
   else
-    writer.integer(
+    writer.writeInteger(
       isLive(change) ? KIND_KEY_MISSING : writePreviousVersion(placeholderPreviousVersion(revision), change),
     );
   writeString(key);
-  writer.integer(revision);
+  writer.writeInteger(revision);
   return writer.toBuffer(0);
 }
 
@@ -82,28 +82,28 @@ function writePreviousVersion(former: PreviousVersion, change: KeyVersion): numb
   const revision = change.modRevision;
   const maybeSame =
     value.length >= MIN_DEDUPLICATED_VALUE_BYTES && former.valueChecksum === change.valueChecksum;
-  const isSame = maybeSame && version % FULL_VALUE_INTERVAL !== 0 && value === change.value;
+  const isSame = maybeSame && version % VERSIONS_PER_FULL_VALUE !== 0 && value === change.value;
   if (!isSame) writeString(value);
-  if (lease !== NO_LEASE) writer.bigInteger(lease);
-  writer.integer(version);
-  writer.integer(modRevision - createRevision);
-  writer.integer(revision - modRevision);
+  if (lease !== NO_LEASE) writer.writeBigInt(lease);
+  writer.writeInteger(version);
+  writer.writeInteger(modRevision - createRevision);
+  writer.writeInteger(revision - modRevision);
   return (isSame ? KIND_SAME_VALUE : KIND_HAS_VALUE) + (lease === NO_LEASE ? 0 : HAS_LEASE_FLAG);
 }
 
 function writeString(bytes: ByteString): void {
-  writer.byteString(bytes);
-  writer.integer(bytes.length);
+  writer.writeByteString(bytes);
+  writer.writeInteger(bytes.length);
 }
 
 /** Reads a change. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function decodeChange(cursor: MessageCursor): ChangeRecord {
-  const [revision, key, kind] = [cursor.integer(), cursor.byteString(), cursor.integer()];
+  const [revision, key, kind] = [cursor.readInteger(), cursor.readByteString(), cursor.readInteger()];
   if (kind === KIND_KEY_MISSING) return { revision, key, previousVersion: null };
-  const modRevision = revision - cursor.integer();
-  const createRevision = modRevision - cursor.integer();
-  const version = cursor.integer();
-  const lease = kind >= HAS_LEASE_FLAG ? cursor.bigInteger() : NO_LEASE;
-  const value = kind % HAS_LEASE_FLAG === KIND_SAME_VALUE ? null : cursor.byteString();
+  const modRevision = revision - cursor.readInteger();
+  const createRevision = modRevision - cursor.readInteger();
+  const version = cursor.readInteger();
+  const lease = kind >= HAS_LEASE_FLAG ? cursor.readBigInt() : NO_LEASE;
+  const value = kind % HAS_LEASE_FLAG === KIND_SAME_VALUE ? null : cursor.readByteString();
   return { revision, key, previousVersion: { value, createRevision, modRevision, version, lease } };
 }

@@ -10,11 +10,11 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
-import { isCount, isInt64String, packSections } from "../state/sections.ts";
+import { isNonNegativeInteger, isInt64String, packSections } from "../state/sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.ts";
-import type { VersionNumbers } from "../store/writing/store-writer.ts";
+import type { KeyVersionMetadata } from "../store/writing/store-writer.ts";
 
 /** The approximate size of each "changes" section of a snapshot. */
 const TARGET_SECTION_BYTES = 48 * 1024;
@@ -40,24 +40,24 @@ export function* format4Sections(store: FrozenStore): Generator<string, void, un
   if (bytes > 0) yield section();
 }
 
-interface DecodedKeyVersion extends VersionNumbers {
+interface DecodedKeyVersion extends KeyVersionMetadata {
   /** The value, which is empty for a deletion. */
   readonly value: ByteString;
 }
 
 /** Builds a store from the sections of a format 4 snapshot. Rejects malformed or inconsistent sections. */
 export class Format4KeyLoader {
-  readonly #revision: Revision;
+  readonly #storeRevision: Revision;
   readonly #compactedRevision: Revision;
   readonly #latestVersions = new Map<ByteString, DecodedKeyVersion>();
   readonly #changes: ChangeRecord[] = [];
   /** The keys that were created by their most recent change. */
-  readonly #justCreatedKeys = new Set<ByteString>();
+  readonly #keysCreatedByLastChange = new Set<ByteString>();
   /** The revision of the last change read. Every revision after the compacted one must have a change. */
   #lastChangeRevision: Revision;
 
   constructor(revision: Revision, compactedRevision: Revision) {
-    this.#revision = revision;
+    this.#storeRevision = revision;
     this.#compactedRevision = compactedRevision;
     this.#lastChangeRevision = Math.max(1, compactedRevision);
   }
@@ -67,8 +67,18 @@ export class Format4KeyLoader {
       const [key, value, lease] = [values[at], values[at + 1], parseLeaseField(values[at + 5])];
       const [createRevision, modRevision, version] = [values[at + 2], values[at + 3], values[at + 4]];
       if (typeof key !== "string" || typeof value !== "string" || lease === null) return false;
-      if (!isCount(createRevision) || !isCount(modRevision) || !isCount(version)) return false;
-      if (version === 0 || modRevision === 0 || modRevision > this.#revision || this.#latestVersions.has(key))
+      if (
+        !isNonNegativeInteger(createRevision) ||
+        !isNonNegativeInteger(modRevision) ||
+        !isNonNegativeInteger(version)
+      )
+        return false;
+      if (
+        version === 0 ||
+        modRevision === 0 ||
+        modRevision > this.#storeRevision ||
+        this.#latestVersions.has(key)
+      )
         return false;
       this.#latestVersions.set(key, { value, createRevision, modRevision, version, lease });
     }
@@ -79,17 +89,17 @@ export class Format4KeyLoader {
     if (typeof changes !== "string") return false;
     const cursor = new MessageCursor(Buffer.from(changes, "base64"));
     try {
-      while (cursor.at < cursor.end) {
+      while (cursor.offset < cursor.end) {
         const record = decodeChange(cursor);
         const isSame = record.revision === this.#lastChangeRevision && record.revision > 1;
         if (!isSame && record.revision !== this.#lastChangeRevision + 1) return false;
-        if (record.previousVersion !== null) this.#justCreatedKeys.delete(record.key);
-        else if (this.#justCreatedKeys.has(record.key)) return false;
-        else this.#justCreatedKeys.add(record.key);
+        if (record.previousVersion !== null) this.#keysCreatedByLastChange.delete(record.key);
+        else if (this.#keysCreatedByLastChange.has(record.key)) return false;
+        else this.#keysCreatedByLastChange.add(record.key);
         this.#lastChangeRevision = record.revision;
         this.#changes.push(record);
       }
-      return this.#lastChangeRevision <= this.#revision;
+      return this.#lastChangeRevision <= this.#storeRevision;
     } catch (error) {
       if (error instanceof RaftKvError) return false;
       throw error;
@@ -98,9 +108,9 @@ export class Format4KeyLoader {
 
   /** Fills an empty store. Returns false if changes are missing, or do not fit the keys. */
   finish(store: RevisionStore): boolean {
-    if (this.#lastChangeRevision !== this.#revision) return false;
+    if (this.#lastChangeRevision !== this.#storeRevision) return false;
     const versions = this.#latestVersions;
-    const historyStart = this.#changes[0]?.revision ?? this.#revision + 1;
+    const historyStart = this.#changes[0]?.revision ?? this.#storeRevision + 1;
     // Undo the changes from newest to oldest. That leaves each key as it was before the first change in the history.
     const made: (readonly [key: ByteString, version: DecodedKeyVersion])[] = [];
     for (let change = this.#changes.pop(); change !== undefined; change = this.#changes.pop()) {
@@ -119,11 +129,11 @@ export class Format4KeyLoader {
     }
     for (const [key, version] of versions) {
       if (version.modRevision >= historyStart) return false;
-      store.writer.restore(key, version, version.value, false);
+      store.writer.restoreVersion(key, version, version.value, false);
       versions.delete(key);
     }
     for (let next = made.pop(); next !== undefined; next = made.pop())
-      store.writer.restore(next[0], next[1], next[1].value, true);
+      store.writer.restoreVersion(next[0], next[1], next[1].value, true);
     return true;
   }
 }

@@ -2,7 +2,7 @@
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";
-import { LEGACY_MAX_RESULT_BYTES, RESULT_BYTES_PER_KEY } from "../log-rules.ts";
+import { LEGACY_MAX_RESULT_BYTES, RESULT_OVERHEAD_BYTES_PER_KEY } from "../log-rules.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { KvOperation, PutOperation, RangeOperation, TxnOperation } from "../txn/transaction.ts";
 
@@ -13,10 +13,10 @@ export function exceedsLegacyResultLimit(
   const puts = operations.filter((each) => each.kind === "put").toSorted((a, b) => (a.key < b.key ? -1 : 1));
   let sum = 0;
   for (const operation of operations) {
-    if (operation.kind === "range") sum += sizeOfRange(store, puts, operation);
+    if (operation.kind === "range") sum += maxRangeResultBytes(store, puts, operation);
     else if (operation.wantsFormer) {
       const range = operation.kind === "put" ? singleKey(operation.key) : operation.range;
-      sum += sizeOfRange(store, [], { range, revision: 0, limit: 0 });
+      sum += maxRangeResultBytes(store, [], { range, revision: 0, limit: 0 });
     }
     if (sum > LEGACY_MAX_RESULT_BYTES) return true;
   }
@@ -27,7 +27,7 @@ export function exceedsLegacyResultLimit(
  * Returns an upper bound on a range's result size. The bound includes keys that the same transaction writes, which
  * `puts` lists in key order.
  */
-function sizeOfRange(
+function maxRangeResultBytes(
   store: StoreReader,
   puts: readonly PutOperation[],
   { range, revision, limit }: Pick<RangeOperation, "range" | "revision" | "limit">,
@@ -36,18 +36,18 @@ function sizeOfRange(
     binarySearchFirst(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
   const sizes = puts
     .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
-    .map(({ key, value }) => bytesAboveFixedCost(key, value?.length ?? 0));
+    .map(({ key, value }) => resultBytesBeyondOverhead(key, value?.length ?? 0));
   for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
     // Deleted keys do not count, because servers free them at different times but must compute the same size.
-    if (version !== null) sizes.push(bytesAboveFixedCost(version.key, version.valueLength));
-    if (sizes.length * RESULT_BYTES_PER_KEY > LEGACY_MAX_RESULT_BYTES) return Infinity;
+    if (version !== null) sizes.push(resultBytesBeyondOverhead(version.key, version.valueLength));
+    if (sizes.length * RESULT_OVERHEAD_BYTES_PER_KEY > LEGACY_MAX_RESULT_BYTES) return Infinity;
   }
   // Assume the worst case: sorting and filters may select the largest keys.
   const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;
-  return returned.reduce((sum, size) => sum + size, sizes.length * RESULT_BYTES_PER_KEY);
+  return returned.reduce((sum, size) => sum + size, sizes.length * RESULT_OVERHEAD_BYTES_PER_KEY);
 }
 
-/** Returns the bytes that a returned key adds to the result size, beyond the fixed cost of `RESULT_BYTES_PER_KEY`. */
-function bytesAboveFixedCost(key: ByteString, valueLength: number): number {
-  return Math.max(0, key.length - RESULT_BYTES_PER_KEY) + valueLength;
+/** Returns the bytes that a returned key adds to the result size, beyond the fixed cost of `RESULT_OVERHEAD_BYTES_PER_KEY`. */
+function resultBytesBeyondOverhead(key: ByteString, valueLength: number): number {
+  return Math.max(0, key.length - RESULT_OVERHEAD_BYTES_PER_KEY) + valueLength;
 }

@@ -42,7 +42,7 @@ export class FifoMap<V, K extends string | number = string> {
   }
 
   /** Adds a new key. Returns false and changes nothing if the key exists or the map is full. */
-  add(name: K, value: V): boolean {
+  tryAdd(name: K, value: V): boolean {
     if (this.#nodesByKey.has(name) || this.#nodesByKey.size === this.capacity) return false;
     this.set(name, value);
     return true;

@@ -17,7 +17,7 @@ export interface RememberedCall {
   readonly routerId: number;
   readonly routerCall: number;
   /** The call's log index. */
-  readonly index: number;
+  readonly logIndex: number;
   /** The response or refusal to return to a retry. If null, a retry learns only that the call was applied. */
   readonly answer: CachedResponse | CommandRefusal | null;
 }
@@ -45,7 +45,7 @@ export class RememberedCalls {
 
   /** Returns the highest sequence number remembered for the sender `routerId`, or 0 if there is none. */
   highestCallNumber(routerId: number): number {
-    return this.#nodesByCall.last(routerId)?.value.routerCall ?? 0;
+    return this.#nodesByCall.getForHighestCall(routerId)?.value.routerCall ?? 0;
   }
 
   /** Adds a call, which must not be present yet. */

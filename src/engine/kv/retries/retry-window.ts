@@ -25,25 +25,25 @@ import { hash } from "node:crypto";
 import { decodeUtf8OrNull } from "../../../base/byte-string.ts";
 import { writesOf, type Command, type RequestId } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
-import { Sessions, type FrozenSessions } from "./sessions.ts";
+import { RetrySessions, type FrozenSessions } from "./sessions.ts";
 
 /** The last write that took effect under a (clientId, requestId) pair. */
 export interface RememberedRequest {
   /** The SHA-256 of the write's keys and values. */
   readonly fingerprint: string;
   /** The write's log index. */
-  readonly index: number;
+  readonly logIndex: number;
 }
 
 export class RetryWindow {
   /** The last write of each request, keyed by "clientId/requestId". */
   readonly #requests: FifoMap<RememberedRequest>;
-  readonly sessions: Sessions;
+  readonly sessions: RetrySessions;
 
   /** Remembers up to `capacity` request ids, and as many routed calls. `capacity` must be at least 1. */
   constructor(capacity: number) {
     this.#requests = new FifoMap(capacity);
-    this.sessions = new Sessions(capacity);
+    this.sessions = new RetrySessions(capacity);
   }
 
   get capacity(): number {
@@ -54,18 +54,18 @@ export class RetryWindow {
    * Returns true if the last write with this request id had the same keys and values. Otherwise stores this write's
    * fingerprint for the id.
    */
-  repeatsRequest(index: number, write: Command): boolean {
+  checkDuplicateAndRecord(index: number, write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
     const name = formatRequestId(request);
     const fingerprint = fingerprintOf(write);
     if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
     if (this.#matchesTextFingerprint(name, write)) return true;
-    this.#requests.set(name, { fingerprint, index });
+    this.#requests.set(name, { fingerprint, logIndex: index });
     return false;
   }
 
-  /** Returns whether the write is a duplicate, like `repeatsRequest`, but does not record it. */
+  /** Returns whether the write is a duplicate, like `checkDuplicateAndRecord`, but does not record it. */
   isDuplicateRequest(write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
@@ -81,7 +81,7 @@ export class RetryWindow {
     const known = this.#requests.get(name)?.fingerprint;
     if (known?.startsWith(TEXT_FINGERPRINT_PREFIX) !== true) return false;
     const pairs = writesOf(write).map(({ key, value }) => [decodeUtf8OrNull(key), decodeUtf8OrNull(value)]);
-    return known === textFingerprint(write.kind === "put" ? pairs[0] : pairs);
+    return known === legacyTextFingerprint(write.kind === "put" ? pairs[0] : pairs);
   }
 
   /** Returns a point-in-time copy for a snapshot. */
@@ -91,7 +91,7 @@ export class RetryWindow {
 
   /** Restores a request from a snapshot. Returns false if its id is already known or the window is full. */
   restoreRequest(name: string, last: RememberedRequest): boolean {
-    return this.#requests.add(name, last);
+    return this.#requests.tryAdd(name, last);
   }
 }
 
@@ -113,7 +113,7 @@ export function isFingerprint(value: unknown): value is string {
 }
 
 /** Returns a legacy fingerprint. `content` has the shape that `fingerprintInput` returns, with keys and values decoded as text. */
-export function textFingerprint(content: unknown): string {
+export function legacyTextFingerprint(content: unknown): string {
   return TEXT_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");
 }
 

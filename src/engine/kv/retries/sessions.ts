@@ -17,15 +17,15 @@
  * the number as `highestEvictedCall`. An unknown call up to that number may already have been applied. It is rejected
  * as "expired", which tells the client that the outcome is unknown.
  *
- * At most SESSION_CAPACITY sessions are kept. Evicting a session does not evict its calls. Client sessions can be
- * numerous, so they are evicted first. A member therefore checks `mayHaveForgotten` before it proposes a client's
+ * At most MAX_RETRY_SESSIONS sessions are kept. Evicting a session does not evict its calls. Client sessions can be
+ * numerous, so they are evicted first. A member therefore checks `mayHaveEvictedCall` before it proposes a client's
  * retry.
  *
  * This state depends only on the log, so it is the same on every member.
  */
 import type { RoutedCall } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
-import { MAX_EVICTIONS_PER_CALL, SESSION_CAPACITY, isClientSession } from "../log-rules.ts";
+import { MAX_RESULT_EVICTIONS_PER_WRITE, MAX_RETRY_SESSIONS, isClientSession } from "../log-rules.ts";
 import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 
 export interface RetrySession {
@@ -41,20 +41,20 @@ export interface RetrySession {
  */
 export type DuplicateStatus = "new" | "repeated" | "expired";
 
-export class Sessions {
-  readonly #capacity: number;
+export class RetrySessions {
+  readonly #maxRememberedCalls: number;
   readonly #calls = new RememberedCalls();
   /** Sessions keyed by router id, least recently used first. */
-  readonly #sessions = new FifoMap<RetrySession, number>(SESSION_CAPACITY);
+  readonly #sessions = new FifoMap<RetrySession, number>(MAX_RETRY_SESSIONS);
 
   /** `capacity` is the maximum number of remembered calls, at least 1. */
   constructor(capacity: number) {
-    this.#capacity = capacity;
+    this.#maxRememberedCalls = capacity;
   }
 
   /**
    * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true if
-   * the cluster version is at least CLIENT_SESSIONS_VERSION.
+   * the cluster version is at least MIN_VERSION_FOR_CLIENT_SESSIONS.
    */
   duplicateStatus({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): DuplicateStatus {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
@@ -73,9 +73,12 @@ export class Sessions {
    * Returns whether a call may have been applied at `sinceRevision` or later and then evicted, so that a retry would
    * wrongly be applied again.
    */
-  mayHaveForgotten({ routerId, routerCall }: RoutedCall, sinceRevision: number): boolean {
+  mayHaveEvictedCall({ routerId, routerCall }: RoutedCall, sinceRevision: number): boolean {
     // Pending calls are evicted only when the table is full, and the oldest ones go first.
-    if (this.#calls.get(routerId, routerCall) !== undefined || this.#calls.size < this.#capacity / 2)
+    if (
+      this.#calls.get(routerId, routerCall) !== undefined ||
+      this.#calls.size < this.#maxRememberedCalls / 2
+    )
       return false;
     for (const { answer } of this.#calls.oldestFirst())
       if (typeof answer === "object" && answer !== null) return answer.revision >= sinceRevision;
@@ -87,8 +90,8 @@ export class Sessions {
    * used half of the table. If that half has no client session, `remember` later evicts the oldest session of any kind.
    */
   evictClientSessionIfFull({ routerId }: RoutedCall): void {
-    if (this.#sessions.size < SESSION_CAPACITY || this.#sessions.has(routerId)) return;
-    for (const [id] of this.#sessions.oldestFirst().take(SESSION_CAPACITY / 2))
+    if (this.#sessions.size < MAX_RETRY_SESSIONS || this.#sessions.has(routerId)) return;
+    for (const [id] of this.#sessions.oldestFirst().take(MAX_RETRY_SESSIONS / 2))
       if (isClientSession(id)) return this.#sessions.delete(id);
   }
 
@@ -103,9 +106,9 @@ export class Sessions {
       this.#sessions.get(routerId) ?? { lowestPendingCall: pending, highestEvictedCall: 0 },
       pending,
     );
-    const dropped = this.#calls.size === this.#capacity ? this.#calls.oldest : null;
+    const dropped = this.#calls.size === this.#maxRememberedCalls ? this.#calls.oldest : null;
     if (dropped !== null) this.#evictCall(dropped);
-    this.#calls.add({ routerId, routerCall, index, answer });
+    this.#calls.add({ routerId, routerCall, logIndex: index, answer });
   }
 
   cachedAnswerTo({ routerId, routerCall }: RoutedCall): RememberedCall["answer"] {
@@ -113,7 +116,7 @@ export class Sessions {
   }
 
   #dropAnsweredCalls(routerId: number, session: RetrySession, pending: number): void {
-    const end = Math.min(pending, session.lowestPendingCall + MAX_EVICTIONS_PER_CALL);
+    const end = Math.min(pending, session.lowestPendingCall + MAX_RESULT_EVICTIONS_PER_WRITE);
     for (let call = session.lowestPendingCall; call < end; call += 1) this.#calls.delete(routerId, call);
     this.#sessions.set(
       routerId,
@@ -147,14 +150,14 @@ export class Sessions {
   /** Restores a call from a snapshot. Returns false if the call is already known or the table is full. */
   restoreCall(call: RememberedCall): boolean {
     const isKnown = this.#calls.get(call.routerId, call.routerCall) !== undefined;
-    if (isKnown || this.#calls.size === this.#capacity) return false;
+    if (isKnown || this.#calls.size === this.#maxRememberedCalls) return false;
     this.#calls.add(call);
     return true;
   }
 
   /** Restores a session from a snapshot. Returns false if the session is already known or the table is full. */
   restoreSession(routerId: number, session: RetrySession): boolean {
-    return this.#sessions.add(routerId, session);
+    return this.#sessions.tryAdd(routerId, session);
   }
 }
 

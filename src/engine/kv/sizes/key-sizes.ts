@@ -63,7 +63,7 @@ export function* visitSizes(
       for (let from = start, isDone = false; !isDone; from = `${key}\0`) {
         work = 0;
         if (next === null) {
-          store.visitLatest({ start: from, end }, visit);
+          store.visitLatestVersions({ start: from, end }, visit);
           isDone = work < batch;
         } else followChain();
         if (pace.spend(work)) yield;

@@ -3,14 +3,14 @@
  * the number of children.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../key-range.ts";
+import { intersection, isEmptyRange, prefixKeyRange, type KeyRange } from "../key-range.ts";
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import { visitSizes } from "./key-sizes.ts";
-import type { PrefixChild, Size, Sizes, SizesQuery } from "./size-types.ts";
+import type { PrefixChild, KeyspaceSize, PrefixSizes, SizesQuery } from "./size-types.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 
-class SizeTotal implements Size {
+class SizeTotal implements KeyspaceSize {
   keys = 0;
   bytes = 0;
   historyBytes = 0;
@@ -43,10 +43,10 @@ export function* prefixSizes(
   store: StoreReader,
   query: SizesQuery,
   readable: readonly KeyRange[] | null,
-): Steps<Sizes> {
+): Steps<PrefixSizes> {
   const { prefix, separator, containing } = query;
   const { revision } = store;
-  const range = intersection(keysWithPrefix(prefix), query.range);
+  const range = intersection(prefixKeyRange(prefix), query.range);
   const total = new SizeTotal();
   const ranking = new ChildRanking(query);
   let group: KeyGroup | null = null;
@@ -65,17 +65,24 @@ export function* prefixSizes(
   });
   if (group !== null) ranking.offer(group);
   const children = ranking.trimToTop().map((each) => toPrefixChild(each, separator));
-  const { others, otherChildren } = ranking;
-  return { revision, total, children, others, otherChildren, partial: readable !== null };
+  const { unlistedSize, unlistedCount } = ranking;
+  return {
+    revision,
+    total,
+    children,
+    others: unlistedSize,
+    otherChildren: unlistedCount,
+    partial: readable !== null,
+  };
 }
 
 /** Keeps the top-ranked children, and sums up the rest. Children must be offered in name order. */
 class ChildRanking {
-  readonly others: SizeTotal = new SizeTotal();
-  otherChildren = 0;
+  readonly unlistedSize: SizeTotal = new SizeTotal();
+  unlistedCount = 0;
   readonly #query: SizesQuery;
   readonly #topChildren: KeyGroup[] = [];
-  #topNameBytes = 0;
+  #topChildrenNameBytes = 0;
   /** The highest score of any child dropped from the ranking. A later child must exceed it to be kept. */
   #highestDroppedScore = -1;
 
@@ -85,12 +92,12 @@ class ChildRanking {
 
   offer(group: KeyGroup): void {
     if (this.#query.withoutDeleted && group.keys === 0) return;
-    if (this.#scoreOf(group) <= this.#highestDroppedScore) return this.#addToOthers(group);
+    if (this.#scoreOf(group) <= this.#highestDroppedScore) return this.#addToUnlisted(group);
     this.#topChildren.push(group);
-    this.#topNameBytes += nameBytesOf(group);
+    this.#topChildrenNameBytes += nameBytesOf(group);
     if (
       this.#topChildren.length > 2 * this.#query.limit ||
-      this.#topNameBytes > 2 * THRESHOLDS.childNameBytes
+      this.#topChildrenNameBytes > 2 * THRESHOLDS.childNameBytes
     )
       this.trimToTop();
   }
@@ -101,12 +108,12 @@ class ChildRanking {
     kept.sort((a, b) => this.#scoreOf(b) - this.#scoreOf(a));
     while (
       kept.length > this.#query.limit ||
-      (kept.length > 1 && this.#topNameBytes > THRESHOLDS.childNameBytes)
+      (kept.length > 1 && this.#topChildrenNameBytes > THRESHOLDS.childNameBytes)
     ) {
       const group = kept.pop() as KeyGroup;
-      this.#topNameBytes -= nameBytesOf(group);
+      this.#topChildrenNameBytes -= nameBytesOf(group);
       this.#highestDroppedScore = this.#scoreOf(group);
-      this.#addToOthers(group);
+      this.#addToUnlisted(group);
     }
     return kept;
   }
@@ -115,9 +122,9 @@ class ChildRanking {
     return this.#query.byName ? 0 : bytes + historyBytes;
   }
 
-  #addToOthers({ keys, bytes, historyBytes }: KeyGroup): void {
-    this.otherChildren += 1;
-    this.others.add(keys, bytes, historyBytes);
+  #addToUnlisted({ keys, bytes, historyBytes }: KeyGroup): void {
+    this.unlistedCount += 1;
+    this.unlistedSize.add(keys, bytes, historyBytes);
   }
 }
 

@@ -6,7 +6,7 @@ import type { Revision } from "../key-version.ts";
 export const DEFAULT_LISTED_CHILDREN = 100;
 export const MAX_LISTED_CHILDREN = 1000;
 
-export interface Size {
+export interface KeyspaceSize {
   readonly keys: number;
   /** The size of the live keys and their values. */
   readonly bytes: number;
@@ -42,16 +42,16 @@ export interface PrefixChild<Bytes = ByteString> {
    * there is one live key, and `name` if there is none.
    */
   readonly stem: Bytes;
-  readonly size: Size;
+  readonly size: KeyspaceSize;
 }
 
-export interface Sizes<Bytes = ByteString> {
+export interface PrefixSizes<Bytes = ByteString> {
   readonly revision: Revision;
-  readonly total: Size;
+  readonly total: KeyspaceSize;
   readonly children: readonly PrefixChild<Bytes>[];
   /** The number of children that are not listed. `others` is their total size. */
   readonly otherChildren: number;
-  readonly others: Size;
+  readonly others: KeyspaceSize;
   /** Whether the sizes cover only the keys that the caller has permission to read. */
   readonly partial: boolean;
 }

@@ -8,35 +8,35 @@ import type { AuthState } from "../auth/auth-state.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
 import { singleKey } from "../key-range.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
-import { PLACEHOLDER_TTL_SECONDS, ROOT } from "../log-rules.ts";
+import { UNKNOWN_LEASE_TTL_SECONDS, ROOT_NAME } from "../log-rules.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../steps.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import type { StoreReader } from "../store/store-reader.ts";
-import type { VersionNumbers } from "../store/writing/store-writer.ts";
+import type { KeyVersionMetadata } from "../store/writing/store-writer.ts";
 import { decodeStepItems, type LeaseItem, type VersionItem } from "./items.ts";
-import type { Standby, StandbyStep, StepRefusal } from "./standby-step.ts";
+import type { StandbyState, StandbyStep, StandbyStepRefusal } from "./standby-step.ts";
 import { withSourceUsers, parseAuthStateJson } from "./users.ts";
 
 interface StateAfterStep {
   readonly store: RevisionStore;
   readonly auth: AuthState;
-  readonly standby: Standby;
+  readonly standby: StandbyState;
 }
 
-interface StepContext extends Omit<StateAfterStep, "standby"> {
-  readonly standby: Standby | null;
+interface StandbyStepContext extends Omit<StateAfterStep, "standby"> {
+  readonly standby: StandbyState | null;
   /** The log index of the command being applied. */
-  readonly index: number;
+  readonly logIndex: number;
   /** Whether new revisions are stamped with the time of this log entry. */
   readonly recordsTimestamps: boolean;
   /** Creates the empty store that receives a full copy of the source cluster. */
-  readonly newStore: () => RevisionStore;
+  readonly createEmptyStore: () => RevisionStore;
 }
 
 export function* applyStandbyStep(
-  context: StepContext,
+  context: StandbyStepContext,
   step: StandbyStep,
-): Steps<StateAfterStep | StepRefusal> {
+): Steps<StateAfterStep | StandbyStepRefusal> {
   const { auth, standby } = context;
   const { action, agent, sequence } = step;
   // A "claim" transfers the standby to a new agent. Keep the stored notes, because the new agent's copy of them may be
@@ -49,7 +49,7 @@ export function* applyStandbyStep(
   const store = users === null ? null : yield* applyToStore(context, step);
   if (users === null || store === null) return "misfit";
   const loads = (standby?.loads ?? 0) + Number(action === "load");
-  const loadIndex = standby === null || action === "load" ? context.index : standby.loadIndex;
+  const loadIndex = standby === null || action === "load" ? context.logIndex : standby.loadIndex;
   return {
     store,
     auth: users === auth ? auth : withSourceUsers(auth, users),
@@ -57,13 +57,16 @@ export function* applyStandbyStep(
   };
 }
 
-function findRefusalReason({ store, auth, standby }: StepContext, step: StandbyStep): StepRefusal | null {
+function findRefusalReason(
+  { store, auth, standby }: StandbyStepContext,
+  step: StandbyStep,
+): StandbyStepRefusal | null {
   if (standby === null) {
     if (step.action !== "claim" || step.formerAgent !== 0) return "superseded";
     // Only an empty cluster can become a standby. The root user and role are allowed, because the agent may need them
     // to log in.
-    const hasUsers = [...auth.users.keys(), ...auth.roles.keys()].some((name) => name !== ROOT);
-    return store.revision > 1 || store.size > 0 || store.leases.size > 0 || hasUsers ? "notEmpty" : null;
+    const hasUsers = [...auth.users.keys(), ...auth.roles.keys()].some((name) => name !== ROOT_NAME);
+    return store.revision > 1 || store.keyCount > 0 || store.leases.size > 0 || hasUsers ? "notEmpty" : null;
   }
   const isNext =
     step.action === "claim"
@@ -77,7 +80,7 @@ function findRefusalReason({ store, auth, standby }: StepContext, step: StandbyS
  * Applies a standby command's keys and leases, and returns the resulting store. Returns null if they are inconsistent
  * with the store.
  */
-function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
+function* applyToStore(context: StandbyStepContext, step: StandbyStep): Steps<RevisionStore | null> {
   const { store } = context;
   switch (step.action) {
     case "stage":
@@ -86,7 +89,7 @@ function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionS
     case "load":
       return yield* loadFullCopy(context, step);
     case "apply":
-      if (!(yield* stepMatchesStore(store, step))) return null;
+      if (!(yield* stepContinuesHistory(store, step))) return null;
       yield* applyRevisions(context, step);
       if (step.parts === 0) return store;
       break;
@@ -130,8 +133,8 @@ export function* visitStepItems(
  * Returns whether applying the command to `store` would give each key the same revision and version numbers as in the
  * source cluster.
  */
-export function stepMatchesStore(store: RevisionStore, step: StandbyStep): Steps<boolean> {
-  const changed = new Map<ByteString, Pick<VersionNumbers, "createRevision" | "version">>();
+export function stepContinuesHistory(store: RevisionStore, step: StandbyStep): Steps<boolean> {
+  const changed = new Map<ByteString, Pick<KeyVersionMetadata, "createRevision" | "version">>();
   let reached = store.revision;
   return visitStepItems(store, step, (item) => {
     if ("id" in item) return true;
@@ -145,14 +148,17 @@ export function stepMatchesStore(store: RevisionStore, step: StandbyStep): Steps
   });
 }
 
-function* applyRevisions({ store, index, recordsTimestamps }: StepContext, step: StandbyStep): Steps<void> {
+function* applyRevisions(
+  { store, logIndex, recordsTimestamps }: StandbyStepContext,
+  step: StandbyStep,
+): Steps<void> {
   const { writer, leases } = store;
   // The author is empty, because the source's watch events do not include one.
   const author = recordsTimestamps ? "" : null;
   yield* visitStepItems(store, step, (item) => {
-    if ("id" in item) return setLease(store, item, index);
+    if ("id" in item) return applyLeaseItem(store, item, logIndex);
     if (item.modRevision > store.revision + 1) writer.commit(author);
-    if (item.lease !== NO_LEASE) leases.grant(item.lease, PLACEHOLDER_TTL_SECONDS, index);
+    if (item.lease !== NO_LEASE) leases.grant(item.lease, UNKNOWN_LEASE_TTL_SECONDS, logIndex);
     if (item.version === 0) writer.tryFastDelete(singleKey(item.key), () => {});
     else writer.put(item.key, item.value, item.lease);
     return true;
@@ -164,7 +170,7 @@ function* applyRevisions({ store, index, recordsTimestamps }: StepContext, step:
  * Grants, updates or removes a lease. A TTL of 0 requests removal, which is skipped while keys are still attached to
  * the lease. The source's revision that deletes those keys has yet to arrive.
  */
-function setLease({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, index: number): true {
+function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
   if (ttlSeconds === 0 && leases.get(id)?.keys.size === 0) leases.remove(id);
   return true;
@@ -175,28 +181,28 @@ function setLease({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, inde
  * order. The old store serves reads meanwhile.
  */
 function* loadFullCopy(
-  { store: old, index, newStore }: StepContext,
+  { store: old, logIndex, createEmptyStore }: StandbyStepContext,
   step: StandbyStep,
 ): Steps<RevisionStore | null> {
   const { revision, compactedRevision } = step;
-  const store = newStore();
+  const store = createEmptyStore();
   const placeholders: LeaseId[] = [];
   let reached = 1;
   const isOrdered = yield* visitStepItems(old, step, (item) => {
-    if ("id" in item) return setLease(store, item, index);
+    if ("id" in item) return applyLeaseItem(store, item, logIndex);
     const { key, value, modRevision, lease } = item;
     if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;
     // Revision 1 holds the initial keys and has no history, so a key can appear in it only once.
     if (modRevision === 1 && store.get(key) !== null) return false;
     reached = modRevision;
-    if (lease !== NO_LEASE && store.leases.grant(lease, PLACEHOLDER_TTL_SECONDS, index))
+    if (lease !== NO_LEASE && store.leases.grant(lease, UNKNOWN_LEASE_TTL_SECONDS, logIndex))
       placeholders.push(lease);
-    store.writer.restore(key, item, value, modRevision > 1);
+    store.writer.restoreVersion(key, item, value, modRevision > 1);
     return true;
   });
   if (!isOrdered || revision !== Math.max(reached, compactedRevision)) return null;
-  for (const id of placeholders) setLease(store, { id, ttlSeconds: 0 }, index);
+  for (const id of placeholders) applyLeaseItem(store, { id, ttlSeconds: 0 }, logIndex);
   store.restoreRevisions(revision, compactedRevision);
-  store.stamps.advanceTo(old.stamps.timeMs);
+  store.stamps.advanceClusterTime(old.stamps.timeMs);
   return store;
 }

@@ -6,16 +6,16 @@
 import type { KeyVersion } from "../key-version.ts";
 import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
-import { CHECKSUM, type VersionId } from "../store/version-table.ts";
+import { CHECKSUM_FIELD, type VersionId } from "../store/version-table.ts";
 
 /**
  * A staged part stores its number in the record's `version` field, offset by this value. Version 1 is reserved for
  * records that hold revision stamps.
  */
-const FIRST_PART_VERSION = 2;
+const PART_NUMBER_OFFSET = 2;
 
 export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
-  return record.createRevision === 0 && record.version >= FIRST_PART_VERSION;
+  return record.createRevision === 0 && record.version >= PART_NUMBER_OFFSET;
 }
 
 export class StagedParts {
@@ -62,7 +62,7 @@ export class StagedParts {
   findByChecksum(checksum: number): KeyVersion | null {
     const id = this.#versionIdsByPart
       .values()
-      .find((each) => this.#tables.versions.get(each, CHECKSUM) === checksum);
+      .find((each) => this.#tables.versions.get(each, CHECKSUM_FIELD) === checksum);
     return id === undefined ? null : new StoredVersion(this.#tables, id, "");
   }
 
@@ -79,14 +79,14 @@ export class StagedParts {
    * position. Returns null if the part is already known.
    */
   restoreRecord(version: number): VersionId | null {
-    return this.#versionIdsByPart.has(version - FIRST_PART_VERSION)
+    return this.#versionIdsByPart.has(version - PART_NUMBER_OFFSET)
       ? null
-      : this.#allocatePartRecord(version - FIRST_PART_VERSION);
+      : this.#allocatePartRecord(version - PART_NUMBER_OFFSET);
   }
 
   #allocatePartRecord(number: number): VersionId {
     const { keys, versions } = this.#tables;
-    const id = versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), 1, FIRST_PART_VERSION + number);
+    const id = versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), 1, PART_NUMBER_OFFSET + number);
     this.#versionIdsByPart.set(number, id);
     return id;
   }

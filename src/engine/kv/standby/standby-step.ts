@@ -11,11 +11,11 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import type { Revision } from "../key-version.ts";
 
 /** The replicated state of a cluster that is or was a standby. */
-export interface Standby {
+export interface StandbyState {
   /** The id of the replication agent that owns the standby. An agent picks a random id each time it takes ownership. */
   readonly agent: number;
   /** The sequence number of the last command applied from the replication agent. */
@@ -39,7 +39,7 @@ export interface Standby {
 /** The log encodes an action as its index in this list. */
 const ACTIONS = ["claim", "stage", "apply", "load", "open"] as const;
 
-export interface StandbyStep extends Pick<Standby, "agent" | "sequence" | "notes"> {
+export interface StandbyStep extends Pick<StandbyState, "agent" | "sequence" | "notes"> {
   readonly action: (typeof ACTIONS)[number];
   /** The id of the agent from which a "claim" action takes ownership, or 0 if the cluster is not a standby yet. */
   readonly formerAgent: number;
@@ -62,7 +62,7 @@ export interface StandbyStep extends Pick<Standby, "agent" | "sequence" | "notes
  * - "superseded": another agent owns the standby, or the standby has been promoted.
  * - "misfit": the command's data is inconsistent with the store.
  */
-export type StepRefusal = "notEmpty" | "superseded" | "misfit";
+export type StandbyStepRefusal = "notEmpty" | "superseded" | "misfit";
 
 /** A step without data, which only updates the standby's notes (its stored progress). */
 export const EMPTY_STANDBY_STEP: StandbyStep = {
@@ -115,20 +115,27 @@ export function decodeStandbyStep(cursor: MessageCursor): StandbyStep {
   let action: StandbyStep["action"] | undefined = ACTIONS[0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const count = INTEGER_FIELDS.find((_, at) => tag === integerTag(FIRST_INTEGER_FIELD + at));
-    if (count !== undefined) step[count] = cursor.wideInteger();
-    else if (tag === integerTag(ACTION_FIELD)) action = ACTIONS[cursor.integer()];
-    else if (tag === bytesTag(ITEMS_FIELD)) step.items = cursor.view();
-    else if (tag === bytesTag(USERS_FIELD)) step.users = cursor.byteString();
-    else if (tag === bytesTag(NOTES_FIELD)) step.notes = cursor.byteString();
+    if (count !== undefined) step[count] = cursor.readLongVarint();
+    else if (tag === integerTag(ACTION_FIELD)) action = ACTIONS[cursor.readInteger()];
+    else if (tag === bytesTag(ITEMS_FIELD)) step.items = cursor.readBytes();
+    else if (tag === bytesTag(USERS_FIELD)) step.users = cursor.readByteString();
+    else if (tag === bytesTag(NOTES_FIELD)) step.notes = cursor.readByteString();
     else cursor.skip(tag & 7);
   }
   const hasCounts = INTEGER_FIELDS.every((name) => Number.isSafeInteger(step[name]) && step[name] >= 0);
   if (action === undefined || !hasCounts || step.agent === 0)
-    throw invalid("a step of a standby is malformed");
+    throw invalidArgumentError("a step of a standby is malformed");
   return { ...step, action };
 }
 
-export function isStandbyRecord({ agent, sequence, loads, loadIndex, isOpen, notes }: Standby): boolean {
+export function isWellFormedStandbyState({
+  agent,
+  sequence,
+  loads,
+  loadIndex,
+  isOpen,
+  notes,
+}: StandbyState): boolean {
   const hasCounts = [agent, sequence, loads, loadIndex].every(Number.isSafeInteger);
   return hasCounts && typeof isOpen === "boolean" && typeof notes === "string";
 }

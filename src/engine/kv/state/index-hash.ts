@@ -14,7 +14,7 @@ const writer = new MessageWriter();
  * Hashes the keys at a revision, which must not be compacted when hashing starts. It uses the stored checksums, so it
  * reads no value.
  */
-export function* indexHash({ store }: StateReader, revision: Revision, pace: WorkBudget): Steps<number> {
+export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: WorkBudget): Steps<number> {
   const view = store.newView();
   const run: VersionId[] = [];
   let hash = crc32(String(revision));
@@ -23,8 +23,8 @@ export function* indexHash({ store }: StateReader, revision: Revision, pace: Wor
     view.prefetch(run, 0, run.length);
     for (const id of run) {
       const { key, modRevision, createRevision, version, lease } = view.moveTo(id);
-      writer.field(1, lease);
-      writer.range(key);
+      writer.writeField(1, lease);
+      writer.writeRange(key);
       const at = writer.reserve(32);
       const { buffer } = writer;
       buffer.writeDoubleLE(modRevision, at);
@@ -33,13 +33,13 @@ export function* indexHash({ store }: StateReader, revision: Revision, pace: Wor
       buffer.writeUInt32LE(view.valueChecksum(), at + 24);
       buffer.writeUInt32LE(key.length, at + 28);
     }
-    hash = crc32(writer.buffer.subarray(writer.start), hash);
+    hash = crc32(writer.buffer.subarray(writer.startOffset), hash);
     run.length = 0;
     return true;
   };
   const release = store.pin(revision);
   try {
-    yield* store.visitAt(
+    yield* store.visitKeysAt(
       FULL_KEY_RANGE,
       revision,
       false,

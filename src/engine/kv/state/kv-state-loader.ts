@@ -1,12 +1,12 @@
 import { AUTH_SECTIONS, AuthLoader } from "../auth/auth-sections.ts";
-import { ClusterInfo, parseInfoChange } from "../cluster-info.ts";
-import { SEGMENTS_VERSION } from "../cluster-version.ts";
+import { ClusterInfo, parseClusterInfoChange } from "../cluster-info.ts";
+import { MIN_VERSION_FOR_SEGMENTS } from "../cluster-version.ts";
 import type { CommandRefusal } from "../commands/command.ts";
 import type { Revision } from "../key-version.ts";
 import { Format4KeyLoader } from "../legacy/format4-keys.ts";
-import { isCount, isInt64String, isIdPair, restoreStamps } from "./sections.ts";
+import { isNonNegativeInteger, isInt64String, isInt64PairString, restoreStamps } from "./sections.ts";
 import type { SegmentList } from "../store/segment-loader.ts";
-import { RECORD_HEAD_BYTES, type SegmentInfo } from "../store/value-segment.ts";
+import { RECORD_HEADER_BYTES, type SegmentInfo } from "../store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
 import { isFingerprint, RetryWindow } from "../retries/retry-window.ts";
 import { RevisionStore } from "../store/revision-store.ts";
@@ -42,16 +42,16 @@ export class KvStateLoader {
   readonly #authLoader = new AuthLoader();
   #clusterInfo = new ClusterInfo();
   #lineage = NO_LINEAGE;
-  #revision: Revision = 0;
+  #storeRevision: Revision = 0;
   #compactedRevision: Revision = 0;
   /** Collects the keys of a format 4 snapshot. Null before the "revisions" section, and if the keys are in segments. */
   #format4KeyLoader: Format4KeyLoader | null = null;
   #segmentList: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
   /** The retry window is null until the first section gives its capacity. */
-  #retries: RetryWindow | null = null;
+  #retryWindow: RetryWindow | null = null;
   #currentSectionKind: SectionKind = "revisions";
   /** The log index of the last request or call that was loaded. It is reset when the kind of section changes. */
-  #lastIndex = 0;
+  #lastRetryLogIndex = 0;
 
   /** `appliedIndex`: the log index of the last entry that the state contains. */
   constructor(appliedIndex: number) {
@@ -61,20 +61,21 @@ export class KvStateLoader {
   /** Loads a section. Returns an error message, or null on success. After an error the loader must not be used again. */
   add(section: string): string | null {
     const [name, content] = parseSection(section);
-    if (this.#retries === null) {
-      if (name !== "retryCapacity" || !isCount(content) || content === 0) return "the first section is wrong";
-      this.#retries = new RetryWindow(content);
+    if (this.#retryWindow === null) {
+      if (name !== "retryCapacity" || !isNonNegativeInteger(content) || content === 0)
+        return "the first section is wrong";
+      this.#retryWindow = new RetryWindow(content);
       return null;
     }
     const kind = SECTION_KINDS.find((each) => each === name);
     if (kind === undefined || !Array.isArray(content)) return "not a section of a state";
     if (SECTION_KINDS.indexOf(kind) < SECTION_KINDS.indexOf(this.#currentSectionKind))
       return `section "${kind}" is out of order`;
-    if (kind !== this.#currentSectionKind) this.#lastIndex = 0;
+    if (kind !== this.#currentSectionKind) this.#lastRetryLogIndex = 0;
     this.#currentSectionKind = kind;
     const isAscii = Buffer.byteLength(section) === section.length;
     const values = isAscii ? content : content.map(toOneByteString);
-    return this.#addContent(kind, values, this.#retries) ? null : `section "${kind}" has invalid content`;
+    return this.#addContent(kind, values, this.#retryWindow) ? null : `section "${kind}" has invalid content`;
   }
 
   /** The segments that the caller must load into the store after `finish`. Null if the snapshot contains its keys inline. */
@@ -84,17 +85,17 @@ export class KvStateLoader {
 
   /** Returns the loaded state, or null if the sections are incomplete or inconsistent. */
   finish(): KvState | null {
-    if (this.#retries === null || this.#revision === 0) return null;
-    if (this.#segmentList !== null && this.#clusterInfo.version < SEGMENTS_VERSION) return null;
+    if (this.#retryWindow === null || this.#storeRevision === 0) return null;
+    if (this.#segmentList !== null && this.#clusterInfo.version < MIN_VERSION_FOR_SEGMENTS) return null;
     if (this.#format4KeyLoader?.finish(this.#store) === false) return null;
     if (this.#format4KeyLoader !== null && this.#lacksChangeAtCompactedRevision()) return null;
     const auth = this.#authLoader.finish();
     if (auth === null) return null;
-    this.#store.restoreRevisions(this.#revision, this.#compactedRevision);
+    this.#store.restoreRevisions(this.#storeRevision, this.#compactedRevision);
     return {
       appliedIndex: this.#appliedIndex,
       store: this.#store,
-      retries: this.#retries,
+      retryWindow: this.#retryWindow,
       auth,
       clusterInfo: this.#clusterInfo,
       lineage: this.#lineage,
@@ -109,20 +110,35 @@ export class KvStateLoader {
     switch (kind) {
       case "revisions": {
         const [revision, compacted] = values;
-        if (values.length !== 2 || this.#revision !== 0 || !isCount(revision) || revision === 0) return false;
-        if (!isCount(compacted) || compacted > revision) return false;
-        [this.#revision, this.#compactedRevision] = [revision, compacted];
+        if (
+          values.length !== 2 ||
+          this.#storeRevision !== 0 ||
+          !isNonNegativeInteger(revision) ||
+          revision === 0
+        )
+          return false;
+        if (!isNonNegativeInteger(compacted) || compacted > revision) return false;
+        [this.#storeRevision, this.#compactedRevision] = [revision, compacted];
         this.#format4KeyLoader = new Format4KeyLoader(revision, compacted);
         return true;
       }
       case "leases":
         return groupsOf(2, values).every(([id, ttlSeconds]) => {
-          return isInt64String(id) && isCount(ttlSeconds) && this.#store.leases.grant(BigInt(id), ttlSeconds);
+          return (
+            isInt64String(id) &&
+            isNonNegativeInteger(ttlSeconds) &&
+            this.#store.leases.grant(BigInt(id), ttlSeconds)
+          );
         });
       case "leaseTimes":
         return groupsOf(3, values).every(([id, grantIndex, remainingSeconds]) => {
-          if (!isInt64String(id) || !isCount(grantIndex) || !isCount(remainingSeconds)) return false;
-          return this.#store.leases.restore({ id: BigInt(id), grantIndex, remainingSeconds });
+          if (
+            !isInt64String(id) ||
+            !isNonNegativeInteger(grantIndex) ||
+            !isNonNegativeInteger(remainingSeconds)
+          )
+            return false;
+          return this.#store.leases.restoreSavedTtl({ id: BigInt(id), grantIndex, remainingSeconds });
         });
       case "stamps":
         return restoreStamps(this.#store.stamps, values);
@@ -132,7 +148,11 @@ export class KvStateLoader {
         return this.#format4KeyLoader?.addChanges(values) === true;
       case "history": {
         const [historyStart] = values;
-        if (this.#format4KeyLoader === null || !isCount(historyStart) || historyStart > this.#revision + 1)
+        if (
+          this.#format4KeyLoader === null ||
+          !isNonNegativeInteger(historyStart) ||
+          historyStart > this.#storeRevision + 1
+        )
           return false;
         [this.#format4KeyLoader, this.#segmentList] = [null, { historyStart, segments: [] }];
         return true;
@@ -141,24 +161,28 @@ export class KvStateLoader {
         return groupsOf(7, values).every((fields) => this.#addSegment(fields));
       case "requests":
         return groupsOf(3, values).every(([name, fingerprint, index]) => {
-          if (!isIdPair(name) || !isFingerprint(fingerprint)) return false;
-          return this.#acceptNextIndex(index) && retries.restoreRequest(name, { fingerprint, index });
+          if (!isInt64PairString(name) || !isFingerprint(fingerprint)) return false;
+          return (
+            this.#acceptRetryLogIndex(index) && retries.restoreRequest(name, { fingerprint, logIndex: index })
+          );
         });
       case "routedCalls":
         return groupsOf(4, values).every(([name, index, revision, response]) => {
-          if (!isIdPair(name) || !isCount(revision) || typeof response !== "string") return false;
+          if (!isInt64PairString(name) || !isNonNegativeInteger(revision) || typeof response !== "string")
+            return false;
           const [routerId = 0, routerCall = 0] = name.split("/").map(Number);
           const answer =
             revision > 0 ? { revision, response } : response === "" ? null : parseRefusal(response);
           if (answer === undefined) return false;
           return (
-            this.#acceptNextIndex(index) &&
-            retries.sessions.restoreCall({ routerId, routerCall, index, answer })
+            this.#acceptRetryLogIndex(index) &&
+            retries.sessions.restoreCall({ routerId, routerCall, logIndex: index, answer })
           );
         });
       case "sessions":
         return groupsOf(3, values).every(([id, pending, forgotten]) => {
-          if (!isInt64String(id) || !isCount(pending) || !isCount(forgotten)) return false;
+          if (!isInt64String(id) || !isNonNegativeInteger(pending) || !isNonNegativeInteger(forgotten))
+            return false;
           return retries.sessions.restoreSession(Number(id), {
             lowestPendingCall: pending,
             highestEvictedCall: forgotten,
@@ -166,12 +190,13 @@ export class KvStateLoader {
         });
       case "clusterInfo":
         return values.every((text) => {
-          const change = typeof text === "string" ? parseInfoChange(text) : null;
+          const change = typeof text === "string" ? parseClusterInfoChange(text) : null;
           if (change !== null) this.#clusterInfo = this.#clusterInfo.withChange(change);
           return change !== null;
         });
       case "lineage":
-        this.#lineage = (values.every(isCount) ? decodeLineageFields(values) : null) ?? NO_LINEAGE;
+        this.#lineage =
+          (values.every(isNonNegativeInteger) ? decodeLineageFields(values) : null) ?? NO_LINEAGE;
         return this.#lineage !== NO_LINEAGE;
       default:
         return this.#authLoader.add(kind, values);
@@ -179,15 +204,15 @@ export class KvStateLoader {
   }
 
   #addSegment(fields: readonly unknown[]): boolean {
-    const [numbers, dead] = [fields.slice(0, 6).filter(isCount), fields[6]];
+    const [numbers, dead] = [fields.slice(0, 6).filter(isNonNegativeInteger), fields[6]];
     if (numbers.length < 6 || numbers.some((number) => number >= 2 ** 32) || typeof dead !== "string")
       return false;
     const [isBase = 0, records = 0, keysSize = 0, keysChecksum = 0, size = 0, checksum = 0] = numbers;
-    if (records === 0 || records * RECORD_HEAD_BYTES > keysSize) return false;
+    if (records === 0 || records * RECORD_HEADER_BYTES > keysSize) return false;
     const keys = { size: keysSize, checksum: keysChecksum };
     const info = {
-      isBase: isBase === 1,
-      records,
+      predatesHistory: isBase === 1,
+      recordCount: records,
       keys,
       values: { size, checksum },
       deadBitmap: Buffer.from(dead, "base64"),
@@ -196,15 +221,16 @@ export class KvStateLoader {
   }
 
   /** Checks that the log indexes of remembered calls strictly ascend, and do not exceed the applied index. */
-  #acceptNextIndex(index: unknown): index is number {
-    if (!isCount(index) || index <= this.#lastIndex || index > this.#appliedIndex) return false;
-    this.#lastIndex = index;
+  #acceptRetryLogIndex(index: unknown): index is number {
+    if (!isNonNegativeInteger(index) || index <= this.#lastRetryLogIndex || index > this.#appliedIndex)
+      return false;
+    this.#lastRetryLogIndex = index;
     return true;
   }
 }
 
 /** The valid refusal reasons. A Record is used instead of a list, so that the compiler reports a missing reason. */
-const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
+const VALID_REFUSALS: Readonly<Record<CommandRefusal, true>> = {
   leaseNotFound: true,
   leaseExists: true,
   noSpace: true,
@@ -229,7 +255,7 @@ const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
 };
 
 function parseRefusal(text: string): CommandRefusal | undefined {
-  return Object.hasOwn(REFUSALS, text) ? (text as CommandRefusal) : undefined;
+  return Object.hasOwn(VALID_REFUSALS, text) ? (text as CommandRefusal) : undefined;
 }
 
 /** Parses a section, a JSON object with one field, into its name and content. Returns an empty array if it is malformed. */

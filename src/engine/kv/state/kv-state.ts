@@ -11,7 +11,7 @@
  *   stamps         first stamped revision, latest time, checksum of the older blocks, newest block (store/stamps.ts).
  *                  If the time has jumped back, the jump's revision and the time before it follow. Since version 3.
  *   history        the revision of the oldest change in the segments
- *   segments       per segment: `isBase`, record count, size and checksum of the keys file, size and checksum of the
+ *   segments       per segment: `predatesHistory`, record count, size and checksum of the keys file, size and checksum of the
  *                  values file, bitmap of dead records (store/value-segment.ts)
  *   requests       per remembered request, oldest first: id, fingerprint, log index
  *   routedCalls    per remembered call, oldest first: id, log index, revision, response.
@@ -29,7 +29,7 @@ import { assert } from "../../../base/assert.ts";
 import type { AuthState } from "../auth/auth-state.ts";
 import { authSectionItems } from "../auth/auth-sections.ts";
 import type { ClusterInfo } from "../cluster-info.ts";
-import { SEGMENTS_VERSION } from "../cluster-version.ts";
+import { MIN_VERSION_FOR_SEGMENTS } from "../cluster-version.ts";
 import { format4Sections } from "../legacy/format4-keys.ts";
 import { packSections, stampFields, type Scalar } from "./sections.ts";
 import { FrozenStore, type FrozenSegment } from "../store/frozen-store.ts";
@@ -41,14 +41,14 @@ export interface KvState {
   /** The log index of the last entry that the state contains. */
   readonly appliedIndex: number;
   readonly store: RevisionStore;
-  readonly retries: RetryWindow;
+  readonly retryWindow: RetryWindow;
   readonly auth: AuthState;
   readonly clusterInfo: ClusterInfo;
   readonly lineage?: Lineage;
 }
 
 /** The frozen parts of a state that go into a snapshot. `encodeSections` iterates over each part once. */
-export interface StateParts extends FrozenRetries {
+export interface FrozenStateParts extends FrozenRetries {
   readonly retryCapacity: number;
   readonly store: FrozenStore;
   readonly auth: AuthState;
@@ -61,7 +61,7 @@ export interface FrozenState {
   /** The log index of the last entry that the state contains. */
   readonly appliedIndex: number;
   /** The number of keys. */
-  readonly size: number;
+  readonly keyCount: number;
   /** The segments that the snapshot refers to, or null if it contains its keys inline. */
   readonly segments: readonly FrozenSegment[] | null;
   /** Returns the lazily encoded sections. Must not be called after `release`. */
@@ -73,12 +73,15 @@ export interface FrozenState {
 /** Returns a point-in-time view of a state, in a millisecond or two for any number of keys. No transaction may be running. */
 export function freezeState(state: KvState): FrozenState {
   const { appliedIndex, store, clusterInfo } = state;
-  const frozen = new FrozenStore(store, clusterInfo.version >= SEGMENTS_VERSION ? "segments" : "history");
+  const frozen = new FrozenStore(
+    store,
+    clusterInfo.version >= MIN_VERSION_FOR_SEGMENTS ? "segments" : "history",
+  );
   const parts = freezeParts(state, frozen);
   let isReleased = false;
   return {
     appliedIndex,
-    size: frozen.size,
+    keyCount: frozen.keyCount,
     segments: frozen.segments,
     sections: () => {
       assert(!isReleased, "a frozen state is read before it is released");
@@ -93,14 +96,21 @@ export function freezeState(state: KvState): FrozenState {
 
 /** Combines an already frozen store with a point-in-time copy of the rest of the state. */
 export function freezeParts(
-  { retries, auth, clusterInfo, lineage = NO_LINEAGE }: KvState,
+  { retryWindow, auth, clusterInfo, lineage = NO_LINEAGE }: KvState,
   frozen: FrozenStore,
-): StateParts {
-  return { retryCapacity: retries.capacity, store: frozen, auth, clusterInfo, lineage, ...retries.freeze() };
+): FrozenStateParts {
+  return {
+    retryCapacity: retryWindow.capacity,
+    store: frozen,
+    auth,
+    clusterInfo,
+    lineage,
+    ...retryWindow.freeze(),
+  };
 }
 
 /** Yields the sections that the state would have if its store were empty. */
-export function* sectionsWithoutStore(parts: StateParts): Generator<string, void, undefined> {
+export function* sectionsWithEmptyStore(parts: FrozenStateParts): Generator<string, void, undefined> {
   yield JSON.stringify({ retryCapacity: parts.retryCapacity });
   yield JSON.stringify({ revisions: [1, 0] });
   yield* sectionsAfterStore(parts);
@@ -116,7 +126,7 @@ export function* encodeStateSections(state: KvState): Generator<string, void, un
   }
 }
 
-function* encodeSections(parts: StateParts): Generator<string, void, undefined> {
+function* encodeSections(parts: FrozenStateParts): Generator<string, void, undefined> {
   const { retryCapacity, store } = parts;
   yield JSON.stringify({ retryCapacity });
   yield JSON.stringify({ revisions: [store.revision, store.compactedRevision] });
@@ -125,26 +135,34 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
     yield* format4Sections(store);
   } else {
     yield* packSections("leaseTimes", savedTtlItems(store), (item) => item);
-    if (store.stamps.timeMs > 0) yield JSON.stringify({ stamps: stampFields(store.stamps) });
+    if (store.stamps.clusterTimeMs > 0) yield JSON.stringify({ stamps: stampFields(store.stamps) });
     yield JSON.stringify({ history: [store.historyStart] });
     yield* packSections(
       "segments",
       store.segments,
-      ({ info: { isBase, records, keys, values, deadBitmap } }) => {
+      ({ info: { predatesHistory, recordCount, keys, values, deadBitmap } }) => {
         const bits = deadBitmap.some((byte) => byte !== 0) ? deadBitmap.toString("base64") : "";
-        return [Number(isBase), records, keys.size, keys.checksum, values.size, values.checksum, bits];
+        return [
+          Number(predatesHistory),
+          recordCount,
+          keys.size,
+          keys.checksum,
+          values.size,
+          values.checksum,
+          bits,
+        ];
       },
     );
   }
   yield* sectionsAfterStore(parts);
 }
 
-function* sectionsAfterStore(parts: StateParts): Generator<string, void, undefined> {
-  yield* packSections("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.index]);
-  yield* packSections("routedCalls", parts.calls, ([name, { index, answer }]) => {
+function* sectionsAfterStore(parts: FrozenStateParts): Generator<string, void, undefined> {
+  yield* packSections("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.logIndex]);
+  yield* packSections("routedCalls", parts.calls, ([name, { logIndex, answer }]) => {
     const { revision, response } =
       typeof answer === "string" ? { revision: 0, response: answer } : (answer ?? NO_ANSWER);
-    return [name, index, revision, response];
+    return [name, logIndex, revision, response];
   });
   yield* packSections("sessions", parts.sessions, ([routerId, { lowestPendingCall, highestEvictedCall }]) => [
     routerId,
@@ -158,7 +176,7 @@ function* sectionsAfterStore(parts: StateParts): Generator<string, void, undefin
 
 function* savedTtlItems(store: FrozenStore): Generator<readonly Scalar[], void, undefined> {
   for (const [at, { id, grantIndex }] of store.leases.entries()) {
-    const seconds = store.remainingSeconds[at] ?? 0;
+    const seconds = store.leaseRemainingSeconds[at] ?? 0;
     if (grantIndex > 0 || seconds > 0) yield [`${id}`, grantIndex, seconds];
   }
 }

@@ -37,10 +37,10 @@ export interface Lineage {
   /** The lineage samples, oldest first. Empty before the first command of cluster version 4. */
   readonly samples: readonly LineageSample[];
   /** Whether the next entry is sampled even if it is a command. */
-  readonly samplesNextEntry: boolean;
+  readonly shouldSampleNextEntry: boolean;
 }
 
-export const NO_LINEAGE: Lineage = { checksum: 0, samples: [], samplesNextEntry: true };
+export const NO_LINEAGE: Lineage = { checksum: 0, samples: [], shouldSampleNextEntry: true };
 
 /** Returns the running checksum after an entry. It is never 0. */
 export function lineageChecksumAfter(checksum: number, { index, term, payload }: ChecksummedEntry): number {
@@ -58,7 +58,7 @@ export function sampleChecksumAt(waypoints: readonly LineageSample[], index: num
  * A sentinel checksum for entries from before a standby's last full copy of its source. The copy replaced all keys, so
  * the current state does not descend from those entries.
  */
-export const BEFORE_FULL_COPY_CHECKSUM = 2 ** 32;
+export const SEVERED_LINEAGE_CHECKSUM = 2 ** 32;
 
 /**
  * Returns a standby's lineage samples for comparison with a backup archive. At `loadIndex`, a full copy of the source
@@ -69,7 +69,7 @@ export function samplesSinceFullCopy(
   loadIndex: number,
 ): readonly LineageSample[] {
   return [
-    { index: 1, checksum: BEFORE_FULL_COPY_CHECKSUM },
+    { index: 1, checksum: SEVERED_LINEAGE_CHECKSUM },
     { index: loadIndex, checksum: sampleChecksumAt(waypoints, loadIndex) },
     ...waypoints.filter(({ index }) => index > loadIndex),
   ];
@@ -78,14 +78,18 @@ export function samplesSinceFullCopy(
 export class LineageRecorder {
   #checksum: number;
   #samples: readonly LineageSample[];
-  #samplesNextEntry: boolean;
+  #shouldSampleNextEntry: boolean;
 
-  constructor({ checksum, samples, samplesNextEntry }: Lineage = NO_LINEAGE) {
-    [this.#checksum, this.#samples, this.#samplesNextEntry] = [checksum, samples, samplesNextEntry];
+  constructor({ checksum, samples, shouldSampleNextEntry }: Lineage = NO_LINEAGE) {
+    [this.#checksum, this.#samples, this.#shouldSampleNextEntry] = [checksum, samples, shouldSampleNextEntry];
   }
 
   get current(): Lineage {
-    return { checksum: this.#checksum, samples: this.#samples, samplesNextEntry: this.#samplesNextEntry };
+    return {
+      checksum: this.#checksum,
+      samples: this.#samples,
+      shouldSampleNextEntry: this.#shouldSampleNextEntry,
+    };
   }
 
   add(entry: ChecksummedEntry): void {
@@ -93,16 +97,16 @@ export class LineageRecorder {
     // The lineage starts at the first command, because unrelated clusters begin with the same no-op.
     if (!isCommand && this.#checksum === 0) return;
     this.#checksum = lineageChecksumAfter(this.#checksum, entry);
-    if (isCommand && !this.#samplesNextEntry) return;
-    this.#samplesNextEntry = !isCommand;
+    if (isCommand && !this.#shouldSampleNextEntry) return;
+    this.#shouldSampleNextEntry = !isCommand;
     const waypoint = { index: entry.index, checksum: this.#checksum };
     this.#samples = [...this.#samples, waypoint].slice(-MAX_LINEAGE_SAMPLES);
   }
 }
 
 /** Encodes a lineage as the fields of its checkpoint section. */
-export function lineageFields({ checksum, samples, samplesNextEntry }: Lineage): readonly number[] {
-  return [checksum, Number(samplesNextEntry), ...samples.flatMap((each) => [each.index, each.checksum])];
+export function lineageFields({ checksum, samples, shouldSampleNextEntry }: Lineage): readonly number[] {
+  return [checksum, Number(shouldSampleNextEntry), ...samples.flatMap((each) => [each.index, each.checksum])];
 }
 
 /** Decodes the output of `lineageFields`. Returns null if it is malformed. */
@@ -114,6 +118,6 @@ export function decodeLineageFields([checksum = 0, isOpen, ...pairs]: readonly n
     (each) => each > 0 && each < 2 ** 32,
   );
   return areChecksums && waypoints.length > 0
-    ? { checksum, samples: waypoints, samplesNextEntry: isOpen === 1 }
+    ? { checksum, samples: waypoints, shouldSampleNextEntry: isOpen === 1 }
     : null;
 }

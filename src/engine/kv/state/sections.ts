@@ -44,25 +44,38 @@ export function* packSections<T>(
 
 export function stampFields({
   firstRevision,
-  timeMs,
-  checksum,
+  clusterTimeMs,
+  sealedBlocksChecksum,
   newestBlock,
   lastBackwardJump,
 }: StampState): readonly Scalar[] {
-  return [firstRevision, timeMs, checksum, newestBlock.toString("base64"), ...(lastBackwardJump ?? [])];
+  return [
+    firstRevision,
+    clusterTimeMs,
+    sealedBlocksChecksum,
+    newestBlock.toString("base64"),
+    ...(lastBackwardJump ?? []),
+  ];
 }
 
 /** Restores stamps from the output of `stampFields`. Returns false if it is malformed. */
 export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boolean {
   const [firstRevision, timeMs, checksum, newest, stepped = 0, fromMs = 0] = values;
-  if (!isCount(firstRevision) || !isCount(timeMs) || !isCount(checksum) || checksum >= 2 ** 32) return false;
-  if (typeof newest !== "string" || !isCount(stepped) || !isCount(fromMs)) return false;
+  if (
+    !isNonNegativeInteger(firstRevision) ||
+    !isNonNegativeInteger(timeMs) ||
+    !isNonNegativeInteger(checksum) ||
+    checksum >= 2 ** 32
+  )
+    return false;
+  if (typeof newest !== "string" || !isNonNegativeInteger(stepped) || !isNonNegativeInteger(fromMs))
+    return false;
   const lastBackwardJump = stepped === 0 ? null : ([stepped, fromMs] as const);
   try {
     stamps.restore({
       firstRevision,
-      timeMs,
-      checksum,
+      clusterTimeMs: timeMs,
+      sealedBlocksChecksum: checksum,
       newestBlock: Buffer.from(newest, "base64"),
       lastBackwardJump,
     });
@@ -75,17 +88,17 @@ export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boole
 
 /** Matches a 64-bit integer in decimal, without leading zeros. */
 const INT64_PATTERN = "(?:0|-?[1-9][0-9]{0,18})";
-const ID_REGEX = new RegExp(`^${INT64_PATTERN}$`);
-const ID_PAIR_REGEX = new RegExp(`^${INT64_PATTERN}/${INT64_PATTERN}$`);
+const INT64_REGEX = new RegExp(`^${INT64_PATTERN}$`);
+const INT64_PAIR_REGEX = new RegExp(`^${INT64_PATTERN}/${INT64_PATTERN}$`);
 
 export function isInt64String(value: unknown): value is string {
-  return typeof value === "string" && ID_REGEX.test(value);
+  return typeof value === "string" && INT64_REGEX.test(value);
 }
 
-export function isIdPair(value: unknown): value is string {
-  return typeof value === "string" && ID_PAIR_REGEX.test(value);
+export function isInt64PairString(value: unknown): value is string {
+  return typeof value === "string" && INT64_PAIR_REGEX.test(value);
 }
 
-export function isCount(value: unknown): value is number {
+export function isNonNegativeInteger(value: unknown): value is number {
   return Number.isSafeInteger(value) && Number(value) >= 0;
 }

@@ -6,7 +6,7 @@
 import { createHash } from "node:crypto";
 import { authSectionItems } from "../auth/auth-sections.ts";
 import { LIMIT_MEASURES } from "../limits.ts";
-import type { StateParts } from "./kv-state.ts";
+import type { FrozenStateParts } from "./kv-state.ts";
 import { stampFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
@@ -17,7 +17,7 @@ import type { FrozenStore } from "../store/frozen-store.ts";
 const BYTES_PER_STEP = 1024 * 1024;
 const ITEM_OVERHEAD_BYTES = 1024;
 
-type HashedParts = Omit<StateParts, "retryCapacity">;
+type HashedParts = Omit<FrozenStateParts, "retryCapacity">;
 
 /** The fields to hash next. Null adds nothing to the hash, but counts as work, so that hashing still yields regularly. */
 type HashItem = readonly [fields: readonly unknown[] | null];
@@ -58,7 +58,7 @@ function* itemsToHash(
   hasKeys: boolean,
 ): Generator<HashItem, void> {
   yield [["revisions", store.revision, store.compactedRevision]];
-  if (store.stamps.timeMs > 0) yield [["stamps", ...stampFields(store.stamps)]];
+  if (store.stamps.clusterTimeMs > 0) yield [["stamps", ...stampFields(store.stamps)]];
   if (hasKeys) yield* keyItems(store);
   else
     yield [
@@ -71,8 +71,8 @@ function* itemsToHash(
     yield [
       ["limit", limit.scope, limit.name, limit.isDryRun, ...LIMIT_MEASURES.map((measure) => limit[measure])],
     ];
-  for (const [name, { fingerprint, index }] of requests) yield [["request", name, fingerprint, index]];
-  for (const [name, { index }] of calls) yield [["call", name, index]];
+  for (const [name, { fingerprint, logIndex }] of requests) yield [["request", name, fingerprint, logIndex]];
+  for (const [name, { logIndex }] of calls) yield [["call", name, logIndex]];
   for (const [name, { lowestPendingCall, highestEvictedCall }] of sessions)
     yield [["session", name, lowestPendingCall, highestEvictedCall]];
 }

@@ -8,7 +8,7 @@ import { FULL_KEY_RANGE, type RevisionStore } from "./revision-store.ts";
 import { blockStartOf, StampBlock } from "./stamp-block.ts";
 import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
-import { MOD_REVISION, type VersionId, type VersionTable } from "./version-table.ts";
+import { MOD_REVISION_FIELD, type VersionId, type VersionTable } from "./version-table.ts";
 import type { VersionView } from "./version-view.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
@@ -30,11 +30,11 @@ export class FrozenStore {
   readonly compactedRevision: Revision;
   readonly historyStart: Revision;
   /** The number of keys. */
-  readonly size: number;
+  readonly keyCount: number;
   /** The leases, oldest first. */
   readonly leases: readonly Pick<LeaseRecord, "id" | "ttlSeconds" | "grantIndex">[];
   /** A copy of each lease's `remainingSeconds`, because the store updates that field in place. */
-  readonly remainingSeconds: readonly (number | null)[];
+  readonly leaseRemainingSeconds: readonly (number | null)[];
   readonly stamps: StampState;
   /** The store's segments, if the constructor was called with `needs` set to "segments". Otherwise null. */
   readonly segments: readonly FrozenSegment[] | null;
@@ -42,7 +42,7 @@ export class FrozenStore {
   readonly release: () => void;
   readonly #store: RevisionStore;
   /** Caches the search in `stampBlocks`: the first revision of each block that it found. */
-  #stampBlockRevisions: readonly Revision[] | null = null;
+  #cachedStampBlockStarts: readonly Revision[] | null = null;
 
   /**
    * `needs` names the data that the caller will read. The store keeps that data until `release` is called. Segments can
@@ -54,15 +54,15 @@ export class FrozenStore {
     onEvict: PinEvictionHandler | null = null,
   ) {
     this.#store = store;
-    if (needs === "segments") while (store.deletions.writeDeferredBatch());
+    if (needs === "segments") while (store.keyDeleter.writeDeferredBatch());
     this.revision = store.revision;
     this.compactedRevision = store.compactedRevision;
     this.historyStart = store.historyStart;
-    this.size = store.size;
+    this.keyCount = store.keyCount;
     this.stamps = store.stamps.state;
     const leases = [...store.leases.all()];
     this.leases = leases;
-    this.remainingSeconds = leases.map((lease) => lease.remainingSeconds);
+    this.leaseRemainingSeconds = leases.map((lease) => lease.remainingSeconds);
     this.segments =
       needs === "segments"
         ? store.segments.all().map((segment) => ({ segment, info: segment.info() }))
@@ -88,8 +88,8 @@ export class FrozenStore {
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
-    yield* store.visitAt(FULL_KEY_RANGE, Math.max(1, this.compactedRevision), false, pace, (id) => {
-      if (store.versions.getFloat64(id, MOD_REVISION) >= end) return true;
+    yield* store.visitKeysAt(FULL_KEY_RANGE, Math.max(1, this.compactedRevision), false, pace, (id) => {
+      if (store.versions.getFloat64(id, MOD_REVISION_FIELD) >= end) return true;
       if (count === ids.length) ids = withDoubleCapacity(ids);
       ids[count++] = id;
       return true;
@@ -114,23 +114,23 @@ export class FrozenStore {
     const { stamps } = this.#store;
     const found: Revision[] = [];
     const newest =
-      this.stamps.newestBlock.length === 0 ? 0 : StampBlock.decode(this.stamps.newestBlock).start;
+      this.stamps.newestBlock.length === 0 ? 0 : StampBlock.decode(this.stamps.newestBlock).startRevision;
     const note = (revision: Revision): void => {
       const start = blockStartOf(revision);
       if (start < newest && start !== found.at(-1) && stamps.blockRecordFor(start) !== null)
         found.push(start);
     };
-    if (this.#stampBlockRevisions === null && newest > 0) {
+    if (this.#cachedStampBlockStarts === null && newest > 0) {
       for (let at = 0; at < base.length; at++) {
-        note(this.#store.versions.getFloat64(base[at] as VersionId, MOD_REVISION));
+        note(this.#store.versions.getFloat64(base[at] as VersionId, MOD_REVISION_FIELD));
         if (pace.spend(1)) yield;
       }
       for (const id of this.changeIds()) {
-        note(this.#store.versions.getFloat64(id, MOD_REVISION));
+        note(this.#store.versions.getFloat64(id, MOD_REVISION_FIELD));
         if (pace.spend(1)) yield;
       }
     }
-    const starts = (this.#stampBlockRevisions ??= found);
+    const starts = (this.#cachedStampBlockStarts ??= found);
     return () =>
       starts.values().map((start) => {
         const bytes = stamps.readEncodedBlock(start);
@@ -175,7 +175,8 @@ function* radixSortPass(
   yield* forEachBatch(ids.length, pace, (start, end) => {
     for (let at = start; at < end; at++)
       digits[at] =
-        (versions.getFloat64(ids[at] as VersionId, MOD_REVISION) / unit) & (THRESHOLDS.revisionRadix - 1);
+        (versions.getFloat64(ids[at] as VersionId, MOD_REVISION_FIELD) / unit) &
+        (THRESHOLDS.revisionRadix - 1);
     for (let at = start; at < end; at++) (places[(digits[at] as number) + 1] as number)++;
   });
   for (let digit = 1; digit < THRESHOLDS.revisionRadix; digit++)

@@ -5,7 +5,13 @@
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { StoredVersion, type StoreTables } from "./stored-version.ts";
-import { PREVIOUS_ID, MOD_REVISION, NO_VERSION, CHANGE_NUMBER, type VersionId } from "./version-table.ts";
+import {
+  PREVIOUS_ID_FIELD,
+  MOD_REVISION_FIELD,
+  NO_VERSION,
+  CHANGE_NUMBER_FIELD,
+  type VersionId,
+} from "./version-table.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
 /** The sequence number of a put or deletion in the history, counted since the store was loaded. */
@@ -19,7 +25,7 @@ export class ChangeHistory {
   #start: ChangeNumber = 0;
   #end: ChangeNumber = 0;
   /** The disk space that the history retains for replaced versions and deletions. The store updates it. */
-  byteLength = 0;
+  retainedBytes = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
@@ -61,11 +67,11 @@ export class ChangeHistory {
   /** Returns the position in the history of the put or delete that created this version of a key. */
   changeNumberOf(id: VersionId): ChangeNumber {
     // The version table stores only the low 32 bits of the change number, so restore the high bits from `#start`.
-    return this.#start + ((this.#tables.versions.get(id, CHANGE_NUMBER) - this.#start) >>> 0);
+    return this.#start + ((this.#tables.versions.get(id, CHANGE_NUMBER_FIELD) - this.#start) >>> 0);
   }
 
   revisionOf(change: ChangeNumber): Revision {
-    return this.#tables.versions.getFloat64(this.versionIdOf(change), MOD_REVISION);
+    return this.#tables.versions.getFloat64(this.versionIdOf(change), MOD_REVISION_FIELD);
   }
 
   /** Returns the revision of the change at offset `count` from the oldest one, or null if the history is shorter. */
@@ -100,7 +106,9 @@ export class ChangeHistory {
   previousVersionOf({ id, key, modRevision }: KeyVersion): KeyVersion | null {
     const { versions } = this.#tables;
     const former =
-      versions.getFloat64(id, MOD_REVISION) === modRevision ? versions.get(id, PREVIOUS_ID) : NO_VERSION;
+      versions.getFloat64(id, MOD_REVISION_FIELD) === modRevision
+        ? versions.get(id, PREVIOUS_ID_FIELD)
+        : NO_VERSION;
     return former === NO_VERSION ? null : new StoredVersion(this.#tables, former, key);
   }
 }

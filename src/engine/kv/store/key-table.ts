@@ -15,7 +15,7 @@ const CELL_OFFSET_MASK = (1 << CELL_OFFSET_BITS) - 1;
 const BUFFER_BYTES = 8 << CELL_OFFSET_BITS;
 /** The number of buffers that a 32-bit KeyRef can address. */
 export const MAX_KEY_BUFFERS = 2 ** (32 - CELL_OFFSET_BITS);
-const LENGTH_BYTES = 4;
+const LENGTH_PREFIX_BYTES = 4;
 /** A key whose cell would exceed this size gets a dedicated buffer. */
 const MAX_CELL_BYTES = BUFFER_BYTES / 4;
 
@@ -26,7 +26,7 @@ export class KeyTable {
   readonly #freeBufferNumbers: number[] = [];
   /** The head of the free list for each cell size. A free cell stores the next one in its length field. */
   readonly #freeListsBySize = new Map<number, KeyRef>();
-  #currentBuffer = 0;
+  #currentBufferNumber = 0;
   #nextCellOffset = BUFFER_BYTES;
   #usedBytes = 0;
 
@@ -73,7 +73,7 @@ export class KeyTable {
   }
 
   startOf(ref: KeyRef): number {
-    return cellOffset(ref) + LENGTH_BYTES;
+    return cellOffset(ref) + LENGTH_PREFIX_BYTES;
   }
 
   lengthOf(ref: KeyRef): number {
@@ -94,7 +94,7 @@ export class KeyTable {
     );
   }
 
-  text(ref: KeyRef): ByteString {
+  keyString(ref: KeyRef): ByteString {
     const start = this.startOf(ref);
     return this.bufferOf(ref).toString("latin1", start, start + this.lengthOf(ref));
   }
@@ -106,8 +106,8 @@ export class KeyTable {
    */
   compare(ref: KeyRef, key: ByteString, known = 0): number {
     const buffer = this.bufferOf(ref);
-    const start = cellOffset(ref) + LENGTH_BYTES;
-    const length = buffer.readUInt32LE(start - LENGTH_BYTES);
+    const start = cellOffset(ref) + LENGTH_PREFIX_BYTES;
+    const length = buffer.readUInt32LE(start - LENGTH_PREFIX_BYTES);
     const shorter = Math.min(length, key.length);
     const first =
       shorter - known < 2 * THRESHOLDS.keyRunBytes
@@ -136,8 +136,8 @@ export class KeyTable {
       return free;
     }
     if (this.#nextCellOffset + size > BUFFER_BYTES)
-      [this.#currentBuffer, this.#nextCellOffset] = [this.#addBuffer(BUFFER_BYTES), 0];
-    const ref = ((this.#currentBuffer << CELL_OFFSET_BITS) | (this.#nextCellOffset >>> 3)) >>> 0;
+      [this.#currentBufferNumber, this.#nextCellOffset] = [this.#addBuffer(BUFFER_BYTES), 0];
+    const ref = ((this.#currentBufferNumber << CELL_OFFSET_BITS) | (this.#nextCellOffset >>> 3)) >>> 0;
     this.#nextCellOffset += size;
     return ref;
   }
@@ -185,7 +185,7 @@ function cellOffset(ref: KeyRef): number {
 
 /** Returns the cell size for a key. Large cells use coarser size classes, so that freed ones are more often reused. */
 function cellBytes(keyBytes: number): number {
-  const bytes = LENGTH_BYTES + keyBytes;
+  const bytes = LENGTH_PREFIX_BYTES + keyBytes;
   const unit = bytes <= 256 ? 8 : 1 << (29 - Math.clz32(bytes));
   return Math.ceil(bytes / unit) * unit;
 }

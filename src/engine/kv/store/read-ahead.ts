@@ -32,7 +32,7 @@ export class ReadAhead {
   /** The cached blocks by block number, oldest first. */
   readonly #blocks = new Map<number, Block>();
   /** A ring buffer of the block numbers of recent misses. */
-  readonly #misses = new Float64Array(MAX_RECENT_MISSES).fill(-1);
+  readonly #recentlyMissedBlocks = new Float64Array(MAX_RECENT_MISSES).fill(-1);
   #nextMissSlot = 0;
 
   /**
@@ -57,7 +57,7 @@ export class ReadAhead {
     const number = handle * SEGMENT_ADDRESS_SPACE + offset - start;
     let block = this.#blocks.get(number) ?? null;
     if (block === null || start + length > block.length) {
-      if (!this.#checkAndRecordMiss(number)) return false;
+      if (!this.#detectRepeatedMiss(number)) return false;
       block = this.#load(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
     } else block.wasRecentlyHit = true;
@@ -70,9 +70,9 @@ export class ReadAhead {
     return true;
   }
 
-  #checkAndRecordMiss(number: number): boolean {
-    if (this.#misses.includes(number)) return true;
-    this.#misses[this.#nextMissSlot] = number;
+  #detectRepeatedMiss(number: number): boolean {
+    if (this.#recentlyMissedBlocks.includes(number)) return true;
+    this.#recentlyMissedBlocks[this.#nextMissSlot] = number;
     this.#nextMissSlot = (this.#nextMissSlot + 1) % MAX_RECENT_MISSES;
     return false;
   }

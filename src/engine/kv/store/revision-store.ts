@@ -29,21 +29,21 @@ import { SkipPointers } from "./index/skip-pointers.ts";
 import type { PinEvictionHandler } from "./pins.ts";
 import { SegmentSet } from "./segment-set.ts";
 import { Stamps } from "./stamps.ts";
-import { StoreCounts } from "./store-counts.ts";
-import { changesOf, countAt, visitAt, type QueriedStore } from "./store-queries.ts";
+import { StoreOperationCounts } from "./store-counts.ts";
+import { changesOf, countKeysAt, visitKeysAt, type QueriedStore } from "./store-queries.ts";
 import type { StoreReader, StoreUsage, NumericVersionField } from "./store-reader.ts";
 import { StoredVersion } from "./stored-version.ts";
 import {
-  CREATE_REVISION,
-  PREVIOUS_ID,
-  KEY,
-  LENGTH,
-  MOD_REVISION,
+  CREATE_REVISION_FIELD,
+  PREVIOUS_ID_FIELD,
+  KEY_REF_FIELD,
+  VALUE_LENGTH_FIELD,
+  MOD_REVISION_FIELD,
   NO_VERSION,
-  OFFSET,
+  VALUE_OFFSET_FIELD,
   ROW_BYTES,
-  SEGMENT,
-  KEY_VERSION,
+  SEGMENT_HANDLE_FIELD,
+  KEY_VERSION_FIELD,
   VersionTable,
   type VersionId,
 } from "./version-table.ts";
@@ -63,11 +63,11 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly history = new ChangeHistory(this);
   readonly stamps = new Stamps(this);
   readonly staged = new StagedParts(this);
-  readonly deletions = new KeyDeleter(this);
-  readonly reclaimer: Reclaimer = new Reclaimer(this, this.deletions);
-  readonly writer: StoreWriter = new StoreWriter(this, this.deletions, this.reclaimer);
+  readonly keyDeleter = new KeyDeleter(this);
+  readonly reclaimer: Reclaimer = new Reclaimer(this, this.keyDeleter);
+  readonly writer: StoreWriter = new StoreWriter(this, this.keyDeleter, this.reclaimer);
   readonly #skipPointers = new SkipPointers(this.versions);
-  counts = new StoreCounts();
+  counts = new StoreOperationCounts();
   onResize: StoreReader["onResize"] = null;
   #compactedRevision: Revision = 0;
 
@@ -85,12 +85,12 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   /** The number of keys. */
-  get size(): number {
-    return this.writer.size;
+  get keyCount(): number {
+    return this.writer.keyCount;
   }
 
   /** The disk space used by the live keys and the history. */
-  get byteLength(): number {
+  get liveAndHistoryBytes(): number {
     return this.segments.liveBytes - this.staged.byteLength;
   }
 
@@ -104,7 +104,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
     const { segments, memoryBytes } = this;
     return {
       liveBytes: segments.liveBytes,
-      fileBytes: segments.size,
+      fileBytes: segments.totalBytes,
       memoryBytes,
       pins: segments.pins.size,
       isFreeing: this.reclaimer.hasVersionsToFree,
@@ -120,10 +120,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   get(key: ByteString): LiveVersion | null {
-    return this.at(key, this.writer.revision);
+    return this.getAtRevision(key, this.writer.revision);
   }
 
-  at(key: ByteString, revision: Revision): LiveVersion | null {
+  getAtRevision(key: ByteString, revision: Revision): LiveVersion | null {
     const id = this.versionIdAt(key, revision);
     return id === null ? null : this.liveVersion(id, key);
   }
@@ -143,8 +143,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   newestVersionIdAt(latest: VersionId, revision: Revision): VersionId | null {
-    const isNewer = latest !== NO_VERSION && this.versions.getFloat64(latest, MOD_REVISION) > revision;
-    const id = isNewer ? this.#skipPointers.find(latest, revision) : latest;
+    const isNewer = latest !== NO_VERSION && this.versions.getFloat64(latest, MOD_REVISION_FIELD) > revision;
+    const id = isNewer ? this.#skipPointers.findVersionAt(latest, revision) : latest;
     return id === NO_VERSION ? null : id;
   }
 
@@ -161,7 +161,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   diskOrderKey(id: VersionId): number {
-    return this.versions.get(id, SEGMENT) * 2 ** 16 + (this.versions.get(id, OFFSET) >>> 16);
+    return (
+      this.versions.get(id, SEGMENT_HANDLE_FIELD) * 2 ** 16 +
+      (this.versions.get(id, VALUE_OFFSET_FIELD) >>> 16)
+    );
   }
 
   readValue(id: VersionId, target: Buffer): void {
@@ -169,15 +172,15 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   throwIfDamaged(id: VersionId): void {
-    if (this.segments.damaged.unrepaired.size > 0) this.segments.throwIfDamaged(id);
+    if (this.segments.damagedValues.unrepaired.size > 0) this.segments.throwIfDamaged(id);
   }
 
   keyOf(id: VersionId): ByteString {
-    return this.keys.text(this.versions.get(id, KEY));
+    return this.keys.keyString(this.versions.get(id, KEY_REF_FIELD));
   }
 
   previousVersionId(id: VersionId): VersionId | null {
-    const former = this.versions.get(id, PREVIOUS_ID);
+    const former = this.versions.get(id, PREVIOUS_ID_FIELD);
     return former === NO_VERSION ? null : former;
   }
 
@@ -187,32 +190,36 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return ids.length > maxKeys ? null : ids;
   }
 
-  visitLatest(range: KeyRange, visit: (latest: VersionId) => boolean): void {
+  visitLatestVersions(range: KeyRange, visit: (latest: VersionId) => boolean): void {
     this.index.visit(range, Infinity, false, visit);
   }
 
   numericField(id: VersionId, field: NumericVersionField): number {
     const { keys, versions } = this;
-    if (field === "valueLength") return versions.get(id, LENGTH);
-    if (field === "keyLength") return keys.lengthOf(versions.get(id, KEY));
+    if (field === "valueLength") return versions.get(id, VALUE_LENGTH_FIELD);
+    if (field === "keyLength") return keys.lengthOf(versions.get(id, KEY_REF_FIELD));
     return versions.getFloat64(
       id,
-      field === "modRevision" ? MOD_REVISION : field === "createRevision" ? CREATE_REVISION : KEY_VERSION,
+      field === "modRevision"
+        ? MOD_REVISION_FIELD
+        : field === "createRevision"
+          ? CREATE_REVISION_FIELD
+          : KEY_VERSION_FIELD,
     );
   }
 
-  visitAt(
+  visitKeysAt(
     range: KeyRange,
     revision: Revision,
     isBackwards: boolean,
     pace: WorkBudget,
     found: (id: VersionId) => boolean,
   ): Steps<void> {
-    return visitAt(this, range, revision, isBackwards, pace, found);
+    return visitKeysAt(this, range, revision, isBackwards, pace, found);
   }
 
-  countAt(range: KeyRange, revision: Revision, pace: WorkBudget): Steps<number> {
-    return countAt(this, range, revision, pace);
+  countKeysAt(range: KeyRange, revision: Revision, pace: WorkBudget): Steps<number> {
+    return countKeysAt(this, range, revision, pace);
   }
 
   count(range: KeyRange): number {

@@ -4,14 +4,21 @@ import type { RevisionStore } from "./revision-store.ts";
 import { isStampRecord } from "./stamps.ts";
 import {
   readKeyLength,
-  readRecordHead,
-  RECORD_HEAD_BYTES,
+  readRecordHeader,
+  RECORD_HEADER_BYTES,
   ValueSegment,
   type KeyRecordHeader,
   type SegmentInfo,
 } from "./value-segment.ts";
-import { CHECKSUM, PREVIOUS_ID, LENGTH, MOD_REVISION, NO_VERSION, type VersionId } from "./version-table.ts";
-import { isCount } from "../state/sections.ts";
+import {
+  CHECKSUM_FIELD,
+  PREVIOUS_ID_FIELD,
+  VALUE_LENGTH_FIELD,
+  MOD_REVISION_FIELD,
+  NO_VERSION,
+  type VersionId,
+} from "./version-table.ts";
+import { isNonNegativeInteger } from "../state/sections.ts";
 import { isStagedRecord } from "../standby/staged-parts.ts";
 
 /** The description of a store's segments in a checkpoint. */
@@ -31,7 +38,7 @@ export class SegmentLoader {
   readonly #info: SegmentInfo;
   readonly #historyStart: Revision;
   readonly #segmentHandle: number;
-  readonly #unsortedKeys: KeyIndexBuilder | null;
+  readonly #indexBuilder: KeyIndexBuilder | null;
   #valueOffset = 0;
 
   /** If `unsorted` is given, keys are collected there instead of being inserted into the index. */
@@ -41,34 +48,36 @@ export class SegmentLoader {
     historyStart: Revision,
     unsorted: KeyIndexBuilder | null = null,
   ) {
-    this.#unsortedKeys = unsorted;
+    this.#indexBuilder = unsorted;
     this.#store = store;
     this.#info = info;
     this.#historyStart = historyStart;
-    this.segment = new ValueSegment(info.isBase, info);
+    this.segment = new ValueSegment(info.predatesHistory, info);
     this.#segmentHandle = store.segments.adopt(this.segment);
   }
 
   get isComplete(): boolean {
-    return this.segment.records === this.#info.records && this.#valueOffset === this.#info.values.size;
+    return (
+      this.segment.recordCount === this.#info.recordCount && this.#valueOffset === this.#info.values.size
+    );
   }
 
   /** Loads the complete records in the next chunk of the keys file. Returns the bytes consumed, or null for an invalid record. */
-  add(bytes: Buffer): number | null {
+  loadRecords(bytes: Buffer): number | null {
     const { segment } = this;
-    const { deadBitmap, records } = this.#info;
+    const { deadBitmap, recordCount } = this.#info;
     const hashes = this.#hashAndPrefetchKeys(bytes);
     let at = 0;
-    for (let count = 0; at + RECORD_HEAD_BYTES <= bytes.length; count++) {
-      const head = readRecordHead(bytes, at);
-      const end = at + RECORD_HEAD_BYTES + head.keyLength;
+    for (let count = 0; at + RECORD_HEADER_BYTES <= bytes.length; count++) {
+      const head = readRecordHeader(bytes, at);
+      const end = at + RECORD_HEADER_BYTES + head.keyLength;
       if (end > bytes.length) break;
-      const record = segment.records;
-      if (record === records) return null;
+      const record = segment.recordCount;
+      if (record === recordCount) return null;
       if (((deadBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
-        segment.markDead(segment.add(NO_VERSION, 0), 0);
+        segment.markDead(segment.addRecord(NO_VERSION, 0), 0);
       else if (!this.#restoreRecord(bytes, end, head, hashes[count] ?? 0)) return null;
-      if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
+      if (!segment.predatesHistory) segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
       this.#valueOffset += head.valueLength;
       at = end;
     }
@@ -76,15 +85,15 @@ export class SegmentLoader {
   }
 
   /**
-   * Hashes the key of each complete record in `bytes`, and prefetches its slot in the hash table `#unsortedKeys`.
+   * Hashes the key of each complete record in `bytes`, and prefetches its slot in the hash table `#indexBuilder`.
    * Returns an empty list if this loader uses no such table.
    */
   #hashAndPrefetchKeys(bytes: Buffer): readonly number[] {
-    const unsorted = this.#unsortedKeys;
+    const unsorted = this.#indexBuilder;
     const hashes: number[] = [];
     if (unsorted === null) return hashes;
-    for (let at = 0; at + RECORD_HEAD_BYTES <= bytes.length;) {
-      const start = at + RECORD_HEAD_BYTES;
+    for (let at = 0; at + RECORD_HEADER_BYTES <= bytes.length;) {
+      const start = at + RECORD_HEADER_BYTES;
       at = start + readKeyLength(bytes, at);
       if (at <= bytes.length) hashes.push(unsorted.hashOf(bytes, start, at));
     }
@@ -97,7 +106,12 @@ export class SegmentLoader {
     const store = this.#store;
     const { versions, history } = store;
     const { modRevision, createRevision, version } = head;
-    if (!isCount(modRevision) || !isCount(createRevision) || !isCount(version)) return false;
+    if (
+      !isNonNegativeInteger(modRevision) ||
+      !isNonNegativeInteger(createRevision) ||
+      !isNonNegativeInteger(version)
+    )
+      return false;
     if (modRevision === 0 || modRevision > store.revision) return false;
     if (head.keyLength === 0 && (isStampRecord(head) || isStagedRecord(head))) {
       const id = isStampRecord(head)
@@ -107,18 +121,20 @@ export class SegmentLoader {
       return id !== null;
     }
     const isChange = modRevision >= this.#historyStart;
-    if (isChange ? this.segment.isBase : history.length > 0) return false;
+    if (isChange ? this.segment.predatesHistory : history.length > 0) return false;
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
-    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), PREVIOUS_ID);
-    return former === NO_VERSION || (isChange && versions.getFloat64(former, MOD_REVISION) <= modRevision);
+    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), PREVIOUS_ID_FIELD);
+    return (
+      former === NO_VERSION || (isChange && versions.getFloat64(former, MOD_REVISION_FIELD) <= modRevision)
+    );
   }
 
   #addVersion(bytes: Buffer, end: number, head: KeyRecordHeader, hash: number, isChange: boolean): VersionId {
-    const unsorted = this.#unsortedKeys;
+    const unsorted = this.#indexBuilder;
     const start = end - head.keyLength;
     const locate = (id: VersionId): void => this.#setValueLocation(id, head);
     if (unsorted === null)
-      return this.#store.writer.restore(bytes.toString("latin1", start, end), head, locate, isChange);
+      return this.#store.writer.restoreVersion(bytes.toString("latin1", start, end), head, locate, isChange);
     const { latestVersionIds, keyRefs } = unsorted;
     const key = unsorted.internKey(bytes, start, end, hash);
     return (latestVersionIds[key] = this.#store.writer.restoreUnindexed(
@@ -132,8 +148,8 @@ export class SegmentLoader {
 
   #setValueLocation(id: VersionId, head: KeyRecordHeader): void {
     const { versions, segments } = this.#store;
-    versions.set(id, LENGTH, head.valueLength);
-    versions.set(id, CHECKSUM, head.valueChecksum | 0);
+    versions.set(id, VALUE_LENGTH_FIELD, head.valueLength);
+    versions.set(id, CHECKSUM_FIELD, head.valueChecksum | 0);
     segments.setLocation(id, this.segment, this.#segmentHandle, this.#valueOffset);
   }
 }

@@ -5,23 +5,23 @@ import { writeByteString, type ByteRange, type ByteString } from "../../../base/
 import { isCorruptionError } from "../../../base/errors.ts";
 import { WorkBudget } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
-import { DamagedValue, DamagedValues, type ValueIdentity, UnreadableError } from "../damaged-values.ts";
+import { DamagedValue, DamagedValues, type ValueIdentity, UnreadableValueError } from "../damaged-values.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
 import { ReadAhead } from "./read-ahead.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
-import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead, type SegmentDamage } from "./value-segment.ts";
+import { RECORD_HEADER_BYTES, ValueSegment, writeRecordHeader, type SegmentDamage } from "./value-segment.ts";
 import {
-  CHECKSUM,
-  CREATE_REVISION,
-  KEY,
-  LENGTH,
-  MOD_REVISION,
+  CHECKSUM_FIELD,
+  CREATE_REVISION_FIELD,
+  KEY_REF_FIELD,
+  VALUE_LENGTH_FIELD,
+  MOD_REVISION_FIELD,
   NO_VERSION,
-  OFFSET,
-  RECORD_NUMBER,
-  SEGMENT,
-  KEY_VERSION,
+  VALUE_OFFSET_FIELD,
+  RECORD_NUMBER_FIELD,
+  SEGMENT_HANDLE_FIELD,
+  KEY_VERSION_FIELD,
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
@@ -31,7 +31,7 @@ import { chooseVictim, type GcVictim } from "./victim-choice.ts";
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
 /** Values of at least this fraction of `chunkBytes` are written straight from their log entry, without a copy. */
-const ZERO_COPY_FRACTION = 1 / 8;
+const MIN_ZERO_COPY_CHUNK_FRACTION = 1 / 8;
 
 /** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
 const MAX_SCAN_RECORDS = 512;
@@ -44,7 +44,7 @@ export interface LostValue extends ByteRange {
 
 export class SegmentSet {
   readonly pins = new Pins();
-  readonly damaged = new DamagedValues();
+  readonly damagedValues = new DamagedValues();
   /** Called when garbage collection has rewritten a damaged segment. */
   onRepaired: ((damage: SegmentDamage, values: number) => void) | null = null;
   tuning: StoreTuning = DEFAULT_TUNING;
@@ -55,28 +55,28 @@ export class SegmentSet {
   #segments = new Map<number, ValueSegment>();
   #nextHandle = 0;
   /** The segments being appended to: one for new changes, and one for versions older than the history. */
-  #activeChangeHandle = -1;
-  #activeBaseHandle = -1;
+  #activeHistoryHandle = -1;
+  #activePreHistoryHandle = -1;
   #gcVictim: GcVictim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
-  #retired: ValueSegment[] = [];
-  /** The version at which `#scanDamage` last started. Prevents scanning the same records again. */
+  #retiredSegments: ValueSegment[] = [];
+  /** The version at which `#scanForDamage` last started. Prevents scanning the same records again. */
   #damageScanStart: VersionId = NO_VERSION;
-  #size = 0;
+  #totalBytes = 0;
   #liveBytes = 0;
-  #collectedBytes = 0;
-  #hasUnwritten = false;
-  #isReplaced = false;
+  #garbageCollectedBytes = 0;
+  #hasUnwrittenBytes = false;
+  #isStoreReplaced = false;
   /** The `historyStart` at which GC last found no work. Reset when a record is freed or a segment is sealed. */
-  #nothingToCollectAt: Revision | null = null;
+  #historyStartAtNoopGc: Revision | null = null;
 
   constructor(keys: KeyTable, versions: VersionTable) {
     this.#keys = keys;
     this.#versions = versions;
   }
 
-  get size(): number {
-    return this.#size;
+  get totalBytes(): number {
+    return this.#totalBytes;
   }
 
   get liveBytes(): number {
@@ -84,37 +84,39 @@ export class SegmentSet {
   }
 
   /** The size of all segments that were collected so far. Their files are deleted after the next checkpoint. */
-  get collectedBytes(): number {
-    return this.#collectedBytes;
+  get garbageCollectedBytes(): number {
+    return this.#garbageCollectedBytes;
   }
 
   /** Returns all segments: first those that predate the history, then the others in revision order. */
   all(): readonly ValueSegment[] {
-    return [...this.#segments.values()].toSorted((a, b) => Number(b.isBase) - Number(a.isBase));
+    return [...this.#segments.values()].toSorted(
+      (a, b) => Number(b.predatesHistory) - Number(a.predatesHistory),
+    );
   }
 
   /** Whether there are buffered chunks to write to disk, or unused segment files to close. */
   get hasPendingIo(): boolean {
-    return this.#hasUnwritten || this.#retired.some((segment) => this.#isUnused(segment));
+    return this.#hasUnwrittenBytes || this.#retiredSegments.some((segment) => this.#isUnused(segment));
   }
 
-  /** Returns the segments with full write buffers. The caller must write them to disk, or call `writeFailed`. */
+  /** Returns the segments with full write buffers. The caller must write them to disk, or call `recordWriteFailure`. */
   takeUnwritten(): readonly ValueSegment[] {
-    this.#hasUnwritten = false;
-    if (this.#isReplaced) return [];
+    this.#hasUnwrittenBytes = false;
+    if (this.#isStoreReplaced) return [];
     return [...this.#segments.values()].filter(
       ({ keys, values }) => keys.hasFullChunk || values.hasFullChunk,
     );
   }
 
-  writeFailed(): void {
-    this.#hasUnwritten = true;
+  recordWriteFailure(): void {
+    this.#hasUnwrittenBytes = true;
   }
 
   /** Removes and returns the discarded segments that no longer have readers, so their files can be closed. */
   takeUnused(): readonly ValueSegment[] {
-    const unused = this.#retired.filter((segment) => this.#isUnused(segment));
-    this.#retired = this.#retired.filter((segment) => !this.#isUnused(segment));
+    const unused = this.#retiredSegments.filter((segment) => this.#isUnused(segment));
+    this.#retiredSegments = this.#retiredSegments.filter((segment) => !this.#isUnused(segment));
     return unused;
   }
 
@@ -122,44 +124,46 @@ export class SegmentSet {
   readValue(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const segment = this.#segmentOf(id);
-    const { unrepaired, copies } = this.damaged;
-    if (unrepaired.size + copies.size > 0) {
+    const { unrepaired, unwrittenIntactCopies } = this.damagedValues;
+    if (unrepaired.size + unwrittenIntactCopies.size > 0) {
       this.throwIfDamaged(id);
-      if (copies.get(id)?.copy(target, at) !== undefined) return;
+      if (unwrittenIntactCopies.get(id)?.copy(target, at) !== undefined) return;
     }
     try {
       segment.readValue(
         target,
         at,
-        versions.get(id, LENGTH),
-        versions.get(id, OFFSET),
-        versions.get(id, CHECKSUM),
+        versions.get(id, VALUE_LENGTH_FIELD),
+        versions.get(id, VALUE_OFFSET_FIELD),
+        versions.get(id, CHECKSUM_FIELD),
       );
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
       segment.markDamaged(error.message);
-      throw this.damaged.recordDamage(id, this.#valueIdentity(id), error.message);
+      throw this.damagedValues.recordDamage(id, this.#valueIdentity(id), error.message);
     }
   }
 
   /** Verifies every live value by reading it, without yielding. Throws DamagedValue. */
-  readAll(): void {
+  verifyAllValues(): void {
     for (const segment of this.#segments.values()) {
-      for (let record = 0; record < segment.records; record++) {
+      for (let record = 0; record < segment.recordCount; record++) {
         const id = segment.versionIdAt(record);
-        if (id !== NO_VERSION) this.readCached(id, Buffer.allocUnsafe(this.#versions.get(id, LENGTH)), 0);
+        if (id !== NO_VERSION)
+          this.readCached(id, Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_FIELD)), 0);
       }
     }
   }
 
   throwIfDamaged(id: VersionId): void {
-    const known = this.damaged.unrepaired.get(id);
+    const known = this.damagedValues.unrepaired.get(id);
     if (known !== undefined) throw known;
   }
 
   /** Accepts another member's copy of a damaged value if it is intact, and schedules the segment for rewriting. */
   repairValue(damaged: DamagedValue, bytes: Uint8Array): void {
-    if (this.damaged.acceptCopy(damaged, bytes)) this.#segmentOf(damaged.id).markDamaged(damaged.message);
+    if (this.damagedValues.acceptIntactCopy(damaged, bytes))
+      this.#segmentOf(damaged.versionId).markDamaged(damaged.message);
   }
 
   get hasDamagedSegment(): boolean {
@@ -170,21 +174,11 @@ export class SegmentSet {
   readCached(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const { values } = this.#segmentOf(id);
-    const handle = versions.get(id, SEGMENT);
-    const length = versions.get(id, LENGTH);
-    const offset = versions.get(id, OFFSET);
-    if (
-      !this.#readAhead.read(
-        handle,
-        values,
-        target,
-        at,
-        length,
-        offset,
-        versions.get(id, CHECKSUM),
-        this.tuning.chunkBytes,
-      )
-    )
+    const handle = versions.get(id, SEGMENT_HANDLE_FIELD);
+    const length = versions.get(id, VALUE_LENGTH_FIELD);
+    const offset = versions.get(id, VALUE_OFFSET_FIELD);
+    const checksum = versions.get(id, CHECKSUM_FIELD);
+    if (!this.#readAhead.read(handle, values, target, at, length, offset, checksum, this.tuning.chunkBytes))
       this.readValue(id, target, at);
   }
 
@@ -195,52 +189,52 @@ export class SegmentSet {
     const { values } = segment;
     const offset = values.size;
     let checksum = 0;
-    if (typeof value !== "string" && value.length >= ZERO_COPY_FRACTION * this.tuning.chunkBytes) {
+    if (typeof value !== "string" && value.length >= MIN_ZERO_COPY_CHUNK_FRACTION * this.tuning.chunkBytes) {
       const bytes = value.bytes.subarray(value.start, value.start + value.length);
       checksum = crc32(bytes);
       values.appendZeroCopy(bytes, checksum);
     } else if (value.length > 0) {
       const at = values.reserve(value.length, this.tuning.chunkBytes);
-      const { tail } = values;
-      if (typeof value === "string") writeByteString(value, tail, at);
-      else value.bytes.copy(tail, at, value.start, value.start + value.length);
-      checksum = crc32(tail.subarray(at, at + value.length));
+      const { lastChunkBuffer } = values;
+      if (typeof value === "string") writeByteString(value, lastChunkBuffer, at);
+      else value.bytes.copy(lastChunkBuffer, at, value.start, value.start + value.length);
+      checksum = crc32(lastChunkBuffer.subarray(at, at + value.length));
     }
     const lost = typeof value !== "string" && "lost" in value ? value.lost : null;
-    this.#versions.set(id, LENGTH, value.length);
-    this.#versions.set(id, CHECKSUM, (lost === null ? checksum : lost.value.valueChecksum) | 0);
-    if (lost !== null) this.damaged.recordDamage(id, this.#valueIdentity(id), lost.message);
+    this.#versions.set(id, VALUE_LENGTH_FIELD, value.length);
+    this.#versions.set(id, CHECKSUM_FIELD, (lost === null ? checksum : lost.identity.valueChecksum) | 0);
+    if (lost !== null) this.damagedValues.recordDamage(id, this.#valueIdentity(id), lost.message);
     this.#appendRecord(segment, handle, id, offset);
   }
 
   /** Reserves a segment at the current end of the history, for records that will be written later. Returns its handle. */
   reserveSegment(): number {
-    this.seal(this.#activeChangeHandle);
+    this.seal(this.#activeHistoryHandle);
     return this.adopt(new ValueSegment(false));
   }
 
   /** Lets `write` append deletions to the `reserved` segment (null: the active one). Returns the handle used. */
-  appendRecords(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
+  appendTombstones(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
     let handle = reserved ?? this.#activeHandle(false);
     if (reserved !== null && this.#sealIfFull(reserved)) handle = this.#insertBeside(reserved, 1);
     const segment = this.#segmentAt(handle);
-    const { size } = segment;
+    const { byteLength } = segment;
     write(segment, handle);
-    this.#size += segment.size - size;
-    this.#hasUnwritten ||= segment.keys.hasFullChunk;
+    this.#totalBytes += segment.byteLength - byteLength;
+    this.#hasUnwrittenBytes ||= segment.keys.hasFullChunk;
     return handle;
   }
 
   seal(handle: number): void {
     this.#segments.get(handle)?.seal();
-    this.#hasUnwritten = true;
-    this.#nothingToCollectAt = null;
+    this.#hasUnwrittenBytes = true;
+    this.#historyStartAtNoopGc = null;
   }
 
   /** Adds a segment whose files exist. Returns its handle. */
   adopt(segment: ValueSegment): number {
-    segment.damageTracker = this.damaged;
-    this.#size += segment.size;
+    segment.damageTracker = this.damagedValues;
+    this.#totalBytes += segment.byteLength;
     this.#segments.set(this.#nextHandle, segment);
     return this.#nextHandle++;
   }
@@ -248,27 +242,30 @@ export class SegmentSet {
   /** Registers a version as the next record of a segment, and saves that location in the version table. */
   setLocation(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
     const bytes = this.recordBytes(id);
-    this.#versions.set(id, SEGMENT, handle);
-    this.#versions.set(id, OFFSET, offset);
-    this.#versions.set(id, RECORD_NUMBER, segment.add(id, bytes));
+    this.#versions.set(id, SEGMENT_HANDLE_FIELD, handle);
+    this.#versions.set(id, VALUE_OFFSET_FIELD, offset);
+    this.#versions.set(id, RECORD_NUMBER_FIELD, segment.addRecord(id, bytes));
     this.#liveBytes += bytes;
   }
 
   markDead(id: VersionId): void {
-    if (this.damaged.unrepaired.size + this.damaged.copies.size > 0) this.damaged.forget(id);
+    if (this.damagedValues.unrepaired.size + this.damagedValues.unwrittenIntactCopies.size > 0)
+      this.damagedValues.forget(id);
     this.#markRecordDead(id);
   }
 
   #markRecordDead(id: VersionId): void {
     const bytes = this.recordBytes(id);
-    this.#segmentOf(id).markDead(this.#versions.get(id, RECORD_NUMBER), bytes);
+    this.#segmentOf(id).markDead(this.#versions.get(id, RECORD_NUMBER_FIELD), bytes);
     this.#liveBytes -= bytes;
-    this.#nothingToCollectAt = null;
+    this.#historyStartAtNoopGc = null;
   }
 
   recordBytes(id: VersionId): number {
     return (
-      RECORD_HEAD_BYTES + this.#keys.lengthOf(this.#versions.get(id, KEY)) + this.#versions.get(id, LENGTH)
+      RECORD_HEADER_BYTES +
+      this.#keys.lengthOf(this.#versions.get(id, KEY_REF_FIELD)) +
+      this.#versions.get(id, VALUE_LENGTH_FIELD)
     );
   }
 
@@ -280,62 +277,63 @@ export class SegmentSet {
   collectGarbage(historyStart: Revision): boolean {
     const victim = (this.#gcVictim ??= this.#chooseVictim(historyStart));
     if (victim === null) return false;
-    const segment = this.#segmentAt(victim.handle);
+    const segment = this.#segmentAt(victim.segmentHandle);
     const { chunkBytes, stepKeys, nowMs } = this.tuning;
     const pace = new WorkBudget(stepKeys, nowMs);
     const endBytes = segment.liveBytes - chunkBytes;
-    const endRecord = victim.nextRecord + 8 * stepKeys;
-    while (segment.liveBytes > Math.max(0, endBytes) && victim.nextRecord < endRecord) {
-      const id = segment.versionIdAt(victim.nextRecord++);
+    const endRecord = victim.nextRecordToMove + 8 * stepKeys;
+    while (segment.liveBytes > Math.max(0, endBytes) && victim.nextRecordToMove < endRecord) {
+      const id = segment.versionIdAt(victim.nextRecordToMove++);
       if (id === NO_VERSION) continue;
-      const isChange = this.#versions.getFloat64(id, MOD_REVISION) >= historyStart;
+      const isChange = this.#versions.getFloat64(id, MOD_REVISION_FIELD) >= historyStart;
       const value = this.#valueToMove(id, victim);
       if (value === null) {
-        this.#scanDamage(segment, --victim.nextRecord);
+        this.#scanForDamage(segment, --victim.nextRecordToMove);
         // A file may stay unreadable indefinitely, so move on to the other segments.
-        if (this.damaged.unrepaired.get(id)?.searchState === "unreadable") this.#endCollection(victim);
+        if (this.damagedValues.unrepaired.get(id)?.copySearchState === "unreadable")
+          this.#endCollection(victim);
         return false;
       }
-      this.#move(id, value, isChange ? victim : null);
+      this.#moveVersion(id, value, isChange ? victim : null);
       if (pace.shouldYield()) break;
     }
     if (segment.liveBytes > 0) return true;
     this.#endCollection(victim);
-    this.#segments.delete(victim.handle);
-    this.#retired.push(segment);
-    this.#size -= segment.size;
-    this.#collectedBytes += segment.size;
+    this.#segments.delete(victim.segmentHandle);
+    this.#retiredSegments.push(segment);
+    this.#totalBytes -= segment.byteLength;
+    this.#garbageCollectedBytes += segment.byteLength;
     // Report at least one repair, even if the damage affected only dead records.
-    if (segment.damage !== null && (victim.repairedValues > 0 || !segment.hasLostValues))
-      this.onRepaired?.(segment.damage, Math.max(1, victim.repairedValues));
+    if (segment.damage !== null && (victim.repairedValueCount > 0 || !segment.hasLostValues))
+      this.onRepaired?.(segment.damage, Math.max(1, victim.repairedValueCount));
     return true;
   }
 
   #endCollection({ replacementHandle }: GcVictim): void {
     this.#segments.get(replacementHandle)?.seal();
-    this.#hasUnwritten ||= replacementHandle !== -1;
+    this.#hasUnwrittenBytes ||= replacementHandle !== -1;
     this.#gcVictim = null;
   }
 
   /** Retires all segments when another store replaces this one. Readers with pins can still finish. */
   retireAll(): void {
-    this.#retired = this.#retired.concat([...this.#segments.values()]);
+    this.#retiredSegments = this.#retiredSegments.concat([...this.#segments.values()]);
     this.pins.markStoreReplaced();
-    this.#isReplaced = true;
-    this.#hasUnwritten = false;
+    this.#isStoreReplaced = true;
+    this.#hasUnwrittenBytes = false;
   }
 
-  get hasRetired(): boolean {
-    return this.#retired.length > 0;
+  get hasRetiredSegments(): boolean {
+    return this.#retiredSegments.length > 0;
   }
 
   /** Returns whether a retired segment can be closed. If the store was replaced, all pins must be released first. */
   #isUnused(segment: ValueSegment): boolean {
-    return !segment.isKeptOpen && (!this.#isReplaced || this.pins.size === 0);
+    return !segment.isKeptOpen && (!this.#isStoreReplaced || this.pins.size === 0);
   }
 
   #segmentOf(id: VersionId): ValueSegment {
-    return this.#segmentAt(this.#versions.get(id, SEGMENT));
+    return this.#segmentAt(this.#versions.get(id, SEGMENT_HANDLE_FIELD));
   }
 
   #segmentAt(handle: number): ValueSegment {
@@ -343,65 +341,66 @@ export class SegmentSet {
   }
 
   #chooseVictim(historyStart: Revision): GcVictim | null {
-    if (this.damaged.hasNewDamagedSegment) this.#nothingToCollectAt = null;
-    this.damaged.hasNewDamagedSegment = false;
-    if (this.#nothingToCollectAt === historyStart) return null;
+    if (this.damagedValues.hasNewDamagedSegment) this.#historyStartAtNoopGc = null;
+    this.damagedValues.hasNewDamagedSegment = false;
+    if (this.#historyStartAtNoopGc === historyStart) return null;
     const readable = new Map(this.#segments);
-    for (const { id, searchState } of this.damaged.unrepaired.values())
-      if (searchState === "unreadable") readable.delete(this.#versions.get(id, SEGMENT));
+    for (const { versionId, copySearchState } of this.damagedValues.unrepaired.values())
+      if (copySearchState === "unreadable")
+        readable.delete(this.#versions.get(versionId, SEGMENT_HANDLE_FIELD));
     const victim = chooseVictim(readable, this.#liveBytes, historyStart, this.tuning);
     if (victim === undefined) {
-      this.#nothingToCollectAt = historyStart;
+      this.#historyStartAtNoopGc = historyStart;
       return null;
     }
     victim[1].seal();
-    return { handle: victim[0], nextRecord: 0, replacementHandle: -1, repairedValues: 0 };
+    return { segmentHandle: victim[0], nextRecordToMove: 0, replacementHandle: -1, repairedValueCount: 0 };
   }
 
   #valueIdentity(id: VersionId): ValueIdentity {
     const versions = this.#versions;
     return {
-      key: this.#keys.text(versions.get(id, KEY)),
-      modRevision: versions.getFloat64(id, MOD_REVISION),
-      valueLength: versions.get(id, LENGTH),
-      valueChecksum: versions.get(id, CHECKSUM),
+      key: this.#keys.keyString(versions.get(id, KEY_REF_FIELD)),
+      modRevision: versions.getFloat64(id, MOD_REVISION_FIELD),
+      valueLength: versions.get(id, VALUE_LENGTH_FIELD),
+      valueChecksum: versions.get(id, CHECKSUM_FIELD),
     };
   }
 
   /** Reads a value for GC, or returns null during its repair. Lost values are copied as is, to unblock checkpoints. */
   #valueToMove(id: VersionId, victim: GcVictim): Buffer | null {
-    const value = Buffer.allocUnsafe(this.#versions.get(id, LENGTH));
+    const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_FIELD));
     const damaged = this.#tryRead(id, value);
     if (damaged === null) {
-      if (this.damaged.copies.delete(id)) victim.repairedValues += 1;
+      if (this.damagedValues.unwrittenIntactCopies.delete(id)) victim.repairedValueCount += 1;
       return value;
     }
-    if (damaged.searchState === "abandoned") throw damaged;
-    if (damaged.searchState !== "lost") return null;
+    if (damaged.copySearchState === "abandoned") throw damaged;
+    if (damaged.copySearchState !== "lost") return null;
     this.#segmentOf(id).hasLostValues = true;
     return this.readUnverified(id);
   }
 
   /** Returns a value's raw bytes without verifying them, zero-filled past the end of the file. Returns null on an I/O error. */
   readUnverified(id: VersionId): Buffer | null {
-    const bytes = Buffer.alloc(this.#versions.get(id, LENGTH));
+    const bytes = Buffer.alloc(this.#versions.get(id, VALUE_LENGTH_FIELD));
     try {
-      this.#segmentOf(id).values.readInto(bytes, 0, bytes.length, this.#versions.get(id, OFFSET));
+      this.#segmentOf(id).values.readInto(bytes, 0, bytes.length, this.#versions.get(id, VALUE_OFFSET_FIELD));
     } catch (error) {
-      if (error instanceof UnreadableError) return null;
+      if (error instanceof UnreadableValueError) return null;
       if (!isCorruptionError(error)) throw error;
     }
     return bytes;
   }
 
-  #scanDamage(segment: ValueSegment, from: number): void {
+  #scanForDamage(segment: ValueSegment, from: number): void {
     if (this.#damageScanStart === segment.versionIdAt(from)) return;
     this.#damageScanStart = segment.versionIdAt(from);
     const pace = new WorkBudget(Infinity, this.tuning.nowMs);
     for (let [at, bytes] = [from, 0]; at < from + MAX_SCAN_RECORDS && bytes < MAX_SCAN_BYTES; at++) {
       const id = segment.versionIdAt(at);
       if (id === NO_VERSION) continue;
-      const length = this.#versions.get(id, LENGTH);
+      const length = this.#versions.get(id, VALUE_LENGTH_FIELD);
       bytes += length;
       this.#tryRead(id, Buffer.allocUnsafe(length));
       if (pace.shouldYield()) return;
@@ -411,7 +410,7 @@ export class SegmentSet {
   #tryRead(id: VersionId, target: Buffer): DamagedValue | null {
     try {
       this.throwIfDamaged(id);
-      if (this.damaged.copies.has(id)) this.readValue(id, target, 0);
+      if (this.damagedValues.unwrittenIntactCopies.has(id)) this.readValue(id, target, 0);
       else this.readCached(id, target, 0);
       return null;
     } catch (error) {
@@ -421,14 +420,14 @@ export class SegmentSet {
   }
 
   /** Moves a version to the segment that replaces `victim`, or to a base segment if `victim` is null. */
-  #move(id: VersionId, value: Buffer, victim: GcVictim | null): void {
+  #moveVersion(id: VersionId, value: Buffer, victim: GcVictim | null): void {
     const handle = victim === null ? this.#activeHandle(true) : this.#replacementOf(victim);
     const to = this.#segmentAt(handle);
     const { length } = value;
     const offset = to.values.size;
     if (length > 0) {
       const at = to.values.reserve(length, this.tuning.chunkBytes);
-      value.copy(to.values.tail, at);
+      value.copy(to.values.lastChunkBuffer, at);
     }
     this.#markRecordDead(id);
     this.#appendRecord(to, handle, id, offset);
@@ -439,14 +438,15 @@ export class SegmentSet {
    * taken in the middle of a collection still has the changes in revision order.
    */
   #replacementOf(victim: GcVictim): number {
-    if (victim.replacementHandle === -1) victim.replacementHandle = this.#insertBeside(victim.handle, 0);
+    if (victim.replacementHandle === -1)
+      victim.replacementHandle = this.#insertBeside(victim.segmentHandle, 0);
     return victim.replacementHandle;
   }
 
   /** Inserts a new segment before `neighbour` if `side` is 0, or after it if `side` is 1. Returns its handle. */
   #insertBeside(neighbour: number, side: 0 | 1): number {
     const segment = new ValueSegment(false);
-    segment.damageTracker = this.damaged;
+    segment.damageTracker = this.damagedValues;
     const segments = [...this.#segments];
     const at = segments.findIndex(([handle]) => handle === neighbour) + side;
     this.#segments = new Map(segments.toSpliced(at, 0, [this.#nextHandle, segment]));
@@ -455,35 +455,35 @@ export class SegmentSet {
 
   #appendRecord(segment: ValueSegment, handle: number, id: VersionId, offset: number): void {
     const versions = this.#versions;
-    const key = versions.get(id, KEY);
+    const key = versions.get(id, KEY_REF_FIELD);
     const keyLength = this.#keys.lengthOf(key);
-    const modRevision = versions.getFloat64(id, MOD_REVISION);
-    const valueLength = versions.get(id, LENGTH);
+    const modRevision = versions.getFloat64(id, MOD_REVISION_FIELD);
+    const valueLength = versions.get(id, VALUE_LENGTH_FIELD);
     const { keys, values } = segment;
-    const at = keys.reserve(RECORD_HEAD_BYTES + keyLength, this.tuning.chunkBytes);
-    const { tail } = keys;
-    writeRecordHead(tail, at, {
+    const at = keys.reserve(RECORD_HEADER_BYTES + keyLength, this.tuning.chunkBytes);
+    const { lastChunkBuffer } = keys;
+    writeRecordHeader(lastChunkBuffer, at, {
       modRevision,
-      createRevision: versions.getFloat64(id, CREATE_REVISION),
-      version: versions.getFloat64(id, KEY_VERSION),
+      createRevision: versions.getFloat64(id, CREATE_REVISION_FIELD),
+      version: versions.getFloat64(id, KEY_VERSION_FIELD),
       lease: versions.lease(id),
       valueLength,
-      valueChecksum: versions.get(id, CHECKSUM),
+      valueChecksum: versions.get(id, CHECKSUM_FIELD),
       keyLength,
     });
-    this.#keys.copy(key, tail, at + RECORD_HEAD_BYTES);
+    this.#keys.copy(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
     this.setLocation(id, segment, handle, offset);
-    if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
-    this.#size += RECORD_HEAD_BYTES + keyLength + valueLength;
-    this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
+    if (!segment.predatesHistory) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
+    this.#totalBytes += RECORD_HEADER_BYTES + keyLength + valueLength;
+    this.#hasUnwrittenBytes ||= keys.hasFullChunk || values.hasFullChunk;
   }
 
   #activeHandle(isBase: boolean): number {
-    const head = isBase ? this.#activeBaseHandle : this.#activeChangeHandle;
+    const head = isBase ? this.#activePreHistoryHandle : this.#activeHistoryHandle;
     if (!this.#sealIfFull(head)) return head;
     const next = this.adopt(new ValueSegment(isBase));
-    if (isBase) this.#activeBaseHandle = next;
-    else this.#activeChangeHandle = next;
+    if (isBase) this.#activePreHistoryHandle = next;
+    else this.#activeHistoryHandle = next;
     return next;
   }
 
@@ -491,8 +491,8 @@ export class SegmentSet {
   #sealIfFull(handle: number): boolean {
     const segment = this.#segments.get(handle);
     if (segment === undefined || segment.isSealed) return true;
-    const maxBytes = Math.min(MAX_SEGMENT_BYTES, Math.max(this.tuning.segmentBytes, this.#size / 64));
-    if (segment.size >= maxBytes) this.seal(handle);
+    const maxBytes = Math.min(MAX_SEGMENT_BYTES, Math.max(this.tuning.segmentBytes, this.#totalBytes / 64));
+    if (segment.byteLength >= maxBytes) this.seal(handle);
     return segment.isSealed;
   }
 }

@@ -72,12 +72,12 @@ export class Spool {
   }
 
   /** The buffer that contains the space from the last call to `reserve`. */
-  get tail(): Buffer {
+  get lastChunkBuffer(): Buffer {
     return (this.#chunks.at(-1) as Chunk).bytes;
   }
 
   /**
-   * Reserves `length` bytes at the end of the stream, and returns their offset in `tail`. The caller must fill them
+   * Reserves `length` bytes at the end of the stream, and returns their offset in `lastChunkBuffer`. The caller must fill them
    * immediately.
    */
   reserve(length: number, chunkBytes: number): number {

@@ -10,7 +10,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import type { Revision } from "../key-version.ts";
 
 export const REVISIONS_PER_BLOCK = 64;
@@ -29,75 +29,77 @@ export function blockStartOf(revision: Revision): Revision {
 }
 
 export class StampBlock {
-  readonly start: Revision;
+  readonly startRevision: Revision;
   readonly #authors: ByteString[] = [];
   /** For each revision, the 1-based position of its author in `#authors`, or 0 if it has no stamp. */
   readonly #authorNumbers: number[] = [];
-  readonly #times: number[] = [];
+  readonly #timesMs: number[] = [];
 
   constructor(start: Revision) {
-    this.start = start;
+    this.startRevision = start;
   }
 
   /** Decodes a block. Throws RaftKvError "invalidArgument" if it is malformed. */
   static decode(bytes: Buffer): StampBlock {
     const cursor = new MessageCursor(bytes);
-    const block = new StampBlock(cursor.wideInteger());
-    for (let left = cursor.integer(); left > 0; left--) block.#authors.push(cursor.byteString());
-    for (let timeMs = 0; cursor.at < cursor.end;) {
-      block.#authorNumbers.push(cursor.integer());
-      block.#times.push((timeMs += cursor.wideInteger()));
+    const block = new StampBlock(cursor.readLongVarint());
+    for (let left = cursor.readInteger(); left > 0; left--) block.#authors.push(cursor.readByteString());
+    for (let timeMs = 0; cursor.offset < cursor.end;) {
+      block.#authorNumbers.push(cursor.readInteger());
+      block.#timesMs.push((timeMs += cursor.readLongVarint()));
     }
     const hasAuthors = block.#authorNumbers.every((number) => number >= 0 && number <= block.#authors.length);
     if (
       !hasAuthors ||
       block.#authorNumbers.length > REVISIONS_PER_BLOCK ||
-      block.start % REVISIONS_PER_BLOCK !== 0
+      block.startRevision % REVISIONS_PER_BLOCK !== 0
     )
-      throw invalid("a block of stamps is malformed");
+      throw invalidArgumentError("a block of stamps is malformed");
     return block;
   }
 
   get lastTimeMs(): number {
-    return this.#times.at(-1) ?? 0;
+    return this.#timesMs.at(-1) ?? 0;
   }
 
   /** Adds a stamp. Revisions must be added in ascending order. */
   add(revision: Revision, timeMs: number, author: ByteString): void {
-    while (this.start + this.#authorNumbers.length < revision) {
+    while (this.startRevision + this.#authorNumbers.length < revision) {
       this.#authorNumbers.push(0);
-      this.#times.push(timeMs);
+      this.#timesMs.push(timeMs);
     }
     const known = this.#authors.lastIndexOf(author);
     this.#authorNumbers.push(known === -1 ? this.#authors.push(author) : known + 1);
-    this.#times.push(timeMs);
+    this.#timesMs.push(timeMs);
   }
 
   at(revision: Revision): StoredStamp | null {
-    const author = this.#authors[(this.#authorNumbers[revision - this.start] ?? 0) - 1];
-    return author === undefined ? null : { timeMs: this.#times[revision - this.start] as number, author };
+    const author = this.#authors[(this.#authorNumbers[revision - this.startRevision] ?? 0) - 1];
+    return author === undefined
+      ? null
+      : { timeMs: this.#timesMs[revision - this.startRevision] as number, author };
   }
 
   /** Returns a [revision, stamp] pair for each revision that has a stamp. */
   entries(): readonly (readonly [Revision, StoredStamp])[] {
     return this.#authorNumbers.flatMap((_, at) => {
-      const stamp = this.at(this.start + at);
-      return stamp === null ? [] : [[this.start + at, stamp] as const];
+      const stamp = this.at(this.startRevision + at);
+      return stamp === null ? [] : [[this.startRevision + at, stamp] as const];
     });
   }
 
   encode(): Buffer {
     writer.clear();
     for (let at = this.#authorNumbers.length - 1; at >= 0; at--) {
-      writer.integer((this.#times[at] as number) - (at === 0 ? 0 : (this.#times[at - 1] as number)));
-      writer.integer(this.#authorNumbers[at] as number);
+      writer.writeInteger((this.#timesMs[at] as number) - (at === 0 ? 0 : (this.#timesMs[at - 1] as number)));
+      writer.writeInteger(this.#authorNumbers[at] as number);
     }
     for (const author of this.#authors.toReversed()) {
-      writer.byteString(author);
-      writer.integer(author.length);
+      writer.writeByteString(author);
+      writer.writeInteger(author.length);
     }
-    writer.integer(this.#authors.length);
-    writer.integer(this.start);
+    writer.writeInteger(this.#authors.length);
+    writer.writeInteger(this.startRevision);
     return writer.toBuffer(0);
   }
 }

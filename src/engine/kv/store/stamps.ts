@@ -7,12 +7,12 @@
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DamagedValue } from "../damaged-values.ts";
-import { nextLogTimeMs } from "../history/time-search.ts";
+import { skewAdjustedTimestampMs } from "../history/time-search.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import type { KeyRef } from "./key-table.ts";
 import { REVISIONS_PER_BLOCK, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
 import { StoredVersion, type StoreTables } from "./stored-version.ts";
-import { MOD_REVISION, NO_VERSION, type VersionId } from "./version-table.ts";
+import { MOD_REVISION_FIELD, NO_VERSION, type VersionId } from "./version-table.ts";
 
 /** A backward clock jump: the time of `revision` is before `fromMs`, the time of the previous revision. */
 type BackwardClockJump = readonly [revision: Revision, fromMs: number];
@@ -22,9 +22,9 @@ export interface StampState {
   /** The first revision with a timestamp, or 0 if there is none. */
   readonly firstRevision: Revision;
   /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
-  readonly timeMs: number;
+  readonly clusterTimeMs: number;
   /** The running CRC-32 of all blocks before the newest one, including freed blocks. */
-  readonly checksum: number;
+  readonly sealedBlocksChecksum: number;
   /** The newest block in encoded form, or an empty buffer if there is no block. */
   readonly newestBlock: Buffer;
   /** The most recent backward clock jump, or null if there was none. */
@@ -35,7 +35,7 @@ interface BlockRef {
   /** The number of stored key versions that were written in this block's revisions. */
   referenceCount: number;
   /** The id of the segment record that stores the block. NO_VERSION if the block is still being filled, or was lost to damage. */
-  id: VersionId;
+  recordId: VersionId;
 }
 
 /** The memory needed to track one stamp block, in addition to its entry in the VersionTable. */
@@ -51,8 +51,8 @@ export class Stamps {
   /** The blocks that are still referenced, keyed by their first revision. */
   readonly #blockRefs = new Map<Revision, BlockRef>();
   #firstRevision: Revision = 0;
-  #timeMs = 0;
-  #checksum = 0;
+  #clusterTimeMs = 0;
+  #sealedBlocksChecksum = 0;
   #lastBackwardJump: BackwardClockJump | null = null;
   #newestBlock: StampBlock | null = null;
   #lastReadBlock: StampBlock | null = null;
@@ -70,7 +70,7 @@ export class Stamps {
 
   /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
   get timeMs(): number {
-    return this.#timeMs;
+    return this.#clusterTimeMs;
   }
 
   /** The most recent backward clock jump, or null. */
@@ -87,8 +87,8 @@ export class Stamps {
     const { firstRevision, timeMs, lastBackwardJump } = this;
     return {
       firstRevision,
-      timeMs,
-      checksum: this.#checksum,
+      clusterTimeMs: timeMs,
+      sealedBlocksChecksum: this.#sealedBlocksChecksum,
       newestBlock: newest,
       lastBackwardJump,
     };
@@ -100,8 +100,8 @@ export class Stamps {
    */
   at(revision: Revision): StoredStamp | null {
     const start = blockStartOf(revision);
-    if (start === this.#newestBlock?.start) return this.#newestBlock.at(revision);
-    if (start !== this.#lastReadBlock?.start) {
+    if (start === this.#newestBlock?.startRevision) return this.#newestBlock.at(revision);
+    if (start !== this.#lastReadBlock?.startRevision) {
       const bytes = this.readEncodedBlock(start);
       if (bytes === null) return null;
       this.#lastReadBlock = StampBlock.decode(bytes);
@@ -120,7 +120,7 @@ export class Stamps {
     try {
       record.readValue(bytes, 0, true);
     } catch (error) {
-      if (error instanceof DamagedValue && error.searchState === "lost") return null;
+      if (error instanceof DamagedValue && error.copySearchState === "lost") return null;
       throw error;
     }
     return bytes;
@@ -128,7 +128,7 @@ export class Stamps {
 
   /** Returns the segment record that stores the stamp of `revision`, or null if there is none. */
   blockRecordFor(revision: Revision): KeyVersion | null {
-    const id = this.#blockRefs.get(blockStartOf(revision))?.id ?? NO_VERSION;
+    const id = this.#blockRefs.get(blockStartOf(revision))?.recordId ?? NO_VERSION;
     return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
   }
 
@@ -136,9 +136,9 @@ export class Stamps {
    * Advances the cluster time to a log entry's timestamp. An earlier timestamp is ignored, unless `mayStepBack` is set
    * and the difference is large.
    */
-  advanceTo(timeMs: number, mayStepBack: boolean = false): void {
-    if (timeMs > this.#timeMs) this.#timeMs = timeMs;
-    else if (mayStepBack) this.#timeMs = nextLogTimeMs(this.#timeMs, timeMs);
+  advanceClusterTime(timeMs: number, mayStepBack: boolean = false): void {
+    if (timeMs > this.#clusterTimeMs) this.#clusterTimeMs = timeMs;
+    else if (mayStepBack) this.#clusterTimeMs = skewAdjustedTimestampMs(this.#clusterTimeMs, timeMs);
   }
 
   /**
@@ -149,12 +149,12 @@ export class Stamps {
     if (author !== null) {
       this.#firstRevision ||= revision;
       const fromMs = this.#newestBlock?.lastTimeMs ?? 0;
-      if (this.#timeMs < fromMs) this.#lastBackwardJump = [revision, fromMs];
-      if (this.#newestBlock === null || revision >= this.#newestBlock.start + REVISIONS_PER_BLOCK) {
+      if (this.#clusterTimeMs < fromMs) this.#lastBackwardJump = [revision, fromMs];
+      if (this.#newestBlock === null || revision >= this.#newestBlock.startRevision + REVISIONS_PER_BLOCK) {
         if (this.#newestBlock !== null) this.#sealBlock(this.#newestBlock);
         this.#newestBlock = new StampBlock(blockStartOf(revision));
       }
-      this.#newestBlock.add(revision, this.#timeMs, author);
+      this.#newestBlock.add(revision, this.#clusterTimeMs, author);
     }
     this.addReferences(revision, versions);
   }
@@ -175,9 +175,13 @@ export class Stamps {
    * and users cannot delete a stamp block as they can a key.
    */
   freeLostBlocks(): void {
-    for (const { id, searchState, value } of this.#tables.segments.damaged.unrepaired.values()) {
-      const held = this.#blockRefs.get(blockStartOf(value.modRevision));
-      if (searchState === "lost" && held?.id === id) this.#freeBlock(held);
+    for (const {
+      versionId,
+      copySearchState,
+      identity,
+    } of this.#tables.segments.damagedValues.unrepaired.values()) {
+      const held = this.#blockRefs.get(blockStartOf(identity.modRevision));
+      if (copySearchState === "lost" && held?.recordId === versionId) this.#freeBlock(held);
     }
   }
 
@@ -185,11 +189,17 @@ export class Stamps {
    * Restores the stamps from a checkpoint. Call it before the key versions are loaded. Throws if the newest block is
    * malformed.
    */
-  restore({ firstRevision, timeMs, checksum, newestBlock, lastBackwardJump }: StampState): void {
+  restore({
+    firstRevision,
+    clusterTimeMs,
+    sealedBlocksChecksum,
+    newestBlock,
+    lastBackwardJump,
+  }: StampState): void {
     this.#newestBlock = newestBlock.length === 0 ? null : StampBlock.decode(newestBlock);
     this.#firstRevision = firstRevision;
-    this.#timeMs = timeMs;
-    this.#checksum = checksum;
+    this.#clusterTimeMs = clusterTimeMs;
+    this.#sealedBlocksChecksum = sealedBlocksChecksum;
     this.#lastBackwardJump = lastBackwardJump;
   }
 
@@ -200,7 +210,7 @@ export class Stamps {
   restoreRecord(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
     const held = this.#blockRefAt(start);
-    return held.id === NO_VERSION ? (held.id = this.#allocateBlockRecord(start)) : null;
+    return held.recordId === NO_VERSION ? (held.recordId = this.#allocateBlockRecord(start)) : null;
   }
 
   /**
@@ -210,31 +220,31 @@ export class Stamps {
   restoreBlocks(blocks: Iterable<Buffer>): void {
     const { segments, versions } = this.#tables;
     for (const segment of segments.all()) {
-      for (let record = 0; record < segment.records; record++) {
+      for (let record = 0; record < segment.recordCount; record++) {
         const id = segment.versionIdAt(record);
-        if (id !== NO_VERSION) this.addReferences(versions.getFloat64(id, MOD_REVISION), 1);
+        if (id !== NO_VERSION) this.addReferences(versions.getFloat64(id, MOD_REVISION_FIELD), 1);
       }
     }
-    for (const bytes of blocks) this.#storeBlock(StampBlock.decode(bytes).start, bytes);
+    for (const bytes of blocks) this.#storeBlock(StampBlock.decode(bytes).startRevision, bytes);
   }
 
   /** Appends an encoded block to a segment, unless no stored version refers to it. */
   #storeBlock(start: Revision, bytes: Buffer): void {
     const held = this.#blockRefs.get(start);
-    if (held?.id !== NO_VERSION) return;
-    held.id = this.#allocateBlockRecord(start);
-    this.#tables.segments.append(held.id, { bytes, start: 0, length: bytes.length }, false);
+    if (held?.recordId !== NO_VERSION) return;
+    held.recordId = this.#allocateBlockRecord(start);
+    this.#tables.segments.append(held.recordId, { bytes, start: 0, length: bytes.length }, false);
   }
 
   #sealBlock(block: StampBlock): void {
     const bytes = block.encode();
-    this.#checksum = crc32(bytes, this.#checksum);
-    this.#storeBlock(block.start, bytes);
+    this.#sealedBlocksChecksum = crc32(bytes, this.#sealedBlocksChecksum);
+    this.#storeBlock(block.startRevision, bytes);
   }
 
   #blockRefAt(start: Revision): BlockRef {
     let held = this.#blockRefs.get(start);
-    if (held === undefined) this.#blockRefs.set(start, (held = { referenceCount: 0, id: NO_VERSION }));
+    if (held === undefined) this.#blockRefs.set(start, (held = { referenceCount: 0, recordId: NO_VERSION }));
     return held;
   }
 
@@ -244,10 +254,10 @@ export class Stamps {
   }
 
   #freeBlock(held: BlockRef): void {
-    if (held.id === NO_VERSION) return;
-    this.#tables.segments.markDead(held.id);
-    this.#tables.versions.free(held.id);
-    held.id = NO_VERSION;
+    if (held.recordId === NO_VERSION) return;
+    this.#tables.segments.markDead(held.recordId);
+    this.#tables.versions.free(held.recordId);
+    held.recordId = NO_VERSION;
     this.#lastReadBlock = null;
   }
 }

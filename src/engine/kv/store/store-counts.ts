@@ -1,14 +1,14 @@
 /** Per-process operation counters for metrics. They are not part of the replicated state. */
-export class StoreCounts {
+export class StoreOperationCounts {
   puts = 0;
   /** The total size of the keys and values put. */
   putBytes = 0;
   deletes = 0;
-  ranges = 0;
+  rangeReads = 0;
   /** Counts only transactions with more than one operation. */
   transactions = 0;
   /** The number of changes that compaction has removed from the history. */
   compactedChanges = 0;
   /** The bytes copied by puts with `ignore_value`, which read the old value and write it again. */
-  copiedBytes = 0;
+  rewrittenValueBytes = 0;
 }

@@ -5,7 +5,14 @@ import type { WorkBudget, Steps } from "../steps.ts";
 import type { ChangeNumber, ChangeHistory } from "./history.ts";
 import type { KeyIndex } from "./index/key-index.ts";
 import type { StoreTables } from "./stored-version.ts";
-import { PREVIOUS_ID, KEY, MOD_REVISION, NO_VERSION, KEY_VERSION, type VersionId } from "./version-table.ts";
+import {
+  PREVIOUS_ID_FIELD,
+  KEY_REF_FIELD,
+  MOD_REVISION_FIELD,
+  NO_VERSION,
+  KEY_VERSION_FIELD,
+  type VersionId,
+} from "./version-table.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
 export interface QueriedStore extends StoreTables {
@@ -22,7 +29,7 @@ const VERSIONS_PER_WORK_UNIT = 8;
  * Returns how many keys the range had at a pinned revision. Normally it takes the current count and undoes the later
  * creations and deletions. If there are far more later changes than keys, it counts the keys directly.
  */
-export function* countAt(
+export function* countKeysAt(
   store: QueriedStore,
   range: KeyRange,
   revision: Revision,
@@ -35,15 +42,15 @@ export function* countAt(
   if (end - first <= 4 * all) {
     for (let change = first; change < end; change++) {
       const id = history.versionIdOf(change);
-      const version = versions.getFloat64(id, KEY_VERSION);
-      const isInRange = version <= 1 && keys.isInRange(versions.get(id, KEY), range);
+      const version = versions.getFloat64(id, KEY_VERSION_FIELD);
+      const isInRange = version <= 1 && keys.isInRange(versions.get(id, KEY_REF_FIELD), range);
       if (isInRange) count += version === 0 ? 1 : -1;
       if (pace.spend(1 / 8)) yield;
     }
     return count;
   }
   count = 0;
-  yield* visitAt(store, range, revision, false, pace, () => ++count > 0);
+  yield* visitKeysAt(store, range, revision, false, pace, () => ++count > 0);
   return count;
 }
 
@@ -51,7 +58,7 @@ export function* countAt(
  * Calls `found` with the version of each key that the range had at `revision`. Stops when `found` returns false. The
  * caller must pin `revision` if the store can change between steps.
  */
-export function* visitAt(
+export function* visitKeysAt(
   store: QueriedStore,
   range: KeyRange,
   revision: Revision,
@@ -68,7 +75,7 @@ export function* visitAt(
   const key = onlyKeyOf(range);
   if (key !== null) return void visit(store.index.latest(key));
   for (let rest: KeyRange | null = range; rest !== null; visitedCount = 0) {
-    rest = store.index.visit(rest, pace.stepKeys, isBackwards, visit);
+    rest = store.index.visit(rest, pace.keysPerStep, isBackwards, visit);
     if (pace.spend(visitedCount)) yield;
   }
 }
@@ -90,9 +97,9 @@ export function* changesOf(
 ): Generator<ChangeNumber | null, void, undefined> {
   const { history, versions, keys, revision } = store;
   const end = history.firstChangeSince(revision + 1);
-  let [skipped, maxRows] = [0, Math.ceil(pace.stepKeys / 8)];
+  let [skipped, maxRows] = [0, Math.ceil(pace.keysPerStep / 8)];
   for (let change = history.firstChangeSince(since); change < end; change++) {
-    const isWanted = keys.isInRange(versions.get(history.versionIdOf(change), KEY), range);
+    const isWanted = keys.isInRange(versions.get(history.versionIdOf(change), KEY_REF_FIELD), range);
     if (isWanted) yield change;
     if ((isWanted || change % VERSIONS_PER_WORK_UNIT === 0) && pace.spend(1)) yield null;
     if (isWanted || ++skipped < maxRows || end - change < maxRows) continue;
@@ -120,7 +127,7 @@ function* changesFromVersionChains(
   pace: WorkBudget,
 ): Generator<null, Float64Array | null, undefined> {
   const first = history.revisionOf(from);
-  const maxFound = THRESHOLDS.chainChangesPerStepKey * pace.stepKeys;
+  const maxFound = THRESHOLDS.chainChangesPerStepKey * pace.keysPerStep;
   const found: ChangeNumber[] = [];
   let rows = 0;
   const isTooMuch = (): boolean => rows > maxRows || found.length > maxFound;
@@ -128,8 +135,8 @@ function* changesFromVersionChains(
     rows += 1;
     for (
       let id = latest;
-      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION) >= first;
-      id = versions.get(id, PREVIOUS_ID)
+      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_FIELD) >= first;
+      id = versions.get(id, PREVIOUS_ID_FIELD)
     ) {
       const change = history.changeNumberOf(id);
       if (change >= from && change < end) found.push(change);
@@ -140,7 +147,7 @@ function* changesFromVersionChains(
   };
   for (let rest: KeyRange | null = range; rest !== null;) {
     const before = rows;
-    rest = index.visit(rest, VERSIONS_PER_WORK_UNIT * pace.stepKeys, false, visit, first);
+    rest = index.visit(rest, VERSIONS_PER_WORK_UNIT * pace.keysPerStep, false, visit, first);
     if (pace.spend((rows - before) / VERSIONS_PER_WORK_UNIT)) yield null;
   }
   return isTooMuch() ? null : Float64Array.from(found).toSorted();

@@ -13,12 +13,18 @@ import type { WorkBudget, Steps } from "../steps.ts";
 import type { ChangeNumber, ChangeHistory } from "./history.ts";
 import type { PinEvictionHandler } from "./pins.ts";
 import type { Stamps } from "./stamps.ts";
-import type { StoreCounts } from "./store-counts.ts";
+import type { StoreOperationCounts } from "./store-counts.ts";
 import type { VersionId } from "./version-table.ts";
-import type { EncodableVersion, VersionView } from "./version-view.ts";
+import type { KeyVersionWithoutValue, VersionView } from "./version-view.ts";
 import type { StagedParts } from "../standby/staged-parts.ts";
 
-export type { ChangeNumber, PinEvictionHandler, EncodableVersion, VersionId, VersionView };
+export type {
+  ChangeNumber,
+  PinEvictionHandler,
+  KeyVersionWithoutValue as EncodableVersion,
+  VersionId,
+  VersionView,
+};
 
 export type NumericVersionField = "version" | "createRevision" | "modRevision" | "keyLength" | "valueLength";
 
@@ -33,7 +39,7 @@ export interface StoreReader {
     "end" | "firstChangeSince" | "revisionOf" | "versionIdOf" | "changeNumberOf" | "previousVersionOf"
   >;
   readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs" | "lastBackwardJump">;
-  readonly counts: StoreCounts;
+  readonly counts: StoreOperationCounts;
   readonly usage: StoreUsage;
   /**
    * Called for each put or deletion, with the number of bytes by which the live data grows or shrinks. api/limits/ uses
@@ -54,7 +60,7 @@ export interface StoreReader {
   /** Returns a key's latest committed version, or null if the key does not exist. */
   get(key: ByteString): LiveVersion | null;
   /** Returns a key's version at `revision`, or null if the key did not exist then. The revision must be uncompacted or pinned. */
-  at(key: ByteString, revision: Revision): LiveVersion | null;
+  getAtRevision(key: ByteString, revision: Revision): LiveVersion | null;
   /**
    * Returns the id of a key's version at `revision`, or null if the key did not exist then. The revision must be
    * uncompacted or pinned.
@@ -64,7 +70,7 @@ export interface StoreReader {
   /** Yields each key's version at a pinned revision, in key order. Yields null for a key that did not exist then. */
   versionsAt(range: KeyRange, revision: Revision): Iterable<LiveVersion | null>;
   /** Calls `found` with the version of each key that the range had at a pinned revision. Stops when `found` returns false. */
-  visitAt(
+  visitKeysAt(
     range: KeyRange,
     revision: Revision,
     isBackwards: boolean,
@@ -72,7 +78,7 @@ export interface StoreReader {
     found: (id: VersionId) => boolean,
   ): Steps<void>;
   /** Returns how many keys a range had at a pinned revision. */
-  countAt(range: KeyRange, revision: Revision, pace: WorkBudget): Steps<number>;
+  countKeysAt(range: KeyRange, revision: Revision, pace: WorkBudget): Steps<number>;
   /** Counts the keys in a range synchronously, including the uncommitted changes of a running transaction. */
   count(range: KeyRange): number;
   /**
@@ -84,7 +90,7 @@ export interface StoreReader {
   /** Returns the latest version of each key in a range, including deleted keys. Returns null if there are more than `maxKeys`. */
   latestVersionIds(range: KeyRange, maxKeys: number): VersionId[] | null;
   /** Calls `visit` with the latest version of each key in a range, including deleted keys. Stops when `visit` returns false. */
-  visitLatest(range: KeyRange, visit: (latest: VersionId) => boolean): void;
+  visitLatestVersions(range: KeyRange, visit: (latest: VersionId) => boolean): void;
   /** Returns the version that `id` replaced, or null if there is none. The result may be a deletion. */
   previousVersionId(id: VersionId): VersionId | null;
   /**
@@ -110,7 +116,7 @@ export interface StoreReader {
   numericField(id: VersionId, field: NumericVersionField): number;
 }
 
-/** Read-only access to leases. The leader's LeaseClock may also set the listener. */
+/** Read-only access to leases. The leader's LeaseExpiryManager may also set the listener. */
 export type LeaseReader = Pick<Leases, "size" | "has" | "get" | "all" | "listener">;
 
 export interface StoreUsage {

@@ -2,7 +2,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { DamagedValue, type ValueIdentity } from "../damaged-values.ts";
-import { CHECKSUM, PREVIOUS_ID, MOD_REVISION, NO_VERSION } from "./version-table.ts";
+import { CHECKSUM_FIELD, PREVIOUS_ID_FIELD, MOD_REVISION_FIELD, NO_VERSION } from "./version-table.ts";
 import type { RevisionStore } from "./revision-store.ts";
 
 /**
@@ -44,10 +44,13 @@ function findVersionByChecksum(
   let id = store.index.latest(key);
   for (
     ;
-    id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION) >= modRevision;
-    id = versions.get(id, PREVIOUS_ID)
+    id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_FIELD) >= modRevision;
+    id = versions.get(id, PREVIOUS_ID_FIELD)
   )
-    if (versions.getFloat64(id, MOD_REVISION) === modRevision && versions.get(id, CHECKSUM) === checksum)
+    if (
+      versions.getFloat64(id, MOD_REVISION_FIELD) === modRevision &&
+      versions.get(id, CHECKSUM_FIELD) === checksum
+    )
       return store.version(id);
   return null;
 }

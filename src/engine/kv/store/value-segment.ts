@@ -23,7 +23,7 @@ import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
 import { Spool } from "./spool.ts";
 import { NO_VERSION, type VersionId } from "./version-table.ts";
 
-export const RECORD_HEAD_BYTES = 44;
+export const RECORD_HEADER_BYTES = 44;
 
 export interface KeyRecordHeader {
   readonly modRevision: Revision;
@@ -35,7 +35,7 @@ export interface KeyRecordHeader {
   readonly keyLength: number;
 }
 
-export function writeRecordHead(bytes: Buffer, at: number, head: KeyRecordHeader): void {
+export function writeRecordHeader(bytes: Buffer, at: number, head: KeyRecordHeader): void {
   bytes.writeDoubleLE(head.modRevision, at);
   bytes.writeDoubleLE(head.createRevision, at + 8);
   bytes.writeDoubleLE(head.version, at + 16);
@@ -57,12 +57,12 @@ export function writeTombstoneHeader(
   bytes.writeUInt32LE(keyLength, at + 40);
 }
 
-export function readRecordHead(bytes: Buffer, at: number): KeyRecordHeader {
+export function readRecordHeader(bytes: Buffer, at: number): KeyRecordHeader {
   const hasLease = bytes.readUInt32LE(at + 24) !== 0 || bytes.readUInt32LE(at + 28) !== 0;
   return {
-    modRevision: readNumber(bytes, at),
-    createRevision: readNumber(bytes, at + 8),
-    version: readNumber(bytes, at + 16),
+    modRevision: readFloat64(bytes, at),
+    createRevision: readFloat64(bytes, at + 8),
+    version: readFloat64(bytes, at + 16),
     lease: hasLease ? bytes.readBigInt64LE(at + 24) : NO_LEASE,
     valueLength: bytes.readUInt32LE(at + 32),
     valueChecksum: bytes.readUInt32LE(at + 36),
@@ -76,7 +76,7 @@ export function readKeyLength(bytes: Buffer, at: number): number {
 }
 
 /** Reads a float64, and returns it as an int32 if it fits, because the JIT generates slower code for doubles. */
-function readNumber(bytes: Buffer, at: number): number {
+function readFloat64(bytes: Buffer, at: number): number {
   const value = bytes.readDoubleLE(at);
   return (value | 0) === value ? value | 0 : value;
 }
@@ -89,8 +89,8 @@ export interface SizeAndChecksum {
 
 /** The description of a segment in a checkpoint. */
 export interface SegmentInfo {
-  readonly isBase: boolean;
-  readonly records: number;
+  readonly predatesHistory: boolean;
+  readonly recordCount: number;
   readonly keys: SizeAndChecksum;
   readonly values: SizeAndChecksum;
   /** A bitmap of the dead records, least significant bit first. */
@@ -108,7 +108,7 @@ export interface SegmentDamage {
 }
 
 export class ValueSegment {
-  readonly isBase: boolean;
+  readonly predatesHistory: boolean;
   readonly keys: Spool;
   readonly values: Spool;
   /** Whether the segment is closed for appends. */
@@ -128,21 +128,21 @@ export class ValueSegment {
   #liveBytes = 0;
   #keepOpenCount = 0;
 
-  /** Pass `info` to open a segment whose files exist. The caller must then `add` each of its records. */
+  /** Pass `info` to open a segment whose files exist. The caller must then `addRecord` each of its records. */
   constructor(isBase: boolean, info: SegmentInfo | null = null) {
-    this.isBase = isBase;
+    this.predatesHistory = isBase;
     this.isSealed = info !== null;
     this.keys = new Spool(info?.keys.size, info?.keys.checksum);
     this.values = new Spool(info?.values.size, info?.values.checksum);
-    this.#versionIds = new Uint32Array(info?.records ?? 64);
+    this.#versionIds = new Uint32Array(info?.recordCount ?? 64);
     this.#deadBitmap = Buffer.alloc(Math.ceil(this.#versionIds.length / 8));
   }
 
-  get records(): number {
+  get recordCount(): number {
     return this.#recordCount;
   }
 
-  get size(): number {
+  get byteLength(): number {
     return this.keys.size + this.values.size;
   }
 
@@ -159,7 +159,7 @@ export class ValueSegment {
   }
 
   /** Registers the next record, and returns its number. `bytes` is its combined size in the keys file and the values file. */
-  add(id: VersionId, bytes: number): number {
+  addRecord(id: VersionId, bytes: number): number {
     if (this.#recordCount === this.#versionIds.length) {
       const ids = new Uint32Array(2 * this.#recordCount);
       ids.set(this.#versionIds);
@@ -208,10 +208,10 @@ export class ValueSegment {
   }
 
   info(): SegmentInfo {
-    const { isBase, keys, values } = this;
+    const { predatesHistory, keys, values } = this;
     return {
-      isBase,
-      records: this.#recordCount,
+      predatesHistory,
+      recordCount: this.#recordCount,
       keys: { size: keys.size, checksum: keys.checksum },
       values: { size: values.size, checksum: values.checksum },
       deadBitmap: Buffer.from(this.#deadBitmap.subarray(0, Math.ceil(this.#recordCount / 8))),

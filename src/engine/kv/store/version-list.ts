@@ -16,7 +16,7 @@ export type VersionIds = VersionId[] | Uint32Array;
 /** A lazy list: its length is known, but `search` has yet to look up the versions. */
 interface LazyVersions {
   readonly length: number;
-  readonly search: () => Steps<VersionList>;
+  readonly lookUpVersions: () => Steps<VersionList>;
 }
 
 /**
@@ -26,9 +26,9 @@ interface LazyVersions {
 export class VersionList {
   readonly includedFields: IncludedFields;
   readonly #store: StoreReader;
-  #content: Readonly<VersionIds> | LazyVersions;
+  #idsOrLazyVersions: Readonly<VersionIds> | LazyVersions;
   #view: VersionView | null = null;
-  #prefetchedFrom = -1;
+  #prefetchStartPosition = -1;
 
   constructor(
     store: StoreReader,
@@ -37,11 +37,11 @@ export class VersionList {
   ) {
     this.includedFields = shown;
     this.#store = store;
-    this.#content = content;
+    this.#idsOrLazyVersions = content;
   }
 
   get length(): number {
-    return this.#content.length;
+    return this.#idsOrLazyVersions.length;
   }
 
   /**
@@ -49,15 +49,15 @@ export class VersionList {
    * lookup without yielding.
    */
   *materialize(): Steps<void> {
-    if (!("search" in this.#content)) return;
-    const found = yield* this.#content.search();
+    if (!("lookUpVersions" in this.#idsOrLazyVersions)) return;
+    const found = yield* this.#idsOrLazyVersions.lookUpVersions();
     assert(found.length === this.length, "a postponed range has the keys that were counted");
-    this.#content = found.#content;
+    this.#idsOrLazyVersions = found.#idsOrLazyVersions;
   }
 
   get #ids(): Readonly<VersionIds> {
-    if ("search" in this.#content) runAllSteps(this.materialize());
-    return this.#content as Readonly<VersionIds>;
+    if ("lookUpVersions" in this.#idsOrLazyVersions) runAllSteps(this.materialize());
+    return this.#idsOrLazyVersions as Readonly<VersionIds>;
   }
 
   at(position: number): LiveVersion {
@@ -68,9 +68,9 @@ export class VersionList {
   view(position: number): EncodableVersion {
     const view = (this.#view ??= this.#store.newView());
     const start = position & -PREFETCH_ROWS;
-    if (start !== this.#prefetchedFrom && this.length > THRESHOLDS.cachedRows) {
+    if (start !== this.#prefetchStartPosition && this.length > THRESHOLDS.cachedRows) {
       view.prefetch(this.#ids, start, Math.min(start + PREFETCH_ROWS, this.length));
-      this.#prefetchedFrom = start;
+      this.#prefetchStartPosition = start;
     }
     return view.moveTo(this.#ids[position] as VersionId);
   }

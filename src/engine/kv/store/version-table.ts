@@ -8,32 +8,32 @@ export type VersionId = number;
 
 export const NO_VERSION: VersionId = 0;
 
-/** The positions of the float64 fields in a row. MOD_REVISION is 0 in an unused row, and KEY_VERSION is 0 for a deletion. */
-export const MOD_REVISION = 0;
-export const CREATE_REVISION = 1;
-export const KEY_VERSION = 2;
-type Float64Field = typeof MOD_REVISION | typeof CREATE_REVISION | typeof KEY_VERSION;
+/** The positions of the float64 fields in a row. MOD_REVISION_FIELD is 0 in an unused row, and KEY_VERSION_FIELD is 0 for a deletion. */
+export const MOD_REVISION_FIELD = 0;
+export const CREATE_REVISION_FIELD = 1;
+export const KEY_VERSION_FIELD = 2;
+type Float64Field = typeof MOD_REVISION_FIELD | typeof CREATE_REVISION_FIELD | typeof KEY_VERSION_FIELD;
 
-const LEASE_LOW = 6;
-const LEASE_HIGH = 7;
+const LEASE_LOW_FIELD = 6;
+const LEASE_HIGH_FIELD = 7;
 /** The field that holds the key's KeyRef. */
-export const KEY = 8;
+export const KEY_REF_FIELD = 8;
 /** The field that links to the key's previous version. In a free row, it links to the next free row. */
-export const PREVIOUS_ID = 9;
+export const PREVIOUS_ID_FIELD = 9;
 /** The fields that locate the version's record: the segment's handle, and the record's number within that segment. */
-export const SEGMENT = 10;
-export const RECORD_NUMBER = 11;
+export const SEGMENT_HANDLE_FIELD = 10;
+export const RECORD_NUMBER_FIELD = 11;
 /** The fields for the value's offset in its segment, its length and its CRC-32. */
-export const OFFSET = 12;
-export const LENGTH = 13;
-export const CHECKSUM = 14;
+export const VALUE_OFFSET_FIELD = 12;
+export const VALUE_LENGTH_FIELD = 13;
+export const CHECKSUM_FIELD = 14;
 /** The field for the low 32 bits of the change number, which orders the changes of one revision. */
-export const CHANGE_NUMBER = 15;
+export const CHANGE_NUMBER_FIELD = 15;
 type Uint32Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
 
 export const ROW_BYTES = 64;
-const PAGE_BITS = 10;
-const PAGE_MASK = (1 << PAGE_BITS) - 1;
+const LOG2_ROWS_PER_PAGE = 10;
+const ROW_IN_PAGE_MASK = (1 << LOG2_ROWS_PER_PAGE) - 1;
 
 /** Prefetch reads store their result here, so that the compiler does not remove them as dead code. */
 export const prefetchSink: Int32Array = new Int32Array(1);
@@ -54,9 +54,9 @@ export class VersionTable {
   allocate(): VersionId {
     this.#count += 1;
     const id = this.#freeListHead === NO_VERSION ? this.#nextUnusedId++ : this.#freeListHead;
-    if (id === this.#freeListHead) this.#freeListHead = this.get(id, PREVIOUS_ID);
-    if (id >>> PAGE_BITS === this.#float64Pages.length) {
-      const page = new ArrayBuffer(ROW_BYTES << PAGE_BITS);
+    if (id === this.#freeListHead) this.#freeListHead = this.get(id, PREVIOUS_ID_FIELD);
+    if (id >>> LOG2_ROWS_PER_PAGE === this.#float64Pages.length) {
+      const page = new ArrayBuffer(ROW_BYTES << LOG2_ROWS_PER_PAGE);
       this.#float64Pages.push(new Float64Array(page));
       this.#uint32Pages.push(new Uint32Array(page));
     }
@@ -66,75 +66,79 @@ export class VersionTable {
   /** Allocates a tombstone that replaces the version `former`. The caller must set its location in a segment. */
   allocateDeletion(former: VersionId, revision: number, ordinal: number): VersionId {
     const id = this.allocate();
-    const page = this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array;
-    const row = (id & PAGE_MASK) << 4;
+    const page = this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array;
+    const row = (id & ROW_IN_PAGE_MASK) << 4;
     for (let field = 0; field < ROW_BYTES / 4; field++) page[row | field] = 0;
-    page[row | KEY] = this.get(former, KEY);
-    page[row | PREVIOUS_ID] = former;
-    page[row | CHANGE_NUMBER] = ordinal;
-    this.setFloat64(id, MOD_REVISION, revision);
+    page[row | KEY_REF_FIELD] = this.get(former, KEY_REF_FIELD);
+    page[row | PREVIOUS_ID_FIELD] = former;
+    page[row | CHANGE_NUMBER_FIELD] = ordinal;
+    this.setFloat64(id, MOD_REVISION_FIELD, revision);
     return id;
   }
 
   /** Allocates a row for an internal record, such as a block of stamps. `emptyKey` refers to the key "". */
   allocateKeyless(emptyKey: number, modRevision: number, version: number): VersionId {
     const id = this.allocate();
-    this.setFloat64(id, MOD_REVISION, modRevision);
-    this.setFloat64(id, CREATE_REVISION, 0);
-    this.setFloat64(id, KEY_VERSION, version);
+    this.setFloat64(id, MOD_REVISION_FIELD, modRevision);
+    this.setFloat64(id, CREATE_REVISION_FIELD, 0);
+    this.setFloat64(id, KEY_VERSION_FIELD, version);
     this.setLease(id, NO_LEASE);
-    this.set(id, KEY, emptyKey);
-    this.set(id, PREVIOUS_ID, NO_VERSION);
+    this.set(id, KEY_REF_FIELD, emptyKey);
+    this.set(id, PREVIOUS_ID_FIELD, NO_VERSION);
     return id;
   }
 
   free(id: VersionId): void {
-    this.setFloat64(id, MOD_REVISION, 0);
-    this.set(id, PREVIOUS_ID, this.#freeListHead);
+    this.setFloat64(id, MOD_REVISION_FIELD, 0);
+    this.set(id, PREVIOUS_ID_FIELD, this.#freeListHead);
     this.#freeListHead = id;
     this.#count -= 1;
   }
 
   get(id: VersionId, field: Uint32Field): number {
-    return (this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] as number;
+    return (this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array)[
+      ((id & ROW_IN_PAGE_MASK) << 4) | field
+    ] as number;
   }
 
   set(id: VersionId, field: Uint32Field, value: number): void {
-    (this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] = value;
+    (this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array)[((id & ROW_IN_PAGE_MASK) << 4) | field] =
+      value;
   }
 
   getFloat64(id: VersionId, field: Float64Field): number {
-    const value = (this.#float64Pages[id >>> PAGE_BITS] as Float64Array)[
-      ((id & PAGE_MASK) << 3) | field
+    const value = (this.#float64Pages[id >>> LOG2_ROWS_PER_PAGE] as Float64Array)[
+      ((id & ROW_IN_PAGE_MASK) << 3) | field
     ] as number;
     // Return an int32 if the value fits, because the JIT generates slower code for doubles.
     return value <= 0x7fffffff ? value | 0 : value;
   }
 
   setFloat64(id: VersionId, field: Float64Field, value: number): void {
-    (this.#float64Pages[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] = value;
+    (this.#float64Pages[id >>> LOG2_ROWS_PER_PAGE] as Float64Array)[((id & ROW_IN_PAGE_MASK) << 3) | field] =
+      value;
   }
 
   /** Prefetches a row into the CPU cache. The result only keeps the read from being optimized away. */
   prefetch(id: VersionId): number {
-    return this.get(id, LEASE_HIGH) ^ this.get(id, LENGTH);
+    return this.get(id, LEASE_HIGH_FIELD) ^ this.get(id, VALUE_LENGTH_FIELD);
   }
 
   /** Returns false for NO_VERSION and for a deletion. */
   isLive(id: VersionId): boolean {
-    return id !== NO_VERSION && this.getFloat64(id, KEY_VERSION) !== 0;
+    return id !== NO_VERSION && this.getFloat64(id, KEY_VERSION_FIELD) !== 0;
   }
 
   lease(id: VersionId): LeaseId {
-    const page = this.#uint32Pages[id >>> PAGE_BITS] as Uint32Array;
-    const low = page[((id & PAGE_MASK) << 4) | LEASE_LOW] as number;
-    const high = page[((id & PAGE_MASK) << 4) | LEASE_HIGH] as number;
+    const page = this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array;
+    const low = page[((id & ROW_IN_PAGE_MASK) << 4) | LEASE_LOW_FIELD] as number;
+    const high = page[((id & ROW_IN_PAGE_MASK) << 4) | LEASE_HIGH_FIELD] as number;
     return low === 0 && high === 0 ? NO_LEASE : (BigInt(high | 0) << 32n) | BigInt(low);
   }
 
   setLease(id: VersionId, lease: LeaseId): void {
     const isNone = lease === NO_LEASE;
-    this.set(id, LEASE_LOW, isNone ? 0 : Number(lease & 0xffffffffn) | 0);
-    this.set(id, LEASE_HIGH, isNone ? 0 : Number(lease >> 32n));
+    this.set(id, LEASE_LOW_FIELD, isNone ? 0 : Number(lease & 0xffffffffn) | 0);
+    this.set(id, LEASE_HIGH_FIELD, isNone ? 0 : Number(lease >> 32n));
   }
 }

@@ -2,12 +2,12 @@ import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-version.ts";
 import { readValueOf, type StoreTables } from "./stored-version.ts";
 import {
-  CHECKSUM,
-  CREATE_REVISION,
-  KEY,
-  LENGTH,
-  MOD_REVISION,
-  KEY_VERSION,
+  CHECKSUM_FIELD,
+  CREATE_REVISION_FIELD,
+  KEY_REF_FIELD,
+  VALUE_LENGTH_FIELD,
+  MOD_REVISION_FIELD,
+  KEY_VERSION_FIELD,
   prefetchSink,
   type VersionId,
 } from "./version-table.ts";
@@ -15,7 +15,7 @@ import {
 const NO_BYTES = Buffer.alloc(0);
 
 /** The fields of a key version that are needed to encode a KeyValue. */
-export interface EncodableVersion extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
+export interface KeyVersionWithoutValue extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
   readonly key: ByteString | ByteRange;
 }
 
@@ -23,7 +23,7 @@ export interface EncodableVersion extends Omit<KeyVersion, "key" | "value" | "va
  * A reusable cursor that exposes one key version at a time. Allocating an object and a key string per version would
  * take a third of the time to encode a large response.
  */
-export class VersionView implements EncodableVersion {
+export class VersionView implements KeyVersionWithoutValue {
   readonly key: { bytes: Buffer; start: number; length: number } = { bytes: NO_BYTES, start: 0, length: 0 };
   createRevision: Revision = 0;
   modRevision: Revision = 0;
@@ -39,15 +39,15 @@ export class VersionView implements EncodableVersion {
 
   moveTo(id: VersionId): this {
     const { keys, versions } = this.#tables;
-    const key = versions.get(id, KEY);
+    const key = versions.get(id, KEY_REF_FIELD);
     this.key.bytes = keys.bufferOf(key);
     this.key.start = keys.startOf(key);
     this.key.length = keys.lengthOf(key);
-    this.createRevision = versions.getFloat64(id, CREATE_REVISION);
-    this.modRevision = versions.getFloat64(id, MOD_REVISION);
-    this.version = versions.getFloat64(id, KEY_VERSION);
+    this.createRevision = versions.getFloat64(id, CREATE_REVISION_FIELD);
+    this.modRevision = versions.getFloat64(id, MOD_REVISION_FIELD);
+    this.version = versions.getFloat64(id, KEY_VERSION_FIELD);
     this.lease = versions.lease(id);
-    this.valueLength = versions.get(id, LENGTH);
+    this.valueLength = versions.get(id, VALUE_LENGTH_FIELD);
     this.id = id;
     return this;
   }
@@ -60,12 +60,13 @@ export class VersionView implements EncodableVersion {
     const { keys, versions } = this.#tables;
     let fetched = 0;
     for (let at = start; at < end; at++) fetched ^= versions.prefetch(ids[at] as VersionId);
-    for (let at = start; at < end; at++) fetched ^= keys.prefetch(versions.get(ids[at] as VersionId, KEY));
+    for (let at = start; at < end; at++)
+      fetched ^= keys.prefetch(versions.get(ids[at] as VersionId, KEY_REF_FIELD));
     prefetchSink[0] = fetched;
   }
 
   valueChecksum(): number {
-    return this.#tables.versions.get(this.id, CHECKSUM);
+    return this.#tables.versions.get(this.id, CHECKSUM_FIELD);
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {

@@ -3,7 +3,7 @@ import type { StoreTuning } from "./tuning.ts";
 import type { ValueSegment } from "./value-segment.ts";
 
 /** A segment is garbage-collected when this fraction of it is dead, so segments take at most 1.5 times their live bytes. */
-const MIN_DEAD_FRACTION = 1 / 3;
+const MIN_DEAD_FRACTION_FOR_GC = 1 / 3;
 /** Small segments are merged when there are more than this many. They accumulate because every restart opens new segments. */
 const MAX_SMALL_SEGMENTS = 8;
 /**
@@ -14,13 +14,13 @@ const MIN_DEAD_FRACTION_OF_STORE = 1 / 16;
 
 /** The segment that is being garbage-collected. */
 export interface GcVictim {
-  readonly handle: number;
+  readonly segmentHandle: number;
   /** The number of the next record to move. */
-  nextRecord: number;
+  nextRecordToMove: number;
   /** The handle of the new segment to which the uncompacted history is moved, or -1 until that segment is needed. */
   replacementHandle: number;
   /** How many damaged values were replaced by intact copies. */
-  repairedValues: number;
+  repairedValueCount: number;
 }
 
 /**
@@ -35,16 +35,20 @@ export function chooseVictim(
 ): [number, ValueSegment] | undefined {
   const smallBytes = tuning.segmentBytes / 8;
   const old = [...segments].filter(([, { lastRevision }]) => lastRevision < historyStart);
-  const small = old.filter(([, { isSealed, size }]) => isSealed && size < smallBytes);
+  const small = old.filter(([, { isSealed, byteLength }]) => isSealed && byteLength < smallBytes);
   let victim = small.length > MAX_SMALL_SEGMENTS ? small[0] : undefined;
-  let mostDead = MIN_DEAD_FRACTION;
+  let mostDead = MIN_DEAD_FRACTION_FOR_GC;
   for (const each of segments) {
-    const [, { size, liveBytes, isSealed, lastRevision }] = each;
+    const [, { byteLength, liveBytes, isSealed, lastRevision }] = each;
     const hasHistory = lastRevision >= historyStart;
-    if (hasHistory && size - liveBytes < Math.max(smallBytes, MIN_DEAD_FRACTION_OF_STORE * allLiveBytes))
+    if (
+      hasHistory &&
+      byteLength - liveBytes < Math.max(smallBytes, MIN_DEAD_FRACTION_OF_STORE * allLiveBytes)
+    )
       continue;
-    const share = 1 - liveBytes / size;
-    if (share >= mostDead && (isSealed || size - liveBytes >= smallBytes)) [victim, mostDead] = [each, share];
+    const share = 1 - liveBytes / byteLength;
+    if (share >= mostDead && (isSealed || byteLength - liveBytes >= smallBytes))
+      [victim, mostDead] = [each, share];
   }
   return [...segments].find(([, { damage }]) => damage !== null) ?? victim;
 }

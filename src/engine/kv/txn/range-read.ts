@@ -49,10 +49,10 @@ export function* readRange(
   const { range, limit, countOnly, order, sortBy } = operation;
   const revision = operation.revision > 0 ? operation.revision : present;
   // Fetch one key beyond the limit, to compute the `more` flag.
-  const enough = limit > 0 && isLimitedBeforeSort(operation) ? limit + 1 : Infinity;
+  const enough = limit > 0 && canStopScanAtLimit(operation) ? limit + 1 : Infinity;
   let ids = countOnly ? [] : yield* findVersionIds(store, operation, revision, enough, pace);
   const hasAll = !countOnly && ids.length < enough && !hasRevisionFilters(operation);
-  const count = hasAll ? ids.length : yield* store.countAt(range, revision, pace);
+  const count = hasAll ? ids.length : yield* store.countKeysAt(range, revision, pace);
   const direction = order === "descending" ? -1 : 1;
   const more = limit > 0 && ids.length > limit;
   const shown = more ? limit : ids.length;
@@ -82,7 +82,7 @@ function* findVersionIds(
   const { range, order, sortBy } = operation;
   let ids = [] as VersionIds;
   let length = 0;
-  let capacity = pace.stepKeys;
+  let capacity = pace.keysPerStep;
   const found = (id: VersionId): boolean => {
     if (!passesRevisionFilters(store, id, operation)) return true;
     if (length === capacity) {
@@ -95,7 +95,7 @@ function* findVersionIds(
     ids[length++] = id;
     return length < enough;
   };
-  yield* store.visitAt(range, revision, sortBy === "key" && order === "descending", pace, found);
+  yield* store.visitKeysAt(range, revision, sortBy === "key" && order === "descending", pace, found);
   return ids.length > length ? ids.slice(0, length) : ids;
 }
 
@@ -121,14 +121,14 @@ export function* lazyRangeResult(
   pace: WorkBudget,
 ): Steps<RangeResult> {
   const { range, limit, revision, keysOnly } = operation;
-  const count = yield* store.countAt(range, revision > 0 ? revision : present, pace);
+  const count = yield* store.countKeysAt(range, revision > 0 ? revision : present, pace);
   const more = limit > 0 && count > limit;
   function* search(): Steps<VersionList> {
     return (yield* readRange(store, operation, present, store.newWorkBudget())).versions;
   }
   const versions = new VersionList(
     store,
-    { length: more ? limit : count, search },
+    { length: more ? limit : count, lookUpVersions: search },
     keysOnly ? "keys" : "all",
   );
   return { kind: "range", revision: present, versions, more, count };
@@ -138,7 +138,7 @@ export function* lazyRangeResult(
  * Returns whether the scan can stop at the limit. If a request has a sort target but no sort order or filter, etcd
  * limits the keys first and sorts them afterwards.
  */
-function isLimitedBeforeSort(operation: RangeOperation): boolean {
+function canStopScanAtLimit(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasRevisionFilters(operation));
 }
 

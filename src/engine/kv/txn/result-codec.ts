@@ -8,7 +8,7 @@ import type { EncodableVersion } from "../store/store-reader.ts";
 import type { IncludedFields, VersionList } from "../store/version-list.ts";
 import {
   DELETE_RANGE_RESPONSE,
-  HEADER,
+  HEADER_FIELD,
   KEY_VALUE,
   PUT_RESPONSE,
   RANGE_RESPONSE,
@@ -37,10 +37,10 @@ export function writeResult(out: MessageWriter, result: OperationResult, isAlone
       return writeVersions(out, PUT_RESPONSE.prev_kv, result.former, isAlone);
     case "delete":
       writeVersions(out, DELETE_RANGE_RESPONSE.prev_kvs, result.former, isAlone);
-      return out.field(DELETE_RANGE_RESPONSE.deleted, result.count);
+      return out.writeField(DELETE_RANGE_RESPONSE.deleted, result.count);
     case "range":
-      out.field(RANGE_RESPONSE.count, result.count);
-      out.field(RANGE_RESPONSE.more, Number(result.more));
+      out.writeField(RANGE_RESPONSE.count, result.count);
+      out.writeField(RANGE_RESPONSE.more, Number(result.more));
       return writeVersions(out, RANGE_RESPONSE.kvs, result.versions, isAlone);
     case "transaction":
       for (let at = result.results.length - 1; at >= 0; at--)
@@ -49,7 +49,7 @@ export function writeResult(out: MessageWriter, result: OperationResult, isAlone
           result.results[at] as OperationResult,
           isAlone && result.results.length <= MAX_OPS_WITHOUT_READ_AHEAD,
         );
-      return out.field(TXN_RESPONSE.succeeded, Number(result.succeeded));
+      return out.writeField(TXN_RESPONSE.succeeded, Number(result.succeeded));
     default:
       return unreachable(result);
   }
@@ -61,22 +61,22 @@ export function writeResponseOp(out: MessageWriter, result: OperationResult, isA
   writeResult(out, result, isAlone);
   const beforeHeader = out.byteLength;
   // A nested transaction has an empty response header, as in etcd.
-  if (result.kind !== "transaction") out.field(RESPONSE_HEADER.revision, result.revision);
-  out.prependFieldHeader(HEADER, beforeHeader);
+  if (result.kind !== "transaction") out.writeField(RESPONSE_HEADER.revision, result.revision);
+  out.prependFieldHeader(HEADER_FIELD, beforeHeader);
   out.prependFieldHeader(REQUEST_OP_FIELDS[result.kind], before);
   out.prependFieldHeader(TXN_RESPONSE.responses, before);
 }
 
 /** Encodes a result as a string. Returns null, without reading any value, if it would exceed `maxBytes`. */
-export function encodeShortResult(result: OperationResult, maxBytes: number): ByteString | null {
-  if (resultBytes(result, maxBytes) > maxBytes) return null;
+export function encodeResultIfFits(result: OperationResult, maxBytes: number): ByteString | null {
+  if (encodedResultSize(result, maxBytes) > maxBytes) return null;
   writer.clear();
   writeResult(writer, result);
-  return writer.buffer.toString("latin1", writer.start);
+  return writer.buffer.toString("latin1", writer.startOffset);
 }
 
 /** Computes a result's encoded size without reading any value. Stops counting once the size exceeds `maxBytes`. */
-export function resultBytes(result: OperationResult, maxBytes: number): number {
+export function encodedResultSize(result: OperationResult, maxBytes: number): number {
   if (result.kind === "transaction") {
     let bytes = varintFieldBytes(Number(result.succeeded));
     for (let at = 0; at < result.results.length && bytes <= maxBytes; at++)
@@ -97,7 +97,7 @@ export function resultBytes(result: OperationResult, maxBytes: number): number {
 /** Computes the encoded size of a ResponseOp. Stops counting once the size exceeds `maxBytes`. */
 export function responseOpBytes(result: OperationResult, maxBytes: number): number {
   const header = fieldBytes(result.kind === "transaction" ? 0 : varintFieldBytes(result.revision));
-  return fieldBytes(fieldBytes(header + resultBytes(result, maxBytes)));
+  return fieldBytes(fieldBytes(header + encodedResultSize(result, maxBytes)));
 }
 
 /** Returns every list of key versions in a result, including those of nested transactions. */
@@ -145,19 +145,19 @@ export function writeKeyValue(
   shown: IncludedFields,
   isAlone: boolean,
 ): void {
-  if (shown !== "keys" && version.lease !== NO_LEASE) out.field(KEY_VALUE.lease, version.lease);
+  if (shown !== "keys" && version.lease !== NO_LEASE) out.writeField(KEY_VALUE.lease, version.lease);
   if (shown === "all" && version.valueLength > 0) {
     const at = out.reserve(version.valueLength);
     version.readValue(out.buffer, at, isAlone);
-    out.integer(version.valueLength);
-    out.integer(bytesTag(KEY_VALUE.value));
+    out.writeInteger(version.valueLength);
+    out.writeInteger(bytesTag(KEY_VALUE.value));
   }
-  out.field(KEY_VALUE.version, version.version);
-  out.field(KEY_VALUE.mod_revision, version.modRevision);
-  out.field(KEY_VALUE.create_revision, version.createRevision);
+  out.writeField(KEY_VALUE.version, version.version);
+  out.writeField(KEY_VALUE.mod_revision, version.modRevision);
+  out.writeField(KEY_VALUE.create_revision, version.createRevision);
   const { key } = version;
-  if (typeof key === "string") out.field(KEY_VALUE.key, key);
-  else out.rangeField(KEY_VALUE.key, key);
+  if (typeof key === "string") out.writeField(KEY_VALUE.key, key);
+  else out.writeRangeField(KEY_VALUE.key, key);
 }
 
 /** Returns how many bytes `writeKeyValueField` writes. Assumes a field number up to 15, whose tag takes one byte. */

@@ -8,8 +8,8 @@ import { unreachable } from "../../../base/assert.ts";
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import { invalid } from "../../../base/received.ts";
-import { MAX_OPERATIONS } from "../commands/admission.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
+import { DEFAULT_MAX_TXN_OPS } from "../commands/admission.ts";
 import { onlyKeyOf, singleKey, type KeyRange } from "../key-range.ts";
 import { NO_LEASE } from "../key-version.ts";
 import { MAX_TXN_NESTING } from "../log-rules.ts";
@@ -52,19 +52,19 @@ export function keyRangeFromEtcd(key: ByteString, rangeEnd: ByteString): KeyRang
 /** Decodes a RequestOp. Throws RaftKvError "invalidArgument" if it is invalid or empty. */
 export function decodeOperation(
   cursor: MessageCursor,
-  maxOperations = MAX_OPERATIONS,
+  maxOperations = DEFAULT_MAX_TXN_OPS,
   nesting = 0,
 ): KvOperation {
   let operation: KvOperation | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(REQUEST_OP_FIELDS.range)) operation = decodeRange(cursor.message());
-    else if (tag === bytesTag(REQUEST_OP_FIELDS.put)) operation = decodePut(cursor.message());
-    else if (tag === bytesTag(REQUEST_OP_FIELDS.delete)) operation = decodeDelete(cursor.message());
+    if (tag === bytesTag(REQUEST_OP_FIELDS.range)) operation = decodeRange(cursor.readMessage());
+    else if (tag === bytesTag(REQUEST_OP_FIELDS.put)) operation = decodePut(cursor.readMessage());
+    else if (tag === bytesTag(REQUEST_OP_FIELDS.delete)) operation = decodeDelete(cursor.readMessage());
     else if (tag === bytesTag(REQUEST_OP_FIELDS.transaction))
-      operation = decodeTransaction(cursor.message(), maxOperations, nesting);
+      operation = decodeTransaction(cursor.readMessage(), maxOperations, nesting);
     else cursor.skip(tag & 7);
   }
-  if (operation === null) throw invalid("key not found");
+  if (operation === null) throw invalidArgumentError("key not found");
   return operation;
 }
 
@@ -84,19 +84,19 @@ export function decodeRange(cursor: MessageCursor): RangeOperation {
   let minCreateRevision = 0;
   let maxCreateRevision = 0;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(RANGE_REQUEST.key)) key = cursor.byteString();
-    else if (tag === bytesTag(RANGE_REQUEST.range_end)) rangeEnd = cursor.byteString();
-    else if (tag === integerTag(RANGE_REQUEST.limit)) limit = cursor.integer();
-    else if (tag === integerTag(RANGE_REQUEST.revision)) revision = cursor.integer();
-    else if (tag === integerTag(RANGE_REQUEST.sort_order)) order = cursor.integer();
-    else if (tag === integerTag(RANGE_REQUEST.sort_target)) sortBy = cursor.integer();
-    else if (tag === integerTag(RANGE_REQUEST.serializable)) serializable = cursor.integer() !== 0;
-    else if (tag === integerTag(RANGE_REQUEST.keys_only)) keysOnly = cursor.integer() !== 0;
-    else if (tag === integerTag(RANGE_REQUEST.count_only)) countOnly = cursor.integer() !== 0;
-    else if (tag === integerTag(RANGE_REQUEST.min_mod_revision)) minModRevision = cursor.integer();
-    else if (tag === integerTag(RANGE_REQUEST.max_mod_revision)) maxModRevision = cursor.integer();
-    else if (tag === integerTag(RANGE_REQUEST.min_create_revision)) minCreateRevision = cursor.integer();
-    else if (tag === integerTag(RANGE_REQUEST.max_create_revision)) maxCreateRevision = cursor.integer();
+    if (tag === bytesTag(RANGE_REQUEST.key)) key = cursor.readByteString();
+    else if (tag === bytesTag(RANGE_REQUEST.range_end)) rangeEnd = cursor.readByteString();
+    else if (tag === integerTag(RANGE_REQUEST.limit)) limit = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST.revision)) revision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST.sort_order)) order = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST.sort_target)) sortBy = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST.serializable)) serializable = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST.keys_only)) keysOnly = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST.count_only)) countOnly = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST.min_mod_revision)) minModRevision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST.max_mod_revision)) maxModRevision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST.min_create_revision)) minCreateRevision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST.max_create_revision)) maxCreateRevision = cursor.readInteger();
     else cursor.skip(tag & 7);
   }
   return {
@@ -125,17 +125,17 @@ export function decodePut(cursor: MessageCursor): PutOperation {
   let keepsValue = false;
   let keepsLease = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(PUT_REQUEST.key)) key = cursor.byteString();
+    if (tag === bytesTag(PUT_REQUEST.key)) key = cursor.readByteString();
     else if (tag === bytesTag(PUT_REQUEST.value)) value = readValue(cursor);
-    else if (tag === integerTag(PUT_REQUEST.lease)) lease = cursor.bigInteger();
-    else if (tag === integerTag(PUT_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
-    else if (tag === integerTag(PUT_REQUEST.ignore_value)) keepsValue = cursor.integer() !== 0;
-    else if (tag === integerTag(PUT_REQUEST.ignore_lease)) keepsLease = cursor.integer() !== 0;
+    else if (tag === integerTag(PUT_REQUEST.lease)) lease = cursor.readBigInt();
+    else if (tag === integerTag(PUT_REQUEST.prev_kv)) wantsFormer = cursor.readInteger() !== 0;
+    else if (tag === integerTag(PUT_REQUEST.ignore_value)) keepsValue = cursor.readInteger() !== 0;
+    else if (tag === integerTag(PUT_REQUEST.ignore_lease)) keepsLease = cursor.readInteger() !== 0;
     else cursor.skip(tag & 7);
   }
   requireKey(key);
-  if (keepsValue && value !== "") throw invalid("value is provided");
-  if (keepsLease && lease !== NO_LEASE) throw invalid("lease is provided");
+  if (keepsValue && value !== "") throw invalidArgumentError("value is provided");
+  if (keepsLease && lease !== NO_LEASE) throw invalidArgumentError("lease is provided");
   return {
     kind: "put",
     key,
@@ -146,12 +146,12 @@ export function decodePut(cursor: MessageCursor): PutOperation {
 }
 
 function readValue(cursor: MessageCursor): ByteString | ByteRange {
-  const length = cursor.integer();
-  const { bytes, at: start } = cursor;
+  const length = cursor.readInteger();
+  const { bytes, offset: start } = cursor;
   cursor.advance(length);
   return length > MAX_COPIED_VALUE_BYTES
     ? { bytes, start, length }
-    : bytes.toString("latin1", start, cursor.at);
+    : bytes.toString("latin1", start, cursor.offset);
 }
 
 /** Decodes a DeleteRangeRequest. */
@@ -160,9 +160,9 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
   let rangeEnd = "";
   let wantsFormer = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(DELETE_RANGE_REQUEST.key)) key = cursor.byteString();
-    else if (tag === bytesTag(DELETE_RANGE_REQUEST.range_end)) rangeEnd = cursor.byteString();
-    else if (tag === integerTag(DELETE_RANGE_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
+    if (tag === bytesTag(DELETE_RANGE_REQUEST.key)) key = cursor.readByteString();
+    else if (tag === bytesTag(DELETE_RANGE_REQUEST.range_end)) rangeEnd = cursor.readByteString();
+    else if (tag === integerTag(DELETE_RANGE_REQUEST.prev_kv)) wantsFormer = cursor.readInteger() !== 0;
     else cursor.skip(tag & 7);
   }
   return { kind: "delete", range: keyRangeFromEtcd(requireKey(key), rangeEnd), wantsFormer };
@@ -174,20 +174,20 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
  */
 export function decodeTransaction(
   cursor: MessageCursor,
-  maxOperations = MAX_OPERATIONS,
+  maxOperations = DEFAULT_MAX_TXN_OPS,
   nesting = 0,
 ): TxnOperation {
   const compare: MessageCursor[] = [];
   const success: MessageCursor[] = [];
   const failure: MessageCursor[] = [];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(TXN_REQUEST.compare)) compare.push(cursor.message());
-    else if (tag === bytesTag(TXN_REQUEST.success)) success.push(cursor.message());
-    else if (tag === bytesTag(TXN_REQUEST.failure)) failure.push(cursor.message());
+    if (tag === bytesTag(TXN_REQUEST.compare)) compare.push(cursor.readMessage());
+    else if (tag === bytesTag(TXN_REQUEST.success)) success.push(cursor.readMessage());
+    else if (tag === bytesTag(TXN_REQUEST.failure)) failure.push(cursor.readMessage());
     else cursor.skip(tag & 7);
   }
   const left = maxOperations - Math.max(compare.length, success.length, failure.length);
-  if (left < 0 || nesting > MAX_TXN_NESTING) throw invalid("too many operations in txn request");
+  if (left < 0 || nesting > MAX_TXN_NESTING) throw invalidArgumentError("too many operations in txn request");
   return {
     kind: "transaction",
     compare: compare.map(decodeComparison),
@@ -197,7 +197,7 @@ export function decodeTransaction(
 }
 
 function requireKey(key: ByteString): ByteString {
-  if (key === "") throw invalid("key is not provided");
+  if (key === "") throw invalidArgumentError("key is not provided");
   return key;
 }
 
@@ -208,28 +208,29 @@ function decodeComparison(cursor: MessageCursor): TxnComparison {
   let rangeEnd = "";
   const operands: TxnComparison["operand"][] = [0, 0, 0, "", NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(COMPARE.result)) relation = cursor.integer();
-    else if (tag === integerTag(COMPARE.target)) target = cursor.integer();
-    else if (tag === bytesTag(COMPARE.key)) key = cursor.byteString();
-    else if (tag === integerTag(COMPARE.version)) operands[0] = cursor.integer();
-    else if (tag === integerTag(COMPARE.create_revision)) operands[1] = cursor.integer();
-    else if (tag === integerTag(COMPARE.mod_revision)) operands[2] = cursor.integer();
+    if (tag === integerTag(COMPARE.result)) relation = cursor.readInteger();
+    else if (tag === integerTag(COMPARE.target)) target = cursor.readInteger();
+    else if (tag === bytesTag(COMPARE.key)) key = cursor.readByteString();
+    else if (tag === integerTag(COMPARE.version)) operands[0] = cursor.readInteger();
+    else if (tag === integerTag(COMPARE.create_revision)) operands[1] = cursor.readInteger();
+    else if (tag === integerTag(COMPARE.mod_revision)) operands[2] = cursor.readInteger();
     else if (tag === bytesTag(COMPARE.value)) operands[3] = readValue(cursor);
-    else if (tag === integerTag(COMPARE.lease)) operands[4] = cursor.bigInteger();
-    else if (tag === bytesTag(COMPARE.range_end)) rangeEnd = cursor.byteString();
+    else if (tag === integerTag(COMPARE.lease)) operands[4] = cursor.readBigInt();
+    else if (tag === bytesTag(COMPARE.range_end)) rangeEnd = cursor.readByteString();
     else cursor.skip(tag & 7);
   }
   const range = keyRangeFromEtcd(requireKey(key), rangeEnd);
   const field = COMPARE_TARGETS[target];
   const comparedWith = RELATIONS[relation];
   // Reject an unknown comparison, unlike etcd, which treats it as true.
-  if (field === undefined || comparedWith === undefined) throw invalid("unknown comparison in txn request");
+  if (field === undefined || comparedWith === undefined)
+    throw invalidArgumentError("unknown comparison in txn request");
   return { range, field, relation: comparedWith, operand: operands[target] ?? 0 };
 }
 
 function sortOptionOf<Name>(names: readonly Name[], number: number): Name {
   const name = names[number];
-  if (name === undefined) throw invalid("invalid sort option");
+  if (name === undefined) throw invalidArgumentError("invalid sort option");
   return name;
 }
 
@@ -251,16 +252,16 @@ function writeRequest(out: MessageWriter, operation: KvOperation): void {
   switch (operation.kind) {
     case "put": {
       const { key, value, lease, wantsFormer } = operation;
-      out.field(PUT_REQUEST.ignore_lease, Number(lease === null));
-      out.field(PUT_REQUEST.ignore_value, Number(value === null));
-      out.field(PUT_REQUEST.prev_kv, Number(wantsFormer));
-      out.field(PUT_REQUEST.lease, lease ?? NO_LEASE);
-      if (typeof value === "string") out.field(PUT_REQUEST.value, value);
-      else if (value !== null) out.rangeField(PUT_REQUEST.value, value);
-      return out.field(PUT_REQUEST.key, key);
+      out.writeField(PUT_REQUEST.ignore_lease, Number(lease === null));
+      out.writeField(PUT_REQUEST.ignore_value, Number(value === null));
+      out.writeField(PUT_REQUEST.prev_kv, Number(wantsFormer));
+      out.writeField(PUT_REQUEST.lease, lease ?? NO_LEASE);
+      if (typeof value === "string") out.writeField(PUT_REQUEST.value, value);
+      else if (value !== null) out.writeRangeField(PUT_REQUEST.value, value);
+      return out.writeField(PUT_REQUEST.key, key);
     }
     case "delete":
-      out.field(DELETE_RANGE_REQUEST.prev_kv, Number(operation.wantsFormer));
+      out.writeField(DELETE_RANGE_REQUEST.prev_kv, Number(operation.wantsFormer));
       return writeKeyRange(out, operation.range, DELETE_RANGE_REQUEST);
     case "range":
       return writeRange(out, operation);
@@ -287,27 +288,27 @@ function writeRepeatedField<T>(
 }
 
 function writeRange(out: MessageWriter, operation: RangeOperation): void {
-  out.field(RANGE_REQUEST.max_create_revision, operation.maxCreateRevision);
-  out.field(RANGE_REQUEST.min_create_revision, operation.minCreateRevision);
-  out.field(RANGE_REQUEST.max_mod_revision, operation.maxModRevision);
-  out.field(RANGE_REQUEST.min_mod_revision, operation.minModRevision);
-  out.field(RANGE_REQUEST.count_only, Number(operation.countOnly));
-  out.field(RANGE_REQUEST.keys_only, Number(operation.keysOnly));
-  out.field(RANGE_REQUEST.serializable, Number(operation.serializable));
-  out.field(RANGE_REQUEST.sort_target, SORT_TARGETS.indexOf(operation.sortBy));
-  out.field(RANGE_REQUEST.sort_order, SORT_ORDERS.indexOf(operation.order));
-  out.field(RANGE_REQUEST.revision, operation.revision);
-  out.field(RANGE_REQUEST.limit, operation.limit);
+  out.writeField(RANGE_REQUEST.max_create_revision, operation.maxCreateRevision);
+  out.writeField(RANGE_REQUEST.min_create_revision, operation.minCreateRevision);
+  out.writeField(RANGE_REQUEST.max_mod_revision, operation.maxModRevision);
+  out.writeField(RANGE_REQUEST.min_mod_revision, operation.minModRevision);
+  out.writeField(RANGE_REQUEST.count_only, Number(operation.countOnly));
+  out.writeField(RANGE_REQUEST.keys_only, Number(operation.keysOnly));
+  out.writeField(RANGE_REQUEST.serializable, Number(operation.serializable));
+  out.writeField(RANGE_REQUEST.sort_target, SORT_TARGETS.indexOf(operation.sortBy));
+  out.writeField(RANGE_REQUEST.sort_order, SORT_ORDERS.indexOf(operation.order));
+  out.writeField(RANGE_REQUEST.revision, operation.revision);
+  out.writeField(RANGE_REQUEST.limit, operation.limit);
   writeKeyRange(out, operation.range, RANGE_REQUEST);
 }
 
 function writeComparison(out: MessageWriter, { range, field, relation, operand }: TxnComparison): void {
   const target = COMPARE_TARGETS.indexOf(field);
   writeKeyRange(out, range, COMPARE);
-  if (typeof operand === "object") out.rangeField(FIRST_OPERAND_FIELD + target, operand);
-  else out.field(FIRST_OPERAND_FIELD + target, operand);
-  out.field(COMPARE.target, target);
-  out.field(COMPARE.result, RELATIONS.indexOf(relation));
+  if (typeof operand === "object") out.writeRangeField(FIRST_OPERAND_FIELD + target, operand);
+  else out.writeField(FIRST_OPERAND_FIELD + target, operand);
+  out.writeField(COMPARE.target, target);
+  out.writeField(COMPARE.result, RELATIONS.indexOf(relation));
 }
 
 function writeKeyRange(
@@ -315,6 +316,6 @@ function writeKeyRange(
   range: KeyRange,
   fields: Readonly<Record<"key" | "range_end", number>>,
 ): void {
-  if (onlyKeyOf(range) === null) out.field(fields.range_end, range.end ?? UNBOUNDED_RANGE_END);
-  out.field(fields.key, range.start);
+  if (onlyKeyOf(range) === null) out.writeField(fields.range_end, range.end ?? UNBOUNDED_RANGE_END);
+  out.writeField(fields.key, range.start);
 }

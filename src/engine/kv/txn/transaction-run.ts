@@ -42,9 +42,9 @@ export interface TxnContext {
   readonly store: StoreReader;
   /** The store's writer, which is absent for a read-only transaction. */
   readonly writer?: StoreWriter;
-  readonly pace: WorkBudget;
+  readonly workBudget: WorkBudget;
   /** The revision to read at. It is pinned for a read-only transaction, and Infinity while a log entry is applied. */
-  readonly revision: Revision;
+  readonly readRevision: Revision;
   /** The maximum number of keys in the result. If null, release 0.1's size limit applies. */
   readonly maxResultKeys: number | null;
 }
@@ -60,15 +60,15 @@ interface ChosenBranch {
   readonly operations: readonly ChosenOperation[];
 }
 
-type SingleOperation = Exclude<KvOperation, TxnOperation>;
-type ChosenOperation = SingleOperation | ChosenBranch;
+type NonTxnOperation = Exclude<KvOperation, TxnOperation>;
+type ChosenOperation = NonTxnOperation | ChosenBranch;
 
 /** Runs a transaction. Its changes go into the next revision, and the caller must `commit` them. */
 export function* runTransaction(run: TxnContext, transaction: TxnOperation): Steps<TransactionOutcome> {
   const { store, maxResultKeys } = run;
   const decided = yield* chooseBranch(run, transaction);
   const readable = {
-    revision: Math.min(run.revision, store.revision),
+    revision: Math.min(run.readRevision, store.revision),
     compactedRevision: store.compactedRevision,
   };
   const operations = flattenOperations(decided, []);
@@ -87,7 +87,7 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
         (yield* countResultKeys(run, operations)) > maxResultKeys;
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
   if (operations.length > 1) store.counts.transactions += 1;
-  for (const { kind } of operations) if (kind === "range") store.counts.ranges += 1;
+  for (const { kind } of operations) if (kind === "range") store.counts.rangeReads += 1;
   return { kind: "done", result: yield* executeBranch(run, decided, operations) };
 }
 
@@ -95,15 +95,16 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
 export function* chosenOperations(
   run: TxnContext,
   transaction: TxnOperation,
-): Steps<readonly SingleOperation[]> {
+): Steps<readonly NonTxnOperation[]> {
   return flattenOperations(yield* chooseBranch(run, transaction), []);
 }
 
 /** Returns the oldest revision that any range in the operation explicitly requests, or Infinity if none does. */
-export function oldestRevisionOf(operation: KvOperation): Revision {
+export function oldestRequestedRevision(operation: KvOperation): Revision {
   if (operation.kind === "range") return operation.revision > 0 ? operation.revision : Infinity;
   if (operation.kind !== "transaction") return Infinity;
-  const older = (oldest: Revision, each: KvOperation): Revision => Math.min(oldest, oldestRevisionOf(each));
+  const older = (oldest: Revision, each: KvOperation): Revision =>
+    Math.min(oldest, oldestRequestedRevision(each));
   return operation.failure.reduce(older, operation.success.reduce(older, Infinity));
 }
 
@@ -111,14 +112,14 @@ function* chooseBranch(run: TxnContext, { compare, success, failure }: TxnOperat
   let succeeded = true;
   for (const comparison of compare) {
     const key = onlyKeyOf(comparison.range);
-    if (key === null) succeeded = yield* matchesWholeRange(run, comparison);
+    if (key === null) succeeded = yield* comparisonHoldsForRange(run, comparison);
     else {
-      const version = run.store.at(key, run.revision);
+      const version = run.store.getAtRevision(key, run.readRevision);
       succeeded =
         comparison.field === "value"
-          ? yield* matchesValue(run, version, comparison)
+          ? yield* valueComparisonHolds(run, version, comparison)
           : comparisonHolds(version, comparison);
-      if (run.pace.spend(comparisonCost(version, comparison))) yield;
+      if (run.workBudget.spend(comparisonCost(version, comparison))) yield;
     }
     if (!succeeded) break;
   }
@@ -129,19 +130,19 @@ function* chooseBranch(run: TxnContext, { compare, success, failure }: TxnOperat
   return { kind: "decided", succeeded, operations };
 }
 
-function* matchesWholeRange(run: TxnContext, comparison: TxnComparison): Steps<boolean> {
-  const { store, revision, pace } = run;
+function* comparisonHoldsForRange(run: TxnContext, comparison: TxnComparison): Steps<boolean> {
+  const { store, readRevision, workBudget } = run;
   let isEmpty = true;
-  for (const version of store.versionsAt(comparison.range, revision)) {
+  for (const version of store.versionsAt(comparison.range, readRevision)) {
     if (version !== null) {
       const isMatch =
         comparison.field === "value"
-          ? yield* matchesValue(run, version, comparison)
+          ? yield* valueComparisonHolds(run, version, comparison)
           : comparisonHolds(version, comparison);
       if (!isMatch) return false;
     }
     isEmpty &&= version === null;
-    if (pace.spend(comparisonCost(version, comparison))) yield;
+    if (workBudget.spend(comparisonCost(version, comparison))) yield;
   }
   return !isEmpty || comparisonHolds(null, comparison);
 }
@@ -150,7 +151,7 @@ function* matchesWholeRange(run: TxnContext, comparison: TxnComparison): Steps<b
  * Evaluates a value comparison, and waits for a repair if the stored value is damaged. If no member has an intact copy,
  * a transaction that writes decides "equal" and "notEqual" from the stored length and checksum.
  */
-function* matchesValue(
+function* valueComparisonHolds(
   run: TxnContext,
   version: LiveVersion | null,
   comparison: TxnComparison,
@@ -160,11 +161,11 @@ function* matchesValue(
     try {
       return comparisonHolds(version, comparison);
     } catch (error) {
-      const isLost = error instanceof DamagedValue && error.hasNoCopy;
+      const isLost = error instanceof DamagedValue && error.hasCopySearchFailed;
       if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
         return (
           isIntactCopy(
-            error.value,
+            error.identity,
             Buffer.from(byteStringOf(operand as ByteString | ByteRange), "latin1"),
           ) ===
           (relation === "equal")
@@ -179,7 +180,10 @@ function* matchesValue(
  * waits even if no intact copy was found, because failing on only this member would make the members diverge.
  */
 function damagedValueToAwait({ writer }: TxnContext, error: unknown): DamagedValue {
-  if (error instanceof DamagedValue && (error.mayBeRepaired || (writer !== undefined && error.hasNoCopy)))
+  if (
+    error instanceof DamagedValue &&
+    (error.mayBeRepaired || (writer !== undefined && error.hasCopySearchFailed))
+  )
     return error;
   throw error;
 }
@@ -224,7 +228,7 @@ function satisfiesRelation<T extends number | bigint | ByteString>(
   }
 }
 
-function flattenOperations({ operations }: ChosenBranch, found: SingleOperation[]): SingleOperation[] {
+function flattenOperations({ operations }: ChosenBranch, found: NonTxnOperation[]): NonTxnOperation[] {
   for (const operation of operations) {
     if (operation.kind === "decided") flattenOperations(operation, found);
     else found.push(operation);
@@ -242,7 +246,7 @@ function findRefusalReason(
   return (value === null || lease === null) && store.get(key) === null ? "keyNotFound" : null;
 }
 
-function mayReturnManyKeys(operation: SingleOperation): boolean {
+function mayReturnManyKeys(operation: NonTxnOperation): boolean {
   if (operation.kind === "put" || onlyKeyOf(operation.range) !== null) return false;
   return operation.kind === "range" ? !operation.countOnly : operation.wantsFormer;
 }
@@ -252,15 +256,16 @@ function mayReturnManyKeys(operation: SingleOperation): boolean {
  * Single-key operations are not counted.
  */
 function* countResultKeys(
-  { store, revision, pace }: TxnContext,
-  operations: readonly SingleOperation[],
+  { store, readRevision, workBudget }: TxnContext,
+  operations: readonly NonTxnOperation[],
 ): Steps<number> {
   let sum = 0;
   for (const operation of operations) {
     if (operation.kind === "put" || !mayReturnManyKeys(operation)) continue;
     const isRange = operation.kind === "range";
-    const at = isRange && operation.revision > 0 ? operation.revision : Math.min(revision, store.revision);
-    const count = yield* store.countAt(operation.range, at, pace);
+    const at =
+      isRange && operation.revision > 0 ? operation.revision : Math.min(readRevision, store.revision);
+    const count = yield* store.countKeysAt(operation.range, at, workBudget);
     sum += isRange && operation.limit > 0 ? Math.min(count, operation.limit) : count;
   }
   return sum;
@@ -270,9 +275,9 @@ function* countResultKeys(
 function* executeBranch(
   run: TxnContext,
   { succeeded, operations }: ChosenBranch,
-  all: readonly SingleOperation[],
+  all: readonly NonTxnOperation[],
 ): Steps<TxnOperationResult> {
-  const { store, writer, pace, revision } = run;
+  const { store, writer, workBudget, readRevision } = run;
   const results: OperationResult[] = [];
   for (const operation of operations) {
     if (operation.kind === "decided") results.push(yield* executeBranch(run, operation, all));
@@ -281,7 +286,7 @@ function* executeBranch(
       results.push(put(store, requireWriter(run), operation, value));
       // Puts with `ignore_value` rewrite the old value, so a small request can buffer a lot of data. Yield so that the
       // data can be flushed to disk.
-      if (operation.value === null && pace.spend(value.length / BYTES_PER_WORK_UNIT)) yield;
+      if (operation.value === null && workBudget.spend(value.length / BYTES_PER_WORK_UNIT)) yield;
     } else if (operation.kind === "delete") {
       const former: VersionId[] = [];
       let count = 0;
@@ -290,7 +295,7 @@ function* executeBranch(
         if (operation.wantsFormer) former.push(id);
       };
       const [{ range }, changed] = [operation, requireWriter(run)];
-      if (!changed.tryFastDelete(range, deleted)) yield* changed.deleteRange(range, pace, deleted);
+      if (!changed.tryFastDelete(range, deleted)) yield* changed.deleteRange(range, workBudget, deleted);
       results.push({
         kind: "delete",
         revision: changed.pendingRevision,
@@ -300,12 +305,12 @@ function* executeBranch(
     } else if (operation.sortBy === "value" && writer !== undefined)
       results.push(yield* readSortedByValue(run, operation));
     else {
-      const present = writer?.pendingRevision ?? revision;
+      const present = writer?.pendingRevision ?? readRevision;
       results.push(
         readSingleKey(store, operation, present) ?? (yield* executeRange(run, operation, present, all)),
       );
     }
-    if (pace.spend(4)) yield;
+    if (workBudget.spend(4)) yield;
   }
   return { kind: "transaction", succeeded, results };
 }
@@ -315,18 +320,18 @@ function* executeBranch(
  * transaction could change the result.
  */
 function executeRange(
-  { store, writer, pace }: TxnContext,
+  { store, writer, workBudget }: TxnContext,
   operation: RangeOperation,
   present: Revision,
-  all: readonly SingleOperation[],
+  all: readonly NonTxnOperation[],
 ): Steps<RangeResult> {
   const isFinal = (): boolean =>
     operation.revision > 0 ||
     present === store.revision ||
     all.findLastIndex(({ kind }) => kind !== "range") < all.indexOf(operation);
   return writer !== undefined && shouldReadLazily(store, operation) && isFinal()
-    ? lazyRangeResult(store, operation, present, pace)
-    : readRange(store, operation, present, pace);
+    ? lazyRangeResult(store, operation, present, workBudget)
+    : readRange(store, operation, present, workBudget);
 }
 
 function requireWriter({ writer }: TxnContext): StoreWriter {
@@ -336,13 +341,13 @@ function requireWriter({ writer }: TxnContext): StoreWriter {
 function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<OperationResult> {
   for (;;) {
     try {
-      return yield* readRange(run.store, operation, requireWriter(run).pendingRevision, run.pace);
+      return yield* readRange(run.store, operation, requireWriter(run).pendingRevision, run.workBudget);
     } catch (error) {
       if (error instanceof DamagedValue && error.isLossAccepted) {
         // A value in the range is lost, so the sort cannot finish. Return the whole range unsorted instead. The
         // transaction's writes then still apply, and only its response fails, on the lost value.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
-        return yield* readRange(run.store, unsorted, requireWriter(run).pendingRevision, run.pace);
+        return yield* readRange(run.store, unsorted, requireWriter(run).pendingRevision, run.workBudget);
       }
       yield damagedValueToAwait(run, error);
     }
@@ -355,15 +360,15 @@ function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<O
  */
 function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
   for (;;) {
-    const version = store.at(key, Infinity);
+    const version = store.getAtRevision(key, Infinity);
     const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
     try {
       version?.readValue(bytes, 0, true);
-      store.counts.copiedBytes += bytes.length;
+      store.counts.rewrittenValueBytes += bytes.length;
       return { bytes, start: 0, length: bytes.length };
     } catch (error) {
-      if (!(error instanceof DamagedValue) || error.searchState === "abandoned") throw error;
-      if (error.searchState === "lost")
+      if (!(error instanceof DamagedValue) || error.copySearchState === "abandoned") throw error;
+      if (error.copySearchState === "lost")
         return { bytes: bytes.fill(0), start: 0, length: bytes.length, lost: error };
       yield error;
     }
@@ -376,7 +381,7 @@ function put(
   { key, lease, wantsFormer }: PutOperation,
   value: ByteString | ByteRange | LostValue,
 ): PutResult {
-  const former = wantsFormer || lease === null ? store.at(key, Infinity) : null;
+  const former = wantsFormer || lease === null ? store.getAtRevision(key, Infinity) : null;
   writer.put(key, value, lease ?? former?.lease ?? NO_LEASE);
   const ids = wantsFormer && former !== null ? [former.id] : [];
   return {

@@ -75,26 +75,26 @@ export interface TxnComparison {
  * The revision in an operation's response header. Operations before the transaction's first change report the old
  * revision, and all others report the new one.
  */
-interface ResultRevision {
+interface ResultWithRevision {
   readonly revision: Revision;
 }
 
 export type OperationResult = PutResult | DeleteResult | RangeResult | TxnOperationResult;
 
-export interface PutResult extends ResultRevision {
+export interface PutResult extends ResultWithRevision {
   readonly kind: "put";
   /** The previous version, if there was one and it was requested. */
   readonly former: VersionList;
 }
 
-export interface DeleteResult extends ResultRevision {
+export interface DeleteResult extends ResultWithRevision {
   readonly kind: "delete";
   readonly count: number;
   /** The deleted versions, if they were requested. */
   readonly former: VersionList;
 }
 
-export interface RangeResult extends ResultRevision {
+export interface RangeResult extends ResultWithRevision {
   readonly kind: "range";
   readonly versions: VersionList;
   /** Whether the limit has truncated the result. */

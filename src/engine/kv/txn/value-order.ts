@@ -21,9 +21,9 @@ import type { VersionIds } from "../store/version-list.ts";
  *   1-6   the 24 bytes that follow the prefix shared with the pivot
  *   7     how many bytes follow that prefix, capped at 25
  */
-const SUMMARY_WORDS = 8;
-const SUMMARY_VALUE_BYTES = 4 * (SUMMARY_WORDS - 2);
-const LENGTH_IF_TRUNCATED = SUMMARY_VALUE_BYTES + 1;
+const INT32S_PER_SORT_KEY = 8;
+const VALUE_BYTES_PER_SORT_KEY = 4 * (INT32S_PER_SORT_KEY - 2);
+const TRUNCATED_LENGTH_SENTINEL = VALUE_BYTES_PER_SORT_KEY + 1;
 
 /**
  * Sorts `ids` by value, stably, until at least the first `count` are in order. `direction` is 1 for ascending or -1 for
@@ -41,15 +41,18 @@ export function* sortByValue(
     const { start, end } = part;
     if (end - start < 2) continue;
     const group = ids.slice(start, end);
-    const summaries = yield* summarizeValues(store, group, pace);
-    const order = (a: number, b: number): number => direction * compareSummaries(summaries, a, b);
-    const sorted = yield* sortSummaries(summaries, direction, order, count - start, pace);
+    const summaries = yield* buildSortKeys(store, group, pace);
+    const order = (a: number, b: number): number => direction * compareSortKeys(summaries, a, b);
+    const sorted = yield* orderBySortKeys(summaries, direction, order, count - start, pace);
     for (let at = 0, first = 0; at < sorted.length && start + first < count; at++) {
       const position = sorted[at] as number;
       ids[start + at] = group[position] as VersionId;
       if (at % 64 === 0 && pace.spend(4)) yield;
       if (at + 1 < sorted.length && order(position, sorted[at + 1] as number) === 0) continue;
-      if (at > first && summaries[SUMMARY_WORDS * position + SUMMARY_WORDS - 1] === LENGTH_IF_TRUNCATED)
+      if (
+        at > first &&
+        summaries[INT32S_PER_SORT_KEY * position + INT32S_PER_SORT_KEY - 1] === TRUNCATED_LENGTH_SENTINEL
+      )
         unsorted.push({ start: start + first, end: start + at + 1 });
       first = at + 1;
     }
@@ -60,14 +63,14 @@ export function* sortByValue(
  * Returns the positions of the summaries in sorted order. Sorting may stop once the first `count` positions, and any
  * that tie with them, are final.
  */
-function* sortSummaries(
+function* orderBySortKeys(
   summaries: Int32Array,
   direction: number,
   order: (a: number, b: number) => number,
   count: number,
   pace: WorkBudget,
 ): Steps<ArrayLike<number>> {
-  const length = summaries.length / SUMMARY_WORDS;
+  const length = summaries.length / INT32S_PER_SORT_KEY;
   if (length < THRESHOLDS.radixSortValues)
     return yield* sortedInSteps(
       Array.from({ length }, (_, at) => at),
@@ -77,8 +80,8 @@ function* sortSummaries(
   // Radix-sort by a summary's rank and first 3 bytes, which fit into one number and distinguish most values.
   const headOf = (at: number): number =>
     direction *
-    ((summaries[SUMMARY_WORDS * at] as number) * 2 ** 24 +
-      ((summaries[SUMMARY_WORDS * at + 1] as number) >> 8));
+    ((summaries[INT32S_PER_SORT_KEY * at] as number) * 2 ** 24 +
+      ((summaries[INT32S_PER_SORT_KEY * at + 1] as number) >> 8));
   const positions = yield* radixSortPositions(length, headOf, pace);
   for (let first = 0, end = 1; first < Math.min(length, count); end++) {
     if (end % 64 === 0 && pace.spend(4)) yield;
@@ -92,8 +95,8 @@ function* sortSummaries(
   return positions;
 }
 
-function* summarizeValues(store: StoreReader, ids: VersionIds, pace: WorkBudget): Steps<Int32Array> {
-  const summaries = new Int32Array(SUMMARY_WORDS * ids.length);
+function* buildSortKeys(store: StoreReader, ids: VersionIds, pace: WorkBudget): Steps<Int32Array> {
+  const summaries = new Int32Array(INT32S_PER_SORT_KEY * ids.length);
   const pivotId = ids[ids.length >> 1] as VersionId;
   const pivot = Buffer.allocUnsafe(store.numericField(pivotId, "valueLength"));
   yield* retryAfterRepair(() => store.readValue(pivotId, pivot));
@@ -112,24 +115,24 @@ function* summarizeValues(store: StoreReader, ids: VersionIds, pace: WorkBudget)
       yield repairableOrThrow(error);
       continue;
     }
-    summarize(value, length, pivot, summaries, SUMMARY_WORDS * at);
+    writeSortKey(value, length, pivot, summaries, INT32S_PER_SORT_KEY * at);
     done += 1;
     if (pace.spend(1 + length / BYTES_PER_WORK_UNIT)) yield;
   }
   return summaries;
 }
 
-function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int32Array, at: number): void {
+function writeSortKey(value: Buffer, length: number, pivot: Buffer, summaries: Int32Array, at: number): void {
   const shared = commonPrefixLength(value, pivot, Math.min(length, pivot.length));
   const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
   // The rank is negative below the pivot and positive above it. A longer common prefix brings it closer to 0.
   summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
-  for (let n = 0, word = 0; n < SUMMARY_VALUE_BYTES; n++) {
+  for (let n = 0, word = 0; n < VALUE_BYTES_PER_SORT_KEY; n++) {
     word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);
     // Flip the sign bit, so that comparing the words as signed integers gives byte order.
     if (n % 4 === 3) summaries[at + 1 + (n >> 2)] = word ^ (1 << 31);
   }
-  summaries[at + SUMMARY_WORDS - 1] = Math.min(length - shared, LENGTH_IF_TRUNCATED);
+  summaries[at + INT32S_PER_SORT_KEY - 1] = Math.min(length - shared, TRUNCATED_LENGTH_SENTINEL);
 }
 
 /** Returns the length of two buffers' common prefix, up to `length`. */
@@ -146,10 +149,10 @@ function commonPrefixLength(a: Buffer, b: Buffer, length: number): number {
   return shared;
 }
 
-function compareSummaries(summaries: Int32Array, a: number, b: number): number {
-  for (let word = 0; word < SUMMARY_WORDS; word++) {
-    const left = summaries[SUMMARY_WORDS * a + word] as number;
-    const right = summaries[SUMMARY_WORDS * b + word] as number;
+function compareSortKeys(summaries: Int32Array, a: number, b: number): number {
+  for (let word = 0; word < INT32S_PER_SORT_KEY; word++) {
+    const left = summaries[INT32S_PER_SORT_KEY * a + word] as number;
+    const right = summaries[INT32S_PER_SORT_KEY * b + word] as number;
     if (left !== right) return left < right ? -1 : 1;
   }
   return 0;

@@ -18,8 +18,8 @@ import type { HashState, PeerReply } from "../peer-message.ts";
 import type { StateHasher } from "./state-hasher.ts";
 import { UNKNOWN_MEMBER_ID } from "../../kv/cluster-info.ts";
 
-const POLL_MS = 250;
-const IDLE_POLL_MS = 1000;
+const ROUND_POLL_INTERVAL_MS = 250;
+const IDLE_POLL_INTERVAL_MS = 1000;
 /**
  * Keeps a slow member from blocking a corruption check. If the first hash arrives after time T, the check waits at most
  * this long plus 4 * T for the other hashes.
@@ -33,14 +33,14 @@ const MAX_IMMEDIATE_RETRIES = 3;
 /** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */
 const LIVENESS_REQUEST: HashState = { kind: "hashState", index: 0, round: 0 };
 
-interface HashComparison {
+interface HashComparisonRound {
   readonly request: HashState;
   readonly term: Term;
   readonly startedAtMs: number;
   readonly pendingMembers: Set<MemberId>;
   readonly hashes: Map<MemberId, string>;
   deadlineMs: number;
-  wasAnyMemberPastIndex: boolean;
+  didAnyMemberMissHashIndex: boolean;
 }
 
 export class CorruptionCheck {
@@ -48,8 +48,8 @@ export class CorruptionCheck {
   readonly #hasher: StateHasher;
   readonly #propose: (command: Command) => unknown;
   readonly #intervalMs: number;
-  #timer: Timer | null = null;
-  #round: HashComparison | null = null;
+  #pollTimer: Timer | null = null;
+  #round: HashComparisonRound | null = null;
   #roundNumber = 0;
   #immediateRetryCount = 0;
   #nextCheckAtMs: number;
@@ -65,18 +65,21 @@ export class CorruptionCheck {
   }
 
   start(): void {
-    const idleMs = Math.max(POLL_MS, Math.min(this.#intervalMs, IDLE_POLL_MS));
-    this.#timer = this.#node.clock.setTimer(this.#round === null ? idleMs : POLL_MS, () => {
-      this.#poll();
-      this.start();
-    });
+    const idleMs = Math.max(ROUND_POLL_INTERVAL_MS, Math.min(this.#intervalMs, IDLE_POLL_INTERVAL_MS));
+    this.#pollTimer = this.#node.clock.setTimer(
+      this.#round === null ? idleMs : ROUND_POLL_INTERVAL_MS,
+      () => {
+        this.#startOrAdvanceRound();
+        this.start();
+      },
+    );
   }
 
   stop(): void {
-    this.#timer?.cancel();
+    this.#pollTimer?.cancel();
   }
 
-  #poll(): void {
+  #startOrAdvanceRound(): void {
     const { raft, machine, clock } = this.#node;
     const { role, currentTerm } = raft.status();
     if (role !== "leader" || this.#round?.term !== currentTerm) this.#round = null;
@@ -101,22 +104,22 @@ export class CorruptionCheck {
       pendingMembers: new Set(configuration.map(({ id }) => id)),
       hashes: new Map(),
       deadlineMs: Infinity,
-      wasAnyMemberPastIndex: false,
+      didAnyMemberMissHashIndex: false,
     };
     this.#requestHashes(this.#round);
   }
 
-  #requestHashes(round: HashComparison): void {
+  #requestHashes(round: HashComparisonRound): void {
     const { transport, raftOptions } = this.#node;
     for (const id of round.pendingMembers) {
-      if (id === raftOptions.id) this.#handleReply(round, id, this.#hasher.handle(round.request));
+      if (id === raftOptions.id) this.#handleReply(round, id, this.#hasher.handleHashRequest(round.request));
       else transport.send(id, round.request, (reply) => this.#handleReply(round, id, reply));
     }
   }
 
-  #handleReply(round: HashComparison, id: MemberId, reply: PeerReply | null): void {
+  #handleReply(round: HashComparisonRound, id: MemberId, reply: PeerReply | null): void {
     if (reply?.kind !== "hashStateReply" || reply.isPast) {
-      if (round.pendingMembers.delete(id) && reply !== null) round.wasAnyMemberPastIndex = true;
+      if (round.pendingMembers.delete(id) && reply !== null) round.didAnyMemberMissHashIndex = true;
     } else if (reply.hash !== "") {
       round.pendingMembers.delete(id);
       round.hashes.set(id, reply.hash);
@@ -128,11 +131,11 @@ export class CorruptionCheck {
     }
   }
 
-  #finishRound({ request: { index }, hashes, wasAnyMemberPastIndex }: HashComparison): void {
+  #finishRound({ request: { index }, hashes, didAnyMemberMissHashIndex }: HashComparisonRound): void {
     const { raft, machine, clock, onEvent } = this.#node;
     this.#round = null;
     this.#immediateRetryCount =
-      wasAnyMemberPastIndex && this.#immediateRetryCount < MAX_IMMEDIATE_RETRIES
+      didAnyMemberMissHashIndex && this.#immediateRetryCount < MAX_IMMEDIATE_RETRIES
         ? this.#immediateRetryCount + 1
         : 0;
     this.#nextCheckAtMs = clock.nowMs() + (this.#immediateRetryCount > 0 ? 0 : this.#intervalMs);

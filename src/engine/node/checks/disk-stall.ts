@@ -5,7 +5,7 @@
 const STALL_THRESHOLD_MS = 3000;
 
 /** Detects a disk write that hangs. It counts ticks, so a paused process is not mistaken for a stalled disk. */
-export class DiskStall {
+export class DiskStallDetector {
   readonly #tickMs: number;
   readonly #onChange: (isStalled: boolean) => void;
   #writePendingMs = 0;
@@ -20,7 +20,7 @@ export class DiskStall {
   }
 
   /** Called when a write has succeeded. */
-  written(): void {
+  recordWriteSuccess(): void {
     this.#setWritePendingMs(0);
   }
 

@@ -9,7 +9,7 @@
 import { votersOf } from "../../raft/configuration.ts";
 import { hasMajority } from "../../raft/quorum.ts";
 import type { Term } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../raft/status.ts";
 import type { PeerRequest } from "../peer-message.ts";
 import type { Transport } from "../transport.ts";
 
@@ -25,9 +25,9 @@ const SLOW_WRITE_MS = 500;
 
 /**
  * Tracks the periodic requests by which a follower tests its connection to the leader of `term`. All times are measured
- * with `FollowerReport.#nowMs`.
+ * with `FollowerHealthMonitor.#nowMs`.
  */
-interface LeaderProbes {
+interface LeaderProbeState {
   readonly term: Term;
   /** When the next test request to the leader is due, or Infinity while one is in flight. */
   nextProbeAtMs: number;
@@ -35,14 +35,14 @@ interface LeaderProbes {
   unansweredSinceMs: number;
 }
 
-export class FollowerReport {
+export class FollowerHealthMonitor {
   readonly #transport: Pick<Transport, "send">;
   readonly #leaderUnreachableAfterMs: number;
   /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
   #nowMs = 0;
-  #leaderProbes: LeaderProbes | null = null;
+  #leaderProbeState: LeaderProbeState | null = null;
   #durableIndex = 0;
-  #lastDiskProgressMs = 0;
+  #lastDiskProgressAtMs = 0;
   #cannotCallLeader = false;
   #isWritingSlowly = false;
 
@@ -55,12 +55,12 @@ export class FollowerReport {
     const { durableIndex, lastLogIndex } = status;
     this.#nowMs += elapsedMs;
     if (durableIndex === lastLogIndex || durableIndex !== this.#durableIndex)
-      this.#lastDiskProgressMs = this.#nowMs;
+      this.#lastDiskProgressAtMs = this.#nowMs;
     this.#durableIndex = durableIndex;
-    this.#isWritingSlowly = this.#nowMs - this.#lastDiskProgressMs >= SLOW_WRITE_MS;
+    this.#isWritingSlowly = this.#nowMs - this.#lastDiskProgressAtMs >= SLOW_WRITE_MS;
     this.#probeLeaderIfDue(status);
     this.#cannotCallLeader =
-      this.#nowMs - (this.#leaderProbes?.unansweredSinceMs ?? Infinity) >= this.#leaderUnreachableAfterMs;
+      this.#nowMs - (this.#leaderProbeState?.unansweredSinceMs ?? Infinity) >= this.#leaderUnreachableAfterMs;
   }
 
   get isWritingSlowly(): boolean {
@@ -68,13 +68,13 @@ export class FollowerReport {
   }
 
   cannotCallLeaderOf(term: Term): boolean {
-    return this.#cannotCallLeader && term === this.#leaderProbes?.term;
+    return this.#cannotCallLeader && term === this.#leaderProbeState?.term;
   }
 
   #probeLeaderIfDue({ id, leaderId, currentTerm: term, configuration }: RaftStatus): void {
-    if (leaderId === null || this.#leaderProbes?.term !== term) this.#leaderProbes = null;
+    if (leaderId === null || this.#leaderProbeState?.term !== term) this.#leaderProbeState = null;
     if (leaderId === null || leaderId === id) return;
-    const calls = (this.#leaderProbes ??= {
+    const calls = (this.#leaderProbeState ??= {
       term,
       nextProbeAtMs: this.#nowMs + LEADER_PROBE_INTERVAL_MS,
       unansweredSinceMs: Infinity,

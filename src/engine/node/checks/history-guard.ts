@@ -18,7 +18,7 @@ import { CORRUPT_ALARM } from "../../kv/cluster-info.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { AppendEntries, LogHistory, RequestVote } from "../../raft/message.ts";
-import { OtherHistoryError } from "../../storage/recovery/corrupt-mark.ts";
+import { DivergedHistoryError } from "../../storage/recovery/corrupt-mark.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../peer-message.ts";
 import type { CommandOutcome } from "../pending-proposals.ts";
@@ -31,7 +31,7 @@ const CONFLICT_EXPIRY_MS = 10_000;
 
 type ReplyCallback = (reply: PeerReply | null) => void;
 
-export class HistoryGuard {
+export class LogDivergenceGuard {
   /**
    * Wraps the node's transport. It adds a summary of this member's log and the id of this process to outgoing requests,
    * so that peers can detect diverged logs.
@@ -44,12 +44,12 @@ export class HistoryGuard {
    * A unique id of this process. The member id and term do not identify a leader, because after a disk rollback the
    * same member can lead the same term again with a different log.
    */
-  readonly #runId: number;
-  #acceptedLeader: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
+  readonly #processRunId: number;
+  #verifiedLeader: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
-  readonly #acceptedTermByFollower = new Map<MemberId, Term>();
+  readonly #verifiedTermByFollower = new Map<MemberId, Term>();
   /** The log checksum of each member whose log has diverged. A member maps to undefined until its CORRUPT alarm is committed. */
-  readonly #divergedChecksums = new Map<MemberId, number | undefined>();
+  readonly #checksumByDivergedMember = new Map<MemberId, number | undefined>();
   readonly #lastConflictAtMs = new Map<MemberId, number>();
 
   constructor(node: NodeContext, execute: (command: Command) => Promise<CommandOutcome>) {
@@ -57,7 +57,7 @@ export class HistoryGuard {
     this.#node = node;
     this.#execute = execute;
     this.#logSummaryReader = new LogSummaryReader(node);
-    this.#runId = node.runId ?? 0;
+    this.#processRunId = node.runId ?? 0;
     this.transport = {
       send: (to, request, settle) => this.#send(to, request, settle),
       flush: () => transport.flush?.(),
@@ -77,40 +77,41 @@ export class HistoryGuard {
   /** Returns the rejection for a request from a diverged or unverified peer, or null if the node may handle it. */
   rejectIfDiverged(request: PeerRequest): Promise<PeerReply> | null {
     if (request.kind === "appendEntries")
-      return this.isFromAcceptedLeader(request) ? null : this.#checkLeader(request);
-    if (request.kind === "requestVote") return this.#checkCandidate(request);
+      return this.isFromVerifiedLeader(request) ? null : this.#rejectLeaderIfDiverged(request);
+    if (request.kind === "requestVote") return this.#rejectCandidateIfDiverged(request);
     if (
       request.kind === "snapshotChunk" &&
-      !this.isFromAcceptedLeader(request) &&
+      !this.isFromVerifiedLeader(request) &&
       request.term >= this.#node.raft.currentTerm
     )
       return Promise.reject(new RaftKvError("unavailable", "the history of this leader is not accepted"));
-    if (request.kind === "readIndex" && (request.runId ?? this.#runId) !== this.#runId)
+    if (request.kind === "readIndex" && (request.runId ?? this.#processRunId) !== this.#processRunId)
       return Promise.resolve({ kind: "readIndexReply", readIndex: null });
     return null;
   }
 
-  isFromAcceptedLeader({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
-    const known = this.#acceptedLeader;
+  isFromVerifiedLeader({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
+    const known = this.#verifiedLeader;
     return (
       runId === undefined || (known?.runId === runId && known.term === term && known.leaderId === leaderId)
     );
   }
 
-  #checkLeader({ history, leaderId, term, runId = 0 }: AppendEntries): Promise<PeerReply> | null {
+  #rejectLeaderIfDiverged({ history, leaderId, term, runId = 0 }: AppendEntries): Promise<PeerReply> | null {
     const own = this.#logSummaryReader.read();
     if (history !== undefined && !conflictsWithLeaderLog(own, history)) {
       // Do not record a leader of an earlier term as accepted: the Raft core will reject its request.
-      if (term >= own.term) this.#acceptedLeader = { leaderId, term, runId };
+      if (term >= own.term) this.#verifiedLeader = { leaderId, term, runId };
       this.#lastConflictAtMs.delete(leaderId);
       return null;
     }
-    if (history?.outvoted === own.checksum) this.#node.fail(new OtherHistoryError(this.#node.raftOptions.id));
+    if (history?.outvoted === own.checksum)
+      this.#node.fail(new DivergedHistoryError(this.#node.raftOptions.id));
     const refusal = { term: 0, success: false, conflict: null, diskFull: false, history: own };
     return Promise.resolve({ kind: "appendEntriesReply", ...refusal });
   }
 
-  #checkCandidate({ history, candidateId }: RequestVote): Promise<PeerReply> | null {
+  #rejectCandidateIfDiverged({ history, candidateId }: RequestVote): Promise<PeerReply> | null {
     if (history === undefined || !haveLogsDiverged(this.#logSummaryReader.read(), history)) return null;
     this.#recordDivergence(candidateId, history);
     return Promise.resolve({ kind: "requestVoteReply", term: 0, voteGranted: false });
@@ -119,20 +120,21 @@ export class HistoryGuard {
   #send(to: MemberId, request: PeerRequest, settle: ReplyCallback): void {
     const { transport } = this.#node;
     if (request.kind === "appendEntries") this.#sendEntries(to, request, settle);
-    else if (request.kind === "snapshotChunk") transport.send(to, { ...request, runId: this.#runId }, settle);
+    else if (request.kind === "snapshotChunk")
+      transport.send(to, { ...request, runId: this.#processRunId }, settle);
     else if (request.kind === "requestVote")
       transport.send(to, { ...request, history: this.#logSummaryReader.read() }, settle);
-    else if (request.kind === "readIndex" && this.#acceptedLeader?.leaderId === to)
-      transport.send(to, { ...request, runId: this.#acceptedLeader.runId }, settle);
+    else if (request.kind === "readIndex" && this.#verifiedLeader?.leaderId === to)
+      transport.send(to, { ...request, runId: this.#verifiedLeader.runId }, settle);
     else transport.send(to, request, settle);
   }
 
   #sendEntries(to: MemberId, request: AppendEntries, settle: ReplyCallback): void {
     const { kind, term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, round } = request;
     const history =
-      this.#acceptedTermByFollower.get(to) === term
+      this.#verifiedTermByFollower.get(to) === term
         ? undefined
-        : { ...this.#logSummaryReader.read(), term, outvoted: this.#divergedChecksums.get(to) };
+        : { ...this.#logSummaryReader.read(), term, outvoted: this.#checksumByDivergedMember.get(to) };
     // Copy the fields one by one, because an object spread is several times slower.
     const guarded: AppendEntries = {
       kind,
@@ -144,19 +146,19 @@ export class HistoryGuard {
       leaderCommit,
       round,
       toIncarnation: request.toIncarnation,
-      runId: this.#runId,
+      runId: this.#processRunId,
       history,
     };
     this.#node.transport.send(to, guarded, (reply) => {
       const refusing = reply?.kind === "appendEntriesReply" ? reply.history : undefined;
       if (reply === null || refusing !== undefined) {
-        this.#acceptedTermByFollower.delete(to);
+        this.#verifiedTermByFollower.delete(to);
         if (refusing !== undefined) this.#raiseAlarmIfDiverged(to, refusing);
         return settle(null);
       }
       if (history !== undefined) {
-        this.#acceptedTermByFollower.set(to, term);
-        this.#divergedChecksums.delete(to);
+        this.#verifiedTermByFollower.set(to, term);
+        this.#checksumByDivergedMember.delete(to);
         this.#lastConflictAtMs.delete(to);
       }
       settle(reply);
@@ -171,17 +173,17 @@ export class HistoryGuard {
       return;
     this.#recordDivergence(id, history);
     if (
-      this.#divergedChecksums.has(id) &&
-      (this.#divergedChecksums.get(id) ?? history.checksum) === history.checksum
+      this.#checksumByDivergedMember.has(id) &&
+      (this.#checksumByDivergedMember.get(id) ?? history.checksum) === history.checksum
     )
       return;
-    this.#divergedChecksums.set(id, undefined);
+    this.#checksumByDivergedMember.set(id, undefined);
     const alarm = { member: alarmMemberId(id), type: CORRUPT_ALARM, isAutomatic: true };
     const change = { kind: "alarm", alarm, isActive: true } as const;
     void this.#execute({ kind: "clusterInfo", change, request: null, routed: null }).then((outcome) =>
       "result" in outcome
-        ? this.#divergedChecksums.set(id, history.checksum)
-        : this.#divergedChecksums.delete(id),
+        ? this.#checksumByDivergedMember.set(id, history.checksum)
+        : this.#checksumByDivergedMember.delete(id),
     );
   }
 

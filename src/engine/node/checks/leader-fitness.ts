@@ -15,21 +15,21 @@ import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import type { AppendEntriesReply } from "../../raft/message.ts";
 import { majority } from "../../raft/quorum.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../raft/status.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { FollowerReport } from "./follower-report.ts";
+import { FollowerHealthMonitor } from "./follower-report.ts";
 import type { LeaderFault } from "../node-event.ts";
 
 const CHECK_EVERY_MS = 100;
 /** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
-const STALL_TIMEOUT_MS = 2500;
+const REPLICATION_STALL_TIMEOUT_MS = 2500;
 /**
  * A leader counts as healthy after this many times `#stallTimeoutMs` without a fault. A member that resigned earlier
  * may then resign again without waiting for its cooldown.
  */
 const STALL_TIMEOUTS_UNTIL_HEALTHY = 2;
 /** The minimum time between two resignations of this member, as a multiple of `#stallTimeoutMs`. By default it is one minute. */
-const COOLDOWN_IN_STALL_TIMEOUTS = 24;
+const STALL_TIMEOUTS_PER_RESIGN_COOLDOWN = 24;
 
 /** How long replication to a follower has been stuck at `matchIndex`. */
 interface ReplicationStall {
@@ -42,9 +42,9 @@ type LeaderFitnessDependencies = Pick<
   "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake"
 >;
 
-export class LeaderFitness {
+export class LeaderFitnessCheck {
   /** The health information that this server sends to its leader while it is a follower. */
-  readonly report: FollowerReport;
+  readonly followerHealth: FollowerHealthMonitor;
   readonly #dependencies: LeaderFitnessDependencies;
   readonly #stallTimeoutMs: number;
   /** The latest reply of each follower to a heartbeat. */
@@ -60,24 +60,24 @@ export class LeaderFitness {
   constructor(parts: LeaderFitnessDependencies) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
     this.#dependencies = parts;
-    this.#stallTimeoutMs = Math.max(STALL_TIMEOUT_MS, electionTimeoutMs);
-    this.report = new FollowerReport(parts.transport, electionTimeoutMs);
+    this.#stallTimeoutMs = Math.max(REPLICATION_STALL_TIMEOUT_MS, electionTimeoutMs);
+    this.followerHealth = new FollowerHealthMonitor(parts.transport, electionTimeoutMs);
   }
 
-  heartbeatAnswered(from: MemberId, reply: AppendEntriesReply): void {
+  recordHeartbeatReply(from: MemberId, reply: AppendEntriesReply): void {
     this.#lastHeartbeatReplies.set(from, reply);
   }
 
   tick(): void {
     this.#sinceLastCheckMs += this.#dependencies.tickMs;
     if (this.#sinceLastCheckMs < CHECK_EVERY_MS) return;
-    this.#check(this.#dependencies.raft.status(), this.#sinceLastCheckMs);
+    this.#resignIfUnfit(this.#dependencies.raft.status(), this.#sinceLastCheckMs);
     this.#sinceLastCheckMs = 0;
   }
 
-  #check(status: RaftStatus, elapsedMs: number): void {
+  #resignIfUnfit(status: RaftStatus, elapsedMs: number): void {
     const { raft, onEvent, wake } = this.#dependencies;
-    this.report.update(status, elapsedMs);
+    this.followerHealth.update(status, elapsedMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
       this.#leaderHealthyForMs = 0;
@@ -91,7 +91,7 @@ export class LeaderFitness {
         ? 0
         : this.#resignCooldownMs - elapsedMs;
     if (why === null || this.#resignCooldownMs > 0) return;
-    this.#resignCooldownMs = COOLDOWN_IN_STALL_TIMEOUTS * this.#stallTimeoutMs;
+    this.#resignCooldownMs = STALL_TIMEOUTS_PER_RESIGN_COOLDOWN * this.#stallTimeoutMs;
     onEvent({ kind: "givingWay", term: this.#term, why });
     raft.resignLeadership(why === "followersCannotCall" ? "transfer" : "stepDown");
     wake();
@@ -111,7 +111,7 @@ export class LeaderFitness {
     const waits = new Map<MemberId, ReplicationStall>();
     let cutOff = 0;
     let starved = 0;
-    for (const { id, matchIndex } of this.#dependencies.raft.successors) {
+    for (const { id, matchIndex } of this.#dependencies.raft.transferTargets) {
       const reply = this.#lastHeartbeatReplies.get(id);
       if (reply?.term !== this.#term) continue;
       if (reply.cannotCallLeader === true) cutOff += 1;

@@ -21,7 +21,7 @@ interface WatchedLeader {
   readonly id: MemberId;
   readonly term: Term;
   /** Closes the idle connection that monitors the leader. It is null while no connection is open. */
-  close: (() => void) | null;
+  closeConnection: (() => void) | null;
   connectedAtTick: number;
   disconnectedAtTick: number;
 }
@@ -33,7 +33,7 @@ interface CrashDetectorDependencies extends Pick<NodeContext, "raft" | "tickMs" 
   readonly catchUp: () => void;
 }
 
-export class LeaderWatch {
+export class LeaderCrashDetector {
   readonly #dependencies: CrashDetectorDependencies;
   #watchedLeader: WatchedLeader | null = null;
   #nowTick = 0;
@@ -50,18 +50,19 @@ export class LeaderWatch {
     this.#watchedLeader ??= {
       id: leaderId,
       term,
-      close: null,
+      closeConnection: null,
       connectedAtTick: -Infinity,
       disconnectedAtTick: -Infinity,
     };
     const watched = this.#watchedLeader;
     const isDue =
       (this.#nowTick - watched.connectedAtTick) * this.#dependencies.tickMs >= RECONNECT_INTERVAL_MS;
-    if (watched.close === null && (isDue || this.#isLeaderCrashSuspected(watched))) this.#connect(watched);
+    if (watched.closeConnection === null && (isDue || this.#isLeaderCrashSuspected(watched)))
+      this.#connect(watched);
   }
 
   stop(): void {
-    this.#watchedLeader?.close?.();
+    this.#watchedLeader?.closeConnection?.();
     this.#watchedLeader = null;
   }
 
@@ -78,7 +79,7 @@ export class LeaderWatch {
 
   #connect(watched: WatchedLeader): void {
     watched.connectedAtTick = this.#nowTick;
-    watched.close = this.#dependencies.transport.openIdleConnection(watched.id, (end) =>
+    watched.closeConnection = this.#dependencies.transport.openIdleConnection(watched.id, (end) =>
       this.#onConnectionEnd(watched, end),
     );
   }
@@ -86,7 +87,7 @@ export class LeaderWatch {
   #onConnectionEnd(watched: WatchedLeader, end: ConnectionEnd): void {
     this.#dependencies.catchUp();
     if (this.#watchedLeader !== watched) return;
-    watched.close = null;
+    watched.closeConnection = null;
     if (end === "refused" && this.#isLeaderCrashSuspected(watched)) this.#reportLeaderGone(watched);
     if (end !== "closed") return;
     watched.disconnectedAtTick = this.#nowTick;
@@ -99,7 +100,7 @@ export class LeaderWatch {
 
   #reportLeaderGone(watched: WatchedLeader): void {
     if (this.#watchedLeader !== watched) return;
-    this.#dependencies.raft.leaderGone(watched.id, watched.term);
+    this.#dependencies.raft.handleLeaderGone(watched.id, watched.term);
     this.#dependencies.wake();
   }
 }

@@ -1,6 +1,6 @@
 /** Summarizes a member's log, and compares two summaries to detect logs that have diverged (rule D5). */
 import { binarySearchFirst } from "../../../base/bisect.ts";
-import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../../kv/cluster-version.ts";
 import { LineageRecorder, MAX_LINEAGE_SAMPLES, sampleChecksumAt } from "../../kv/state/lineage.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { LogHistory, TermRun } from "../../raft/message.ts";
@@ -41,7 +41,7 @@ export class LogSummaryReader {
     let index = isValid ? tail.index : machine.appliedIndex;
     // Add the unapplied entries to the log's running checksum, if the cluster version supports it. Skip this if the
     // entries are not in memory, as during log replay or just before a snapshot is installed.
-    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= firstCachedIndex)
+    if (machine.clusterInfo.version >= MIN_VERSION_FOR_LINEAGE && index + 1 >= firstCachedIndex)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
     this.#unappliedLineageCache = { index, term: raft.termAt(index), recorder };
     const { samples, checksum } = recorder.current;

@@ -11,7 +11,7 @@ export type StallCause = "disk" | "commit";
 
 export class NodeHealth {
   /** The last time at which this member was the leader or heard from one. Null if neither has happened yet. */
-  leaderSeenMs: number | null = null;
+  leaderLastSeenAtMs: number | null = null;
   readonly #context: NodeContext;
   readonly #proposer: Proposer;
 
@@ -23,7 +23,7 @@ export class NodeHealth {
   tick(): void {
     const { raft, clock, tickMs, raftOptions } = this.#context;
     if (raft.leaderId === null) return;
-    this.leaderSeenMs =
+    this.leaderLastSeenAtMs =
       clock.nowMs() - (raft.leaderId === raftOptions.id ? 0 : raft.leaderSilenceTicks * tickMs);
   }
 
@@ -31,7 +31,7 @@ export class NodeHealth {
    * On a leader, the time since each follower's last reply, or since the election if it has not replied. The time is
    * Infinity for a newly added member that has not replied. On other members the map is empty.
    */
-  get followers(): ReadonlyMap<MemberId, { readonly silentMs: number; readonly hasReplied: boolean }> {
+  get followerContacts(): ReadonlyMap<MemberId, { readonly silentMs: number; readonly hasReplied: boolean }> {
     const { raft, tickMs } = this.#context;
     return new Map(
       raft
@@ -43,14 +43,14 @@ export class NodeHealth {
     );
   }
 
-  get stall(): StallCause | null {
+  get stallCause(): StallCause | null {
     if (this.#context.raft.status().diskStalled) return "disk";
-    return this.#proposer.writes.hasOverdue ? "commit" : null;
+    return this.#proposer.pendingWriteStats.hasOverdue ? "commit" : null;
   }
 
   /** The number of damaged values for which no intact copy has arrived yet. */
-  get damagedValues(): number {
-    return this.#context.machine.store.segments.damaged.unrepaired.size;
+  get damagedValueCount(): number {
+    return this.#context.machine.store.segments.damagedValues.unrepaired.size;
   }
 
   /** The size of the latest snapshot, with its segments; 0 if there is none. */
@@ -59,16 +59,19 @@ export class NodeHealth {
   }
 
   /** Whether the disk is nearly full. The space held by the emergency reserve file does not count as free. */
-  get isDiskShort(): boolean {
+  get isDiskNearlyFull(): boolean {
     return this.#context.diskSpace.isNearlyFull;
   }
 
   get keyCount(): number {
-    return this.#context.machine.size;
+    return this.#context.machine.keyCount;
   }
 
   /** The number of client writes that are waiting to commit (`pending`), and that ended with an unknown outcome (`failed`). */
-  get proposals(): { readonly pending: number; readonly failed: number } {
-    return { pending: this.#proposer.writes.count, failed: this.#proposer.writes.unknownCount };
+  get proposalCounts(): { readonly pending: number; readonly failed: number } {
+    return {
+      pending: this.#proposer.pendingWriteStats.count,
+      failed: this.#proposer.pendingWriteStats.unknownOutcomeCount,
+    };
   }
 }

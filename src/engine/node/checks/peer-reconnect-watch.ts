@@ -13,15 +13,15 @@ import type { Transport } from "../transport.ts";
  * No early election starts for this long after startup. That gives the member time to detect that another process uses
  * its id, or that its cluster has been replaced.
  */
-const STARTUP_DELAY_MS = 150;
+const STARTUP_CAMPAIGN_DELAY_MS = 150;
 
-interface ReconnectWatchDependencies extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
+interface ReconnectDetectorDependencies extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "electionTimeoutMinTicks" | "heartbeatTicks">;
   readonly transport: Pick<Transport, "reachPeers">;
 }
 
-export class PeerReconnectWatch {
-  readonly #dependencies: ReconnectWatchDependencies;
+export class PeerReconnectDetector {
+  readonly #dependencies: ReconnectDetectorDependencies;
   #term: Term;
   #hasVoted: boolean;
   /**
@@ -36,11 +36,11 @@ export class PeerReconnectWatch {
   #mayPreemptCandidate = true;
   #campaignDelayTicks: number;
 
-  constructor(parts: ReconnectWatchDependencies) {
+  constructor(parts: ReconnectDetectorDependencies) {
     this.#dependencies = parts;
     this.#term = parts.raft.status().currentTerm;
     this.#hasVoted = parts.raft.status().votedFor !== null;
-    this.#campaignDelayTicks = Math.floor(STARTUP_DELAY_MS / parts.tickMs);
+    this.#campaignDelayTicks = Math.floor(STARTUP_CAMPAIGN_DELAY_MS / parts.tickMs);
   }
 
   tick(): void {
@@ -68,7 +68,7 @@ export class PeerReconnectWatch {
       2 * (this.#reachablePeerCount + 1) <= votersOf(configuration).length
     )
       return;
-    raft.peerReconnected();
+    raft.handlePeerReconnected();
     wake();
   }
 

@@ -6,7 +6,7 @@ import type { HashState, HashStateReply } from "../peer-message.ts";
 /** How long `hashWithoutKeys` waits for the requested log index to be applied. */
 const APPLY_TIMEOUT_MS = 250;
 
-export interface IndexedHash {
+export interface StateHashAtIndex {
   readonly index: LogIndex;
   readonly hash: string;
 }
@@ -14,7 +14,7 @@ export interface IndexedHash {
 interface HashWaiter {
   index: LogIndex;
   hashInProgress: IncrementalStateHash | null;
-  readonly resolve: (hash: IndexedHash | null) => void;
+  readonly resolve: (hash: StateHashAtIndex | null) => void;
 }
 
 interface HashJob {
@@ -30,7 +30,7 @@ interface HashJob {
 export class StateHasher {
   readonly #node: Pick<NodeContext, "machine" | "clock">;
   #job: HashJob | null = null;
-  #lastHash: IndexedHash | null = null;
+  #lastHash: StateHashAtIndex | null = null;
   readonly #waiters = new Set<HashWaiter>();
 
   constructor(node: Pick<NodeContext, "machine" | "clock">) {
@@ -38,7 +38,7 @@ export class StateHasher {
   }
 
   /** Starts hashing, or returns the finished hash. It never waits: the leader polls until the hash is ready. */
-  handle(request: HashState): HashStateReply {
+  handleHashRequest(request: HashState): HashStateReply {
     const { index, round } = request;
     if (this.#job?.request.index !== index || this.#job.request.round !== round) {
       const { appliedIndex, isApplying } = this.#node.machine;
@@ -47,7 +47,7 @@ export class StateHasher {
       if (index < begunIndex) return { kind: "hashStateReply", hash: "", isPast: true };
       this.#job?.hashInProgress?.release();
       this.#job = { request, hashInProgress: null, hash: null };
-      this.applied(appliedIndex);
+      this.onEntryApplied(appliedIndex);
     }
     return { kind: "hashStateReply", hash: this.#job.hash ?? "", isPast: false };
   }
@@ -56,7 +56,7 @@ export class StateHasher {
    * Hashes all state except the keys, once `index` is applied. If the member is already past `index`, or does not reach
    * it in time, the current state is hashed instead. Resolves to null if hashing is cancelled.
    */
-  hashWithoutKeys(index: LogIndex): Promise<IndexedHash | null> {
+  hashWithoutKeys(index: LogIndex): Promise<StateHashAtIndex | null> {
     return new Promise((resolve) => {
       const waiter: HashWaiter = { index, hashInProgress: null, resolve };
       this.#waiters.add(waiter);
@@ -69,11 +69,11 @@ export class StateHasher {
   }
 
   /** Starts any hashing that was requested for the entry just applied. */
-  applied(index: LogIndex): void {
+  onEntryApplied(index: LogIndex): void {
     if (this.#waiters.size > 0) this.#startHashingForWaiters();
     const job = this.#job;
     if (job?.request.index !== index) return;
-    job.hashInProgress = this.#node.machine.hash();
+    job.hashInProgress = this.#node.machine.startHashing();
     this.#scheduleHashStep(job, job.hashInProgress);
   }
 
@@ -103,7 +103,7 @@ export class StateHasher {
     const index = machine.appliedIndex;
     for (const waiter of this.#waiters) {
       if (machine.isApplying || waiter.hashInProgress !== null || waiter.index > index) continue;
-      const hashing = (waiter.hashInProgress = machine.hash(false));
+      const hashing = (waiter.hashInProgress = machine.startHashing(false));
       const step = (): void => {
         if (!this.#waiters.has(waiter)) return;
         const hash = hashing.step();
@@ -114,7 +114,7 @@ export class StateHasher {
     }
   }
 
-  #settle(waiter: HashWaiter, hash: IndexedHash | null): void {
+  #settle(waiter: HashWaiter, hash: StateHashAtIndex | null): void {
     this.#waiters.delete(waiter);
     waiter.hashInProgress?.release();
     waiter.resolve(hash);

@@ -6,7 +6,7 @@
  * Example: the leader's clock shows 13:00:00, and its followers' 12:00:00 and 12:00:01. Entries get 12:00:01.
  */
 import type { MemberId } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../raft/status.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
@@ -16,15 +16,15 @@ import type { NodeContext } from "../node-parts.ts";
  */
 const MAX_CLOCK_SKEW_MS = 2000;
 /** Changes of a peer's clock offset below this are ignored as noise. */
-const JITTER_MS = 10;
+const MIN_OFFSET_CHANGE_MS = 10;
 
-type Context = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
+type WallClockDependencies = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
   readonly clock: Pick<Clock, "nowMs">;
   readonly raft: { status(): Pick<RaftStatus, "configuration"> };
 };
 
-export class TimeOfDay {
-  readonly #node: Context;
+export class ClusterWallClock {
+  readonly #node: WallClockDependencies;
   /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #peerClockOffsetsMs = new Map<MemberId, number>();
   /**
@@ -37,7 +37,7 @@ export class TimeOfDay {
   #configuration: RaftStatus["configuration"] = [];
   #usesMedianClock = false;
 
-  constructor(node: Context) {
+  constructor(node: WallClockDependencies) {
     this.#node = node;
   }
 
@@ -49,7 +49,7 @@ export class TimeOfDay {
     const { timeOfDay, clock, onEvent } = this.#node;
     if (timeOfDay === undefined) return null;
     // Recompute the median, so that the clock of a removed member stops counting.
-    if (this.#usesMedianClock) this.#findMedian();
+    if (this.#usesMedianClock) this.#updateMedianOffsets();
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
     const medianMs = Math.min(
@@ -73,13 +73,13 @@ export class TimeOfDay {
   recordPeerTime(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#node.clock.nowMs();
-    const isSame = Math.abs(offset - (this.#peerClockOffsetsMs.get(from) ?? Infinity)) < JITTER_MS;
+    const isSame = Math.abs(offset - (this.#peerClockOffsetsMs.get(from) ?? Infinity)) < MIN_OFFSET_CHANGE_MS;
     if (isSame && this.#node.raft.status().configuration === this.#configuration) return;
     this.#peerClockOffsetsMs.set(from, offset);
-    this.#findMedian();
+    this.#updateMedianOffsets();
   }
 
-  #findMedian(): void {
+  #updateMedianOffsets(): void {
     this.#configuration = this.#node.raft.status().configuration;
     const latestFirst = this.#configuration
       .flatMap(({ id, voter }) => (voter ? (this.#peerClockOffsetsMs.get(id) ?? []) : []))

@@ -7,10 +7,10 @@
  * A follower asks the leader for the cluster version, because it might be unable to decode the entry or snapshot that
  * carries the version (rule V4). Asking once is enough: the version rises further only if this follower supports it.
  */
-import { SUPPORTED_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../raft/status.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { VersionsReply } from "../peer-message.ts";
 
@@ -27,21 +27,21 @@ export class VersionCheck {
   #isPollInFlight = false;
   #nextPollAtMs = 0;
   #hasLeaderAnswered = false;
-  #loggedVersion: number;
+  #lastSeenClusterVersion: number;
   /** The commit index at the previous version poll. A member that has not applied it counts as lagging. */
   #commitIndexAtLastPoll: LogIndex = 0;
 
   constructor(node: NodeContext, propose: (command: Command) => Promise<unknown>) {
     this.#node = node;
     this.#propose = propose;
-    this.#loggedVersion = node.machine.clusterInfo.version;
+    this.#lastSeenClusterVersion = node.machine.clusterInfo.version;
   }
 
   get #supportedVersion(): number {
-    return this.#node.supportedVersion?.() ?? SUPPORTED_VERSION;
+    return this.#node.supportedVersion?.() ?? MAX_SUPPORTED_VERSION;
   }
 
-  reply(): VersionsReply {
+  buildVersionsReply(): VersionsReply {
     const { clusterInfo, appliedIndex } = this.#node.machine;
     return {
       kind: "versionsReply",
@@ -62,14 +62,15 @@ export class VersionCheck {
    * Polls versions when that is due: a follower asks the leader for the cluster version, and a leader asks all members
    * which version they support.
    */
-  update(status: RaftStatus): void {
+  pollIfDue(status: RaftStatus): void {
     const { machine, onEvent } = this.#node;
     const { version } = machine.clusterInfo;
-    if (version > this.#loggedVersion) onEvent({ kind: "clusterVersionRaised", version });
-    this.#loggedVersion = version;
+    if (version > this.#lastSeenClusterVersion) onEvent({ kind: "clusterVersionRaised", version });
+    this.#lastSeenClusterVersion = version;
     const { role, leaderId, noopIndex } = status;
     if (role !== "leader") {
-      if (!this.#hasLeaderAnswered && leaderId !== null) this.#runPollIfDue(() => this.#askLeader(leaderId));
+      if (!this.#hasLeaderAnswered && leaderId !== null)
+        this.#runPollIfDue(() => this.#fetchClusterVersion(leaderId));
     } else if (version < this.#supportedVersion && noopIndex !== null && machine.appliedIndex >= noopIndex) {
       this.#runPollIfDue(() => this.#tryRaiseVersion(status, noopIndex));
     }
@@ -83,7 +84,7 @@ export class VersionCheck {
     step().then(() => (this.#isPollInFlight = false), fail);
   }
 
-  async #askLeader(leaderId: MemberId): Promise<void> {
+  async #fetchClusterVersion(leaderId: MemberId): Promise<void> {
     const reply = await this.#requestVersions(leaderId);
     this.#hasLeaderAnswered = reply !== null && !this.stopIfUnsupported(reply.cluster);
   }
@@ -117,7 +118,7 @@ export class VersionCheck {
 
   #requestVersions(id: MemberId): Promise<VersionsReply | null> {
     const { transport, raftOptions } = this.#node;
-    if (id === raftOptions.id) return Promise.resolve(this.reply());
+    if (id === raftOptions.id) return Promise.resolve(this.buildVersionsReply());
     return new Promise((resolve) => {
       transport.send(id, { kind: "versions" }, (reply) =>
         resolve(reply?.kind === "versionsReply" ? reply : null),

@@ -19,7 +19,7 @@ export const MAX_ARCHIVES = 64;
  * Marks a name in the replicated list of archives as an acknowledgement of data loss, rather than a real archive. The
  * rest of the name identifies the backed-up data that the operator has agreed to do without.
  */
-export const ACCEPTED_LOSS_PREFIX = "accepted-loss:";
+export const ACCEPTED_DATA_LOSS_PREFIX = "accepted-loss:";
 
 /**
  * The resolution of the backup lag: writes within this time are grouped into one period. Once MAX_WRITE_PERIODS periods are
@@ -79,7 +79,7 @@ interface WritePeriod {
   readonly mayPredateStart: boolean;
 }
 
-interface Archive {
+interface TrackedArchive {
   readonly firstSeenAtMs: number;
   archivedIndex: LogIndex;
   /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
@@ -92,17 +92,17 @@ interface Archive {
   lastVerifiedAtMs?: number;
 }
 
-function nameAsText(name: string): string {
+function decodeArchiveName(name: string): string {
   return Buffer.from(name, "latin1").toString();
 }
 
 export class ArchiveProgress {
   readonly #clock: Clock;
   readonly #startMs: number;
-  readonly #archives = new Map<string, Archive>();
+  readonly #archives = new Map<string, TrackedArchive>();
   #registeredNames: ClusterInfo["archives"] = [];
   /** The latest report of each agent, oldest first. */
-  #reports: readonly TimedReport[] = [];
+  #latestAgentReports: readonly TimedReport[] = [];
   #lastUserWriteIndex: LogIndex = 0;
 
   constructor(clock: Clock) {
@@ -116,7 +116,7 @@ export class ArchiveProgress {
   }
 
   /** Maps each archive's name to the first log index that the archive still needs, or to 0 if that index is unknown. */
-  get neededIndexes(): ReadonlyMap<string, LogIndex> {
+  get firstNeededIndexes(): ReadonlyMap<string, LogIndex> {
     return new Map(Array.from(this.#archives, ([name, { neededIndex }]) => [name, neededIndex]));
   }
 
@@ -136,7 +136,7 @@ export class ArchiveProgress {
         ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
         ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
         ...(report?.lostHistory &&
-          !this.isRegistered(ACCEPTED_LOSS_PREFIX + report.lostHistory) && {
+          !this.isRegistered(ACCEPTED_DATA_LOSS_PREFIX + report.lostHistory) && {
             lostHistory: report.lostHistory,
           }),
         ...(lastVerifiedAtMs !== undefined && { proofAgeMs: ageOf(lastVerifiedAtMs) }),
@@ -145,16 +145,16 @@ export class ArchiveProgress {
   }
 
   isRegistered(name: string): boolean {
-    return this.#registeredNames.some((each) => nameAsText(each) === name);
+    return this.#registeredNames.some((each) => decodeArchiveName(each) === name);
   }
 
   /** Updates the tracked archives to match the replicated list of names. */
   setRegisteredArchives(names: ClusterInfo["archives"]): void {
     if (names === this.#registeredNames) return;
     for (const name of this.#registeredNames)
-      if (!names.includes(name)) this.#removeArchive(nameAsText(name));
+      if (!names.includes(name)) this.#removeArchive(decodeArchiveName(name));
     for (const name of names)
-      if (!name.startsWith(ACCEPTED_LOSS_PREFIX)) this.#getOrCreateArchive(nameAsText(name));
+      if (!name.startsWith(ACCEPTED_DATA_LOSS_PREFIX)) this.#getOrCreateArchive(decodeArchiveName(name));
     this.#registeredNames = names;
   }
 
@@ -175,16 +175,16 @@ export class ArchiveProgress {
   }
 
   /** Records an agent's report. Returns false if its archive would exceed MAX_ARCHIVES. */
-  report(report: ArchiveReport): boolean {
+  recordReport(report: ArchiveReport): boolean {
     const { archive: name = "", agentId, proofAgeMs } = report;
     if (!this.#archives.has(name) && this.#archives.size >= MAX_ARCHIVES) return false;
     const atMs = this.#clock.nowMs();
     const timed = { ...report, archive: name, atMs };
-    const others = this.#reports.filter(
+    const others = this.#latestAgentReports.filter(
       (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_REPORT_EXPIRY_MS,
     );
-    this.#reports = [...others, timed].slice(-MAX_AGENTS);
-    const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_REPORT_WINDOW_MS);
+    this.#latestAgentReports = [...others, timed].slice(-MAX_AGENTS);
+    const recent = this.#latestAgentReports.filter((each) => atMs - each.atMs < CONCURRENT_REPORT_WINDOW_MS);
     // Backup agents of release 0.3 report under the archive name "". If they fall silent and a named archive appears,
     // assume that they were upgraded, and drop the unnamed archive.
     const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
@@ -195,7 +195,7 @@ export class ArchiveProgress {
       this.#archives.delete("");
 
     const archive = this.#getOrCreateArchive(name);
-    const needs = this.#reports.filter((each) => each.archive === name && each.neededIndex > 0);
+    const needs = this.#latestAgentReports.filter((each) => each.archive === name && each.neededIndex > 0);
     if (needs.length > 0) archive.neededIndex = Math.min(...needs.map(({ neededIndex }) => neededIndex));
     const sure = recent.filter((each) => each.archive === name && each.isUnsure !== true);
     archive.report = sure.find(({ fault }) => fault) ?? sure.at(-1) ?? timed;
@@ -216,7 +216,7 @@ export class ArchiveProgress {
     return true;
   }
 
-  #getOrCreateArchive(name: string): Archive {
+  #getOrCreateArchive(name: string): TrackedArchive {
     const archive = this.#archives.get(name) ?? {
       firstSeenAtMs: this.#clock.nowMs(),
       archivedIndex: 0,
@@ -235,6 +235,6 @@ export class ArchiveProgress {
 
   #removeArchive(name: string): void {
     this.#archives.delete(name);
-    this.#reports = this.#reports.filter(({ archive }) => archive !== name);
+    this.#latestAgentReports = this.#latestAgentReports.filter(({ archive }) => archive !== name);
   }
 }

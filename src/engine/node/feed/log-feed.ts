@@ -12,13 +12,13 @@ import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
 import { THRESHOLDS } from "../../kv/store/tuning.ts";
 import { samplesSinceFullCopy, type LineageSample } from "../../kv/state/lineage.ts";
-import { isUserWrite } from "../../kv/commands/declarations.ts";
+import { changesUserData } from "../../kv/commands/declarations.ts";
 
 /** The number of state summaries kept. With one per 512 KiB of entries, they cover 2 GiB of log. */
 const MAX_STATE_SUMMARIES = 4096;
 
 /** A summary of the state machine after one log entry. `timeMs` is the latest entry timestamp, or 0 if no entry has one. */
-export interface LogMark {
+export interface StateSummary {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly timeMs: number;
@@ -30,40 +30,40 @@ export interface LogMark {
 export interface FeedBatch {
   readonly entries: readonly Entry[];
   /** A summary of the state after the batch's last entry. Summaries are saved only at some indexes, so this may be null. */
-  readonly mark: LogMark | null;
+  readonly stateSummary: StateSummary | null;
 }
 
-const EMPTY_FEED_BATCH: FeedBatch = { entries: [], mark: null };
+const EMPTY_FEED_BATCH: FeedBatch = { entries: [], stateSummary: null };
 
 export class LogFeed {
-  readonly archive: ArchiveProgress;
+  readonly archiveProgress: ArchiveProgress;
   readonly #node: NodeContext;
   /** Summaries of the state at past log indexes, in ascending order. */
-  readonly #stateSummaries: LogMark[] = [];
+  readonly #stateSummaries: StateSummary[] = [];
   /** The last log index at startup. */
-  readonly #recoveredIndex: LogIndex;
+  readonly #lastIndexAtStartup: LogIndex;
   #bytesSinceSummary = 0;
   /** The log index of this turn's last user write, or 0. */
   #lastUserWriteIndex: LogIndex = 0;
-  readonly #waiters = new Set<() => void>();
-  #appliedTimeMs = 0;
+  readonly #applyWaiters = new Set<() => void>();
+  #appliedClusterTimeMs = 0;
   #isStopped = false;
 
   constructor(node: NodeContext) {
     this.#node = node;
-    this.archive = new ArchiveProgress(node.clock);
-    this.archive.recordWrite(node.machine.appliedIndex);
-    this.archive.setRegisteredArchives(node.machine.clusterInfo.archives);
-    this.#recoveredIndex = node.raft.status().lastLogIndex;
+    this.archiveProgress = new ArchiveProgress(node.clock);
+    this.archiveProgress.recordWrite(node.machine.appliedIndex);
+    this.archiveProgress.setRegisteredArchives(node.machine.clusterInfo.archives);
+    this.#lastIndexAtStartup = node.raft.status().lastLogIndex;
     this.saveStateSummary();
   }
 
   /** The state after the last applied entry. */
-  get currentSummary(): LogMark {
-    const { appliedIndex, revision, size, lineage, isApplying } = this.#node.machine;
+  get currentSummary(): StateSummary {
+    const { appliedIndex, revision, keyCount, lineage, isApplying } = this.#node.machine;
     // A partly applied entry has already advanced the state machine's time, so use the time from before it.
-    const timeMs = isApplying ? this.#appliedTimeMs : this.#node.machine.timeMs;
-    return { index: appliedIndex, revision, timeMs, keys: size, runningChecksum: lineage.checksum };
+    const timeMs = isApplying ? this.#appliedClusterTimeMs : this.#node.machine.clusterTimeMs;
+    return { index: appliedIndex, revision, timeMs, keys: keyCount, runningChecksum: lineage.checksum };
   }
 
   get lineageSamples(): readonly LineageSample[] {
@@ -79,39 +79,42 @@ export class LogFeed {
   }
 
   /** Accounts for an applied entry, and saves a summary of the state after every `feedMarkBytes` of entries. */
-  applied(entry: Entry, command: Command | null): void {
-    if (command !== null && isUserWrite(command)) this.#lastUserWriteIndex = entry.index;
-    this.#appliedTimeMs = this.#node.machine.timeMs;
+  onEntryApplied(entry: Entry, command: Command | null): void {
+    if (command !== null && changesUserData(command)) this.#lastUserWriteIndex = entry.index;
+    this.#appliedClusterTimeMs = this.#node.machine.clusterTimeMs;
     this.#bytesSinceSummary += entryByteLength(entry);
     if (this.#bytesSinceSummary >= THRESHOLDS.feedMarkBytes) this.saveStateSummary();
   }
 
   /** Called when a leader's snapshot has replaced the state. */
-  installed(): void {
+  onSnapshotInstalled(): void {
     const { appliedIndex } = this.#node.machine;
-    this.archive.recordWrite(appliedIndex, true);
-    this.archive.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
+    this.archiveProgress.recordWrite(appliedIndex, true);
+    this.archiveProgress.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
     this.saveStateSummary();
   }
 
   /** Updates the archive lag and wakes waiting readers, after a turn that applied entries. */
-  update(): void {
+  publishAppliedEntries(): void {
     if (this.#lastUserWriteIndex !== 0)
-      this.archive.recordWrite(this.#lastUserWriteIndex, this.#lastUserWriteIndex <= this.#recoveredIndex);
-    this.archive.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
+      this.archiveProgress.recordWrite(
+        this.#lastUserWriteIndex,
+        this.#lastUserWriteIndex <= this.#lastIndexAtStartup,
+      );
+    this.archiveProgress.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
     this.#lastUserWriteIndex = 0;
-    if (this.#waiters.size > 0) for (const wake of this.#waiters) wake();
+    if (this.#applyWaiters.size > 0) for (const wake of this.#applyWaiters) wake();
   }
 
   /** Saves a summary of the current state, which `stateSummaryAt` can later return. It is also called for each snapshot. */
   saveStateSummary(): void {
-    this.#appliedTimeMs = this.currentSummary.timeMs;
+    this.#appliedClusterTimeMs = this.currentSummary.timeMs;
     this.#bytesSinceSummary = 0;
     if (this.#stateSummaries.at(-1)?.index === this.#node.machine.appliedIndex) return;
     if (this.#stateSummaries.push(this.currentSummary) > MAX_STATE_SUMMARIES) this.#stateSummaries.shift();
   }
 
-  stateSummaryAt(index: LogIndex): LogMark | null {
+  stateSummaryAt(index: LogIndex): StateSummary | null {
     const mark = this.#summaryAtOrAfter(index);
     return mark.index === index ? mark : null;
   }
@@ -127,11 +130,11 @@ export class LogFeed {
     return new Promise((resolve) => {
       const wake = (): void => {
         timer.cancel();
-        this.#waiters.delete(wake);
+        this.#applyWaiters.delete(wake);
         resolve();
       };
       const timer = this.#node.clock.setTimer(timeoutMs, wake);
-      this.#waiters.add(wake);
+      this.#applyWaiters.add(wake);
     });
   }
 
@@ -142,7 +145,7 @@ export class LogFeed {
   async read(from: LogIndex): Promise<FeedBatch | null> {
     const { raft, storage, machine } = this.#node;
     if (this.#isStopped) throw stoppingError();
-    if (from > machine.appliedIndex) return { entries: [], mark: this.stateSummaryAt(from - 1) };
+    if (from > machine.appliedIndex) return { entries: [], stateSummary: this.stateSummaryAt(from - 1) };
     const mark = this.#summaryAtOrAfter(from);
     const maxBytes = 2 * THRESHOLDS.feedMarkBytes;
     const { firstCachedIndex, durableIndex } = raft.status();
@@ -171,7 +174,7 @@ export class LogFeed {
   }
 
   /** Resolves to the hash of the present state, which is computed in steps. Rejects with RaftKvError "unavailable". */
-  async hash(): Promise<{ readonly index: LogIndex; readonly hash: string }> {
+  async hashCurrentState(): Promise<{ readonly index: LogIndex; readonly hash: string }> {
     const { machine, clock } = this.#node;
     const nextTurn = async (): Promise<void> => {
       await new Promise<void>((resolve) => clock.defer(resolve));
@@ -179,7 +182,7 @@ export class LogFeed {
     };
     while (machine.isApplying) await this.untilApplied(machine.appliedIndex + 1, 1000).then(nextTurn);
     const { appliedIndex: index, store } = machine;
-    const hashing = machine.hash();
+    const hashing = machine.startHashing();
     try {
       for (;;) {
         const hash = hashing.step();
@@ -195,11 +198,11 @@ export class LogFeed {
 
   stop(): void {
     this.#isStopped = true;
-    for (const wake of this.#waiters) wake();
+    for (const wake of this.#applyWaiters) wake();
   }
 
   /** Returns the first saved state summary at or after `index`, or else a summary of the current state. */
-  #summaryAtOrAfter(index: LogIndex): LogMark {
+  #summaryAtOrAfter(index: LogIndex): StateSummary {
     const marks = this.#stateSummaries;
     return (
       marks[binarySearchFirst(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ??
@@ -208,6 +211,6 @@ export class LogFeed {
   }
 }
 
-function createFeedBatch(entries: readonly Entry[], mark: LogMark): FeedBatch {
-  return { entries, mark: entries.at(-1)?.index === mark.index ? mark : null };
+function createFeedBatch(entries: readonly Entry[], mark: StateSummary): FeedBatch {
+  return { entries, stateSummary: entries.at(-1)?.index === mark.index ? mark : null };
 }

@@ -10,10 +10,10 @@ import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { alarmMemberId } from "../checks/corruption-alarms.ts";
-import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
+import { mayAddData, possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** The machine's memory and free disk space, in bytes. */
-export interface Resources {
+export interface HostResources {
   readonly memoryBytes: number;
   /** The free disk space, or null if it is unknown. */
   readonly freeDiskBytes: number | null;
@@ -33,7 +33,7 @@ export interface CapacityActions {
   /** Sends a command to the leader. Resolves when the command has been applied or has failed. */
   propose(command: Command): Promise<unknown>;
   /** Frees all compacted versions, evicting slow readers if necessary (pin-limit.ts). */
-  freeCompacted(): Promise<void>;
+  freeCompactedVersions(): Promise<void>;
 }
 
 export class Capacity {
@@ -41,8 +41,8 @@ export class Capacity {
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "space">;
   readonly #actions: CapacityActions;
-  #pendingAlarm: Promise<unknown> | null = null;
-  #resources: Resources | null = null;
+  #pendingAlarmProposal: Promise<unknown> | null = null;
+  #resources: HostResources | null = null;
   /** How large the segments and the history could grow on this disk, as last measured. Null if unknown. */
   #diskCapacity: { readonly segments: number; readonly history: number } | null = null;
 
@@ -59,16 +59,16 @@ export class Capacity {
   }
 
   /** The most recent measurement of memory and disk space, or null before the first one. */
-  get resources(): Resources | null {
+  get resources(): HostResources | null {
     return this.#resources;
   }
 
-  recordResources(resources: Resources): void {
+  recordResources(resources: HostResources): void {
     const { freeDiskBytes: free } = resources;
     const { segments, history } = this.#machine.store;
     this.#resources = resources;
     this.#diskCapacity =
-      free === null ? null : { segments: segments.size + free, history: history.byteLength + free };
+      free === null ? null : { segments: segments.totalBytes + free, history: history.retainedBytes + free };
   }
 
   /** The memory limit of the key index. By default it is about half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
@@ -99,7 +99,7 @@ export class Capacity {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
     if (quotaBytes === null || !clusterInfo.isStandby) return Infinity;
-    return quotaBytes - (store.byteLength - store.history.byteLength);
+    return quotaBytes - (store.liveAndHistoryBytes - store.history.retainedBytes);
   }
 
   /**
@@ -111,10 +111,10 @@ export class Capacity {
   }
 
   /** The used fraction of the storage quota or of the index's memory limit, whichever is higher. */
-  get usedShare(): number {
-    const { byteLength, memoryBytes } = this.#machine.store;
+  get usedFractionOfLimit(): number {
+    const { liveAndHistoryBytes, memoryBytes } = this.#machine.store;
     return Math.max(
-      byteLength / (this.#config.space.quotaBytes ?? Infinity),
+      liveAndHistoryBytes / (this.#config.space.quotaBytes ?? Infinity),
       memoryBytes / this.maxIndexBytes,
     );
   }
@@ -124,8 +124,8 @@ export class Capacity {
    * files counts too.
    */
   get quotaUsageBytes(): number {
-    const { byteLength, segments } = this.#machine.store;
-    return this.#config.space.quotaBytes === null ? segments.size : byteLength;
+    const { liveAndHistoryBytes, segments } = this.#machine.store;
+    return this.#config.space.quotaBytes === null ? segments.totalBytes : liveAndHistoryBytes;
   }
 
   /** Why new keys are refused; null if they are not. */
@@ -145,13 +145,13 @@ export class Capacity {
     const shortage = this.limitBlockingNewKeys;
     // During a NOSPACE alarm, let the state machine refuse the command. It can recognize a retry of a write that has
     // already succeeded, which must not be refused.
-    if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
+    if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !mayAddData(command))
       return null;
     if (command.kind === "standby") return this.fitsQuota(command.step) ? null : "quota";
     const puts = possiblePuts(command);
     let bytes = 0;
     for (const put of puts) bytes += put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0);
-    if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
+    if (store.liveAndHistoryBytes + bytes > (quotaBytes ?? Infinity)) return "quota";
     if (shortage !== null) for (const { key } of puts) if (store.get(key) === null) return shortage;
     return null;
   }
@@ -162,7 +162,7 @@ export class Capacity {
    * then refuses the command, unless it is a retry of a write that has already taken effect.
    */
   async refusalForSpace(command: Command): Promise<"quota" | { readonly message: string } | null> {
-    if (this.limitExceededBy(command) !== null) await this.#actions.freeCompacted();
+    if (this.limitExceededBy(command) !== null) await this.#actions.freeCompactedVersions();
     const shortage = this.limitExceededBy(command);
     if (shortage === null) return null;
     if (shortage === "keyBuffers") {
@@ -177,10 +177,10 @@ export class Capacity {
     }
     const alarm = { member: alarmMemberId(this.#id), type: NO_SPACE_ALARM };
     const change = { kind: "alarm", alarm, isActive: true } as const;
-    this.#pendingAlarm ??= this.#actions
+    this.#pendingAlarmProposal ??= this.#actions
       .propose({ kind: "clusterInfo", change, request: null, routed: null })
-      .finally(() => (this.#pendingAlarm = null));
-    await this.#pendingAlarm;
+      .finally(() => (this.#pendingAlarmProposal = null));
+    await this.#pendingAlarmProposal;
     return this.#machine.clusterInfo.isOutOfSpace ? null : "quota";
   }
 

@@ -3,19 +3,19 @@
  * disk space is low. The leader proposes each compaction through the log, so all members discard the same revisions
  * even if their limits differ.
  */
-import { DEFAULT_HISTORY, type Config } from "../../../base/config/config.ts";
+import { DEFAULT_HISTORY_LIMITS, type Config } from "../../../base/config/config.ts";
 import type { AutoCompactionRetention } from "../../../base/config/retention.ts";
-import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
 import type { Revision } from "../../kv/key-version.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
-import type { HistoryOptions } from "../node-parts.ts";
+import type { HistoryLimits } from "../node-parts.ts";
 import type { Node } from "../node.ts";
 import type { Capacity } from "./capacity.ts";
 import { MIN_HISTORY_BYTES } from "./disk-policy.ts";
 
 /** The defaults of cluster version 1, whose members may hold the history in memory. */
-const VERSION_1_HISTORY_LIMITS: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
+const VERSION_1_HISTORY_LIMITS: HistoryLimits = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
 /**
  * When the history exceeds its limit, at least this fraction of it is compacted. The fraction is small because freeing
@@ -33,22 +33,22 @@ const COMPACT_AT_MEMORY_FRACTION = 0.9;
 const MIN_HISTORY_MEMORY_FRACTION = 0.05;
 
 /** How often revision-based retention compacts. Compacting at every revision would cancel lagging watches. */
-const REVISION_MODE_INTERVAL_MS = 5000;
+const REVISION_RETENTION_INTERVAL_MS = 5000;
 /** Time-based retention compacts this many times per retention period, within the interval limits below. */
 const COMPACTIONS_PER_PERIOD = 10;
-const MIN_INTERVAL_MS = 100;
-const MAX_INTERVAL_MS = 360_000;
+const MIN_COMPACTION_INTERVAL_MS = 100;
+const MAX_COMPACTION_INTERVAL_MS = 360_000;
 
 type CompactingNode = Pick<Node, "status" | "execute" | "observe">;
 
-export class Compactor implements HistoryOptions {
+export class Compactor implements HistoryLimits {
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "history" | "retention">;
   readonly #capacity: Capacity;
   /** Samples of the revision over time, oldest first. Followers keep them too, so retention survives a leader change. */
   readonly #revisionSamples: { readonly atMs: number; readonly revision: Revision }[] = [];
   #isCompacting = false;
-  #timer: Timer | null = null;
+  #retentionTimer: Timer | null = null;
 
   constructor(machine: KvStateMachine, config: Pick<Config, "history" | "retention">, capacity: Capacity) {
     this.#machine = machine;
@@ -84,7 +84,10 @@ export class Compactor implements HistoryOptions {
 
   get usedShare(): number {
     const availableBytes = Math.max(MIN_HISTORY_BYTES, this.#capacity.availableHistoryBytes);
-    return Math.max(this.#capacity.usedShare, this.#machine.store.history.byteLength / availableBytes);
+    return Math.max(
+      this.#capacity.usedFractionOfLimit,
+      this.#machine.store.history.retainedBytes / availableBytes,
+    );
   }
 
   /**
@@ -92,21 +95,24 @@ export class Compactor implements HistoryOptions {
    * retention period later.
    */
   start(node: CompactingNode, clock: Clock): void {
-    node.observe({ afterTurn: () => this.#enforceLimits(node), halted: () => this.#timer?.cancel() });
+    node.observe({
+      afterTurn: () => this.#enforceHistoryLimits(node),
+      halted: () => this.#retentionTimer?.cancel(),
+    });
     const { retention } = this.#config;
     if (retention !== null) this.#enforceRetention(node, clock, retention);
   }
 
-  #enforceLimits(node: CompactingNode): void {
+  #enforceHistoryLimits(node: CompactingNode): void {
     const { history, revision: latest, compactedRevision, reclaimer } = this.#machine.store;
     const { revisions, bytes } = this;
-    if (history.length <= revisions && history.byteLength <= bytes) return;
+    if (history.length <= revisions && history.retainedBytes <= bytes) return;
     // Wait until the last compaction's versions are freed, because they still count towards the history's size.
     if (this.#isCompacting || reclaimer.hasVersionsToFree) return;
     // Compact at least the whole excess, which can be large if recent changes are big or a limit has dropped.
     const share = Math.max(
       MIN_COMPACTION_FRACTION,
-      1 - bytes / history.byteLength,
+      1 - bytes / history.retainedBytes,
       1 - revisions / history.length,
     );
     // Compact at least one revision, even if that revision holds more changes than need to be removed.
@@ -120,9 +126,12 @@ export class Compactor implements HistoryOptions {
   #enforceRetention(node: CompactingNode, clock: Clock, retention: AutoCompactionRetention): void {
     const intervalMs =
       retention.mode === "revision"
-        ? REVISION_MODE_INTERVAL_MS
-        : Math.min(MAX_INTERVAL_MS, Math.max(MIN_INTERVAL_MS, retention.ms / COMPACTIONS_PER_PERIOD));
-    this.#timer = clock.setTimer(intervalMs, () => this.#enforceRetention(node, clock, retention));
+        ? REVISION_RETENTION_INTERVAL_MS
+        : Math.min(
+            MAX_COMPACTION_INTERVAL_MS,
+            Math.max(MIN_COMPACTION_INTERVAL_MS, retention.ms / COMPACTIONS_PER_PERIOD),
+          );
+    this.#retentionTimer = clock.setTimer(intervalMs, () => this.#enforceRetention(node, clock, retention));
     const revision = this.#oldestRetainedRevision(retention, clock.nowMs());
     if (revision > Math.max(1, this.#machine.store.compactedRevision)) this.#compact(node, revision);
   }
@@ -148,8 +157,9 @@ export class Compactor implements HistoryOptions {
 
   #configuredLimit(limit: "revisions" | "bytes"): number {
     const { history, retention } = this.#config;
-    const hasOldMembers = this.#machine.clusterInfo.version < SEGMENTS_VERSION;
-    if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return VERSION_1_HISTORY_LIMITS[limit];
+    const hasOldMembers = this.#machine.clusterInfo.version < MIN_VERSION_FOR_SEGMENTS;
+    if (hasOldMembers && history[limit] === DEFAULT_HISTORY_LIMITS[limit])
+      return VERSION_1_HISTORY_LIMITS[limit];
     return retention === null || hasOldMembers ? history[limit] : Infinity;
   }
 }

@@ -8,12 +8,12 @@ import type { Command } from "../../kv/commands/command.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
+import { mayAddData, possiblePuts } from "../../kv/commands/declarations.ts";
 import {
   WRITE_AMPLIFICATION,
   MAX_IN_FLIGHT_DISK_FRACTION,
-  SMALL_NEW_KEY_BYTES,
-  SMALL_UPDATE_BYTES,
+  MAX_NEW_KEY_BYTES_ON_FULL_DISK,
+  MAX_UPDATE_BYTES_ON_FULL_DISK,
   MIN_SUCCESSOR_FREE_BYTES,
   UPDATE_ONLY_RESERVE_FRACTION,
   smallWriteReserveBytes,
@@ -50,7 +50,7 @@ export class DiskAdmission {
    * followers have space to form a majority.
    */
   #transferTarget: MemberId | null = null;
-  #nextTransferMs = 0;
+  #nextLeaderTransferAtMs = 0;
   /**
    * The bytes that small writes have taken from the emergency disk reserve. The leader counts them itself, because
    * followers with full disks only report 0 free bytes.
@@ -82,12 +82,16 @@ export class DiskAdmission {
     if (this.#isAnyFollowerLowOnDisk || diskSpace.isNearlyFull) this.#updateMajoritySpace();
     if (
       Math.min(diskSpace.availableBytes, this.#majorityFreeBytes) >
-      WRITE_AMPLIFICATION * SMALL_UPDATE_BYTES
+      WRITE_AMPLIFICATION * MAX_UPDATE_BYTES_ON_FULL_DISK
     )
       this.#usedReserveBytes = 0;
-    if (this.#transferTarget === null || !diskSpace.isNearlyFull || clock.nowMs() < this.#nextTransferMs)
+    if (
+      this.#transferTarget === null ||
+      !diskSpace.isNearlyFull ||
+      clock.nowMs() < this.#nextLeaderTransferAtMs
+    )
       return;
-    this.#nextTransferMs = clock.nowMs() + this.#reportExpiryMs;
+    this.#nextLeaderTransferAtMs = clock.nowMs() + this.#reportExpiryMs;
     this.#transferLeadership(this.#transferTarget);
   }
 
@@ -105,7 +109,7 @@ export class DiskAdmission {
       return null;
     if (raft.status().role !== "leader") return null;
     const decoded = decodeCommand(command);
-    if (!needsSpace(decoded)) return null;
+    if (!mayAddData(decoded)) return null;
     if (WRITE_AMPLIFICATION * command.length <= availableBytes)
       return inFlightBytes === 0 ? null : "overloaded";
     this.#updateMajoritySpace();
@@ -121,13 +125,13 @@ export class DiskAdmission {
     const { machine, diskSpace, clock } = this.#node;
     const { store } = machine;
     const puts = possiblePuts(command);
-    if (puts.length === 0 || bytes > SMALL_UPDATE_BYTES) return false;
+    if (puts.length === 0 || bytes > MAX_UPDATE_BYTES_ON_FULL_DISK) return false;
     const isOfCompactor =
       bytes <= KUBERNETES_COMPACTION_WRITE.maxBytes &&
       puts.every(({ key }) => key === KUBERNETES_COMPACTION_WRITE.key);
     const addsKeys = !isOfCompactor && puts.some(({ key }) => store.get(key) === null);
-    if (addsKeys && bytes > SMALL_NEW_KEY_BYTES) return false;
-    const shareBytes = smallWriteReserveBytes(store.segments.size);
+    if (addsKeys && bytes > MAX_NEW_KEY_BYTES_ON_FULL_DISK) return false;
+    const shareBytes = smallWriteReserveBytes(store.segments.totalBytes);
     const leftBytes = Math.min(diskSpace.smallWriteBudgetBytes, shareBytes - this.#usedReserveBytes);
     if (
       WRITE_AMPLIFICATION * bytes <=

@@ -11,7 +11,7 @@ export const WRITE_AMPLIFICATION = 2;
  * When less disk space than this is available, obsolete files are deleted early. A member writes about this much
  * between two checkpoints.
  */
-export const EARLY_RECLAIM_BYTES = 256 * MIB;
+export const RECLAIM_BELOW_FREE_BYTES = 256 * MIB;
 /**
  * Writes in flight may use only this fraction of the available disk space, because the free space that followers report
  * does not include the latest entries.
@@ -23,9 +23,9 @@ export const MAX_IN_FLIGHT_DISK_FRACTION = 1 / 4;
  */
 export const MIN_SUCCESSOR_FREE_BYTES = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may therefore use the emergency disk reserve when the disk is full. */
-export const SMALL_UPDATE_BYTES = 64 * 1024;
+export const MAX_UPDATE_BYTES_ON_FULL_DISK = 64 * 1024;
 /** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
-export const SMALL_NEW_KEY_BYTES = 1024;
+export const MAX_NEW_KEY_BYTES_ON_FULL_DISK = 1024;
 /**
  * Small writes may use a part of the emergency disk reserve. This fraction of that part is kept for updates of existing
  * keys, so new keys cannot use it up.
@@ -36,22 +36,22 @@ export const MIN_HISTORY_BYTES = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */
 export const DAMAGED_COPY_DISK_FRACTION = 0.1;
 /** `raftkv check` warns when a member has less free disk space than this. */
-export const LOW_DISK_BYTES = 16 * MIB;
+export const LOW_DISK_WARNING_BYTES = 16 * MIB;
 
 /**
  * The fixed part of the emergency disk reserve, in units of `unitBytes`. It covers the log, the state file, and segment
  * data that is still buffered in memory.
  */
 const FIXED_RESERVE_UNITS = 2;
-const MAX_CLEANUP_BYTES = 256 * MIB;
+const MAX_CLEANUP_RESERVE_BYTES = 256 * MIB;
 /** The disk space that is left free in addition to the emergency reserve, so that ordinary writes never need the reserve. */
-const FREE_SPACE_MARGIN_UNITS = 1;
+const FREE_MARGIN_RESERVE_UNITS = 1;
 /**
  * The disk counts as nearly full when fewer than this many units (1 MiB each on a real disk) are available, because the
- * largest put then no longer fits. To avoid flapping, the state ends only at NEARLY_FULL_EXIT_UNITS.
+ * largest put then no longer fits. To avoid flapping, the state ends only at NEARLY_FULL_EXIT_RESERVE_UNITS.
  */
-const NEARLY_FULL_ENTER_UNITS = 3;
-const NEARLY_FULL_EXIT_UNITS = 5;
+const NEARLY_FULL_ENTER_RESERVE_UNITS = 3;
+const NEARLY_FULL_EXIT_RESERVE_UNITS = 5;
 
 export interface DiskMeasurement {
   /** The free disk space, or Infinity if the file system reports no size. */
@@ -59,8 +59,8 @@ export interface DiskMeasurement {
   /** The current size of the reserve file, which holds disk space for deleting and compacting on a full disk. */
   readonly reserveFileBytes: number;
   /** The granularity in which the reserve file is sized: 1 MiB on a real disk. */
-  readonly unitBytes: number;
-  readonly segmentBytes: number;
+  readonly reserveUnitBytes: number;
+  readonly totalSegmentBytes: number;
   readonly largestSegmentBytes: number;
   readonly liveKeyBytes: number;
   readonly checkpointBytes: number;
@@ -78,22 +78,24 @@ export interface DiskBudget {
 
 /** Divides the disk space between the reserve and new data. */
 export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget {
-  const { freeBytes, reserveFileBytes, unitBytes } = disk;
+  const { freeBytes, reserveFileBytes, reserveUnitBytes } = disk;
   // Cleanup needs a deletion record per key, a copy of up to two thirds of a segment, and space for two checkpoints.
   const bytes = disk.liveKeyBytes + (2 / 3) * disk.largestSegmentBytes + 2 * disk.checkpointBytes;
   const cleanupBytes = Math.min(
-    MAX_CLEANUP_BYTES,
-    unitBytes * (FIXED_RESERVE_UNITS + Math.round(bytes / unitBytes)),
+    MAX_CLEANUP_RESERVE_BYTES,
+    reserveUnitBytes * (FIXED_RESERVE_UNITS + Math.round(bytes / reserveUnitBytes)),
   );
-  const reserveBytes = cleanupBytes + smallWriteReserveBytes(disk.segmentBytes, unitBytes);
-  const marginBytes = FREE_SPACE_MARGIN_UNITS * unitBytes;
+  const reserveBytes = cleanupBytes + smallWriteReserveBytes(disk.totalSegmentBytes, reserveUnitBytes);
+  const marginBytes = FREE_MARGIN_RESERVE_UNITS * reserveUnitBytes;
   const availableBytes = Math.max(0, freeBytes + reserveFileBytes - reserveBytes - marginBytes);
   return {
     reserveBytes,
     allocatableReserveBytes: Math.min(reserveBytes, reserveFileBytes + Math.max(0, freeBytes - marginBytes)),
     availableBytes,
     smallWriteBudgetBytes: Math.max(0, freeBytes + reserveFileBytes - cleanupBytes),
-    isNearlyFull: availableBytes < unitBytes * (wasShort ? NEARLY_FULL_EXIT_UNITS : NEARLY_FULL_ENTER_UNITS),
+    isNearlyFull:
+      availableBytes <
+      reserveUnitBytes * (wasShort ? NEARLY_FULL_EXIT_RESERVE_UNITS : NEARLY_FULL_ENTER_RESERVE_UNITS),
   };
 }
 
@@ -111,7 +113,7 @@ export function maxLogBytesOnLowDisk(availableBytes: number): number {
  * Returns the size of one log file for a small disk, or undefined if the default size applies. A small disk needs
  * smaller files, because log space is freed only in whole files.
  */
-export function logFileBytes(diskBytes: number): number | undefined {
+export function logFileBytesForSmallDisk(diskBytes: number): number | undefined {
   return diskBytes > 0 && diskBytes < 1024 * MIB ? Math.ceil(diskBytes / 64) : undefined;
 }
 

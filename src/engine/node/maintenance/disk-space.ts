@@ -2,7 +2,7 @@ import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
 import { isOutOfDescriptors } from "../../storage/fs/reserve.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
-import { EARLY_RECLAIM_BYTES } from "./disk-policy.ts";
+import { RECLAIM_BELOW_FREE_BYTES } from "./disk-policy.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 
@@ -14,11 +14,11 @@ export class DiskSpace {
   /** The bytes of the emergency disk reserve that small writes may still use. Set by reserve-keeper.ts. */
   smallWriteBudgetBytes = Infinity;
   /** Whether the last attempt to store a leader's snapshot failed for lack of space. Set by snapshot-receiver.ts. */
-  hasRefusedSnapshot = false;
+  lackedSpaceForSnapshot = false;
   /** Called with the free disk space after each measurement, or with null if the file system reports no size. */
   onMeasured: (freeBytes: number | null) => void = () => {};
   readonly #clock: Clock;
-  #onChange: (isFull: boolean, why: string) => void = () => {};
+  #onFullnessChanged: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;
   #lacksDescriptors = false;
   #failedWriteCount = 0;
@@ -39,24 +39,24 @@ export class DiskSpace {
 
   /** Whether writes or an incoming snapshot are blocked by a lack of disk space, so that deleting files would help. */
   get isBlockedOnSpace(): boolean {
-    return this.isNearlyFull || this.hasRefusedSnapshot || (this.#isFull && !this.#lacksDescriptors);
+    return this.isNearlyFull || this.lackedSpaceForSnapshot || (this.#isFull && !this.#lacksDescriptors);
   }
 
   /** Whether disk space is low, so that files are reclaimed early and the free space is reported to the leader. */
   get isLowOnSpace(): boolean {
-    return this.availableBytes < EARLY_RECLAIM_BYTES;
+    return this.availableBytes < RECLAIM_BELOW_FREE_BYTES;
   }
 
   /** Calls `onChange` whenever the disk becomes full or has space again. */
-  watch(onChange: (isFull: boolean, why: string) => void): void {
-    this.#onChange = onChange;
+  watchFullness(onChange: (isFull: boolean, why: string) => void): void {
+    this.#onFullnessChanged = onChange;
   }
 
   /**
    * Waits before retrying a write that failed with the "diskFull" error `refusal`. Concurrent callers share one timer.
    * Rejects with `refusal` if the server stops.
    */
-  whenFull(refusal: RaftKvError): Promise<void> {
+  waitToRetryWrite(refusal: RaftKvError): Promise<void> {
     if (this.#isClosed) return Promise.reject(refusal);
     this.#lacksDescriptors = isOutOfDescriptors(refusal);
     this.#setFull(true, refusal.message);
@@ -78,7 +78,7 @@ export class DiskSpace {
     this.#setFull(false, "");
   }
 
-  /** Rejects the pending calls of `whenFull`, and all later ones. */
+  /** Rejects the pending calls of `waitToRetryWrite`, and all later ones. */
   close(): void {
     this.#isClosed = true;
     this.#pendingRetry?.timer.cancel();
@@ -89,6 +89,6 @@ export class DiskSpace {
   #setFull(isFull: boolean, why: string): void {
     if (this.#isFull === isFull) return;
     this.#isFull = isFull;
-    this.#onChange(isFull, why);
+    this.#onFullnessChanged(isFull, why);
   }
 }

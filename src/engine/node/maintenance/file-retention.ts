@@ -27,14 +27,14 @@ import type { FileRetentionOptions, NodeContext } from "../node-parts.ts";
 
 const MIB = 1024 * 1024;
 
-const DEFAULT_FILE_RETENTION: FileRetentionOptions = { budgetBytes: 512 * MIB, copyMs: 10_000 };
+const DEFAULT_FILE_RETENTION: FileRetentionOptions = { budgetBytes: 512 * MIB, keepForCopyToolsMs: 10_000 };
 /**
  * Held files may take up this fraction of the store's size, if that exceeds their configured budget. A large store
  * needs more, because sending or copying it takes longer.
  */
-const BUDGET_FRACTION_OF_DATA = 1 / 4;
+const BUDGET_TO_SNAPSHOT_RATIO = 1 / 4;
 /** A follower up to this many checkpoints behind catches up from the log, even if a snapshot would be smaller. */
-const MAX_CATCH_UP_CHECKPOINTS = 4;
+const MAX_CHECKPOINTS_BEHIND = 4;
 
 /**
  * Old log files that are kept to repair damaged values may use only this fraction of the budget for held files.
@@ -47,8 +47,8 @@ const REPAIR_BUDGET_FRACTION = 1 / 2;
  * one is, so these files get only a fraction of the free disk space. The log files among them are also limited to a
  * fraction of the budget for held files.
  */
-const COPY_BUDGET_FRACTION = 1 / 4;
-const COPY_FREE_DISK_FRACTION = 1 / 16;
+const COPY_TOOL_BUDGET_FRACTION = 1 / 4;
+const COPY_TOOL_FREE_DISK_FRACTION = 1 / 16;
 const ASSUMED_COPY_BYTES_PER_MS = 20_000;
 
 const SWEEP_INTERVAL_MS = 1000;
@@ -58,24 +58,24 @@ const VERIFY_PAUSE_MS = 5;
 /** Returns how many bytes of old log a follower may be sent to catch up from index `from`. Beyond that, it gets a snapshot. */
 export function maxCatchUpBytes({ storage, snapshots }: NodeContext, from: LogIndex): number {
   const { position, totalBytes = 0 } = storage.snapshotInfo ?? {};
-  const isRecent = (position?.index ?? 0) - from < MAX_CATCH_UP_CHECKPOINTS * snapshots.entries;
-  return Math.max(totalBytes, isRecent ? MAX_CATCH_UP_CHECKPOINTS * snapshots.bytes : 0);
+  const isRecent = (position?.index ?? 0) - from < MAX_CHECKPOINTS_BEHIND * snapshots.entries;
+  return Math.max(totalBytes, isRecent ? MAX_CHECKPOINTS_BEHIND * snapshots.bytes : 0);
 }
 
 export class FileRetention implements RetentionPolicy {
   readonly #node: NodeContext;
   readonly #options: FileRetentionOptions;
   readonly #files: ReplacedFiles;
-  readonly #archives: ArchiveProgress;
+  readonly #archiveProgress: ArchiveProgress;
   /**
    * The consumers (followers, backups and repairs) that still needed a log file when it was deleted. Maps each
    * consumer's name to the first log index that it needed.
    */
-  readonly #lostIndexByConsumer = new Map<string, LogIndex>();
+  readonly #missedLogIndexByConsumer = new Map<string, LogIndex>();
   /** The log index up to which values have been verified by reading them back from the segment files. */
   #verifiedThroughIndex: LogIndex = 0;
   #isVerificationDue = false;
-  #timer: Timer | null = null;
+  #sweepTimer: Timer | null = null;
   #sweepInProgress: Promise<void> | null = null;
   #isStopped = false;
 
@@ -83,7 +83,7 @@ export class FileRetention implements RetentionPolicy {
     this.#node = node;
     this.#options = node.holds ?? DEFAULT_FILE_RETENTION;
     this.#files = files;
-    this.#archives = archives;
+    this.#archiveProgress = archives;
     files.policy = this;
     files.onDamage = (path) => node.onEvent({ kind: "heldFileDamaged", path });
     if (!files.isEmpty) this.#scheduleSweep(SWEEP_INTERVAL_MS);
@@ -93,7 +93,7 @@ export class FileRetention implements RetentionPolicy {
     return this.#node.clock.nowMs();
   }
 
-  toDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[] {
+  selectFilesToDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[] {
     const budgetBytes = this.#budgetBytes();
     const others = [...this.#retentionForLogReaders(), ...this.#retentionForCopyTools(budgetBytes)];
     const { toDelete, unmetRequests } = applyRetentionRule(
@@ -115,20 +115,20 @@ export class FileRetention implements RetentionPolicy {
   }
 
   /** Deletes held files at once if the disk is full. Called during housekeeping. */
-  update(): void {
+  sweepIfDiskFull(): void {
     if (!this.#files.isEmpty && !this.#isStopped && this.#budgetBytes() === 0)
-      this.#files.sweep().catch(this.#node.fail);
+      this.#files.deleteUnneeded().catch(this.#node.fail);
   }
 
   /** Deletes the files kept for tools that copy the data directory, and resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#sweepTimer?.cancel();
     await this.#sweepInProgress;
-    await this.#files.sweep();
+    await this.#files.deleteUnneeded();
   }
 
-  get #dataBytes(): number {
+  get #snapshotBytes(): number {
     return this.#node.storage.snapshotInfo?.totalBytes ?? 0;
   }
 
@@ -142,7 +142,7 @@ export class FileRetention implements RetentionPolicy {
     if (isBlockedOnSpace) return 0;
     return Math.min(
       availableBytes,
-      Math.max(this.#options.budgetBytes, BUDGET_FRACTION_OF_DATA * this.#dataBytes),
+      Math.max(this.#options.budgetBytes, BUDGET_TO_SNAPSHOT_RATIO * this.#snapshotBytes),
     );
   }
 
@@ -169,7 +169,7 @@ export class FileRetention implements RetentionPolicy {
     const { raft } = this.#node;
     const known: RetentionRequest[] = [];
     const unknown: RetentionRequest[] = [];
-    for (const [name, from] of this.#archives.neededIndexes) {
+    for (const [name, from] of this.#archiveProgress.firstNeededIndexes) {
       if (from === 0) unknown.push(logRetentionRequest(`archive ${name}`, 1, Infinity, "newest"));
       else known.push(logRetentionRequest(`archive ${name}`, from, Infinity, "none"));
     }
@@ -191,36 +191,38 @@ export class FileRetention implements RetentionPolicy {
     if (raft.leaderId === null) unknown.push(logRetentionRequest(null, 1, Infinity, "newest"));
     // An archive or follower needs the log without gaps. Once the first file that it needs is deleted, the later files
     // are useless to it.
-    return [...known.filter((hold) => !this.#hasLostFile(hold)), ...unknown];
+    return [...known.filter((hold) => !this.#wasNeededFileDeleted(hold)), ...unknown];
   }
 
   #retentionForCopyTools(budgetBytes: number): readonly RetentionRequest[] {
-    const { copyMs } = this.#options;
+    const { keepForCopyToolsMs } = this.#options;
     const { isLowOnSpace, availableBytes } = this.#node.diskSpace;
-    if (copyMs === 0 || this.#isStopped || isLowOnSpace) return [];
-    const maxBytes = COPY_FREE_DISK_FRACTION * availableBytes;
-    const needs = { afterMs: this.nowMs() - copyMs - this.#dataBytes / ASSUMED_COPY_BYTES_PER_MS };
+    if (keepForCopyToolsMs === 0 || this.#isStopped || isLowOnSpace) return [];
+    const maxBytes = COPY_TOOL_FREE_DISK_FRACTION * availableBytes;
+    const needs = {
+      afterMs: this.nowMs() - keepForCopyToolsMs - this.#snapshotBytes / ASSUMED_COPY_BYTES_PER_MS,
+    };
     const hold = { consumerName: null, neededFiles: needs, maxBytes, keepWhenOverBudget: "newest" } as const;
     // Give old checkpoint files priority. They are small, and a tool that copies files in name order reaches them only
     // after all segments.
     return [
-      { ...hold, kinds: ["checkpoint"] },
-      { ...hold, kinds: ["log"], maxBytes: Math.min(maxBytes, COPY_BUDGET_FRACTION * budgetBytes) },
-      { ...hold, kinds: ["segment"] },
+      { ...hold, fileKinds: ["checkpoint"] },
+      { ...hold, fileKinds: ["log"], maxBytes: Math.min(maxBytes, COPY_TOOL_BUDGET_FRACTION * budgetBytes) },
+      { ...hold, fileKinds: ["segment"] },
     ];
   }
 
-  #hasLostFile(hold: RetentionRequest): boolean {
+  #wasNeededFileDeleted(hold: RetentionRequest): boolean {
     return (
       hold.consumerName !== null &&
-      this.#lostIndexByConsumer.get(hold.consumerName) === firstNeededIndex(hold)
+      this.#missedLogIndexByConsumer.get(hold.consumerName) === firstNeededIndex(hold)
     );
   }
 
   #reportDroppedRetention(hold: RetentionRequest, budgetBytes: number): void {
     const { consumerName, maxBytes } = hold;
-    if (consumerName === null || this.#hasLostFile(hold)) return;
-    this.#lostIndexByConsumer.set(consumerName, firstNeededIndex(hold));
+    if (consumerName === null || this.#wasNeededFileDeleted(hold)) return;
+    this.#missedLogIndexByConsumer.set(consumerName, firstNeededIndex(hold));
     this.#node.onEvent({
       kind: "holdDropped",
       holder: consumerName,
@@ -229,10 +231,10 @@ export class FileRetention implements RetentionPolicy {
   }
 
   #scheduleSweep(delayMs: number): void {
-    if (this.#isStopped || this.#timer !== null) return;
-    this.#timer = this.#node.clock.setTimer(delayMs, () => {
+    if (this.#isStopped || this.#sweepTimer !== null) return;
+    this.#sweepTimer = this.#node.clock.setTimer(delayMs, () => {
       this.#sweepInProgress = this.#verifyAndSweep().then((nextMs) => {
-        this.#timer = null;
+        this.#sweepTimer = null;
         return this.#files.isEmpty ? undefined : this.#scheduleSweep(nextMs);
       }, this.#node.fail);
     });
@@ -242,7 +244,7 @@ export class FileRetention implements RetentionPolicy {
   async #verifyAndSweep(): Promise<number> {
     if (this.#isVerificationDue) {
       try {
-        const index = await this.#node.storage.verifyWrittenSegments();
+        const index = await this.#node.storage.verifyNextWrittenChunk();
         if (index === null) return VERIFY_PAUSE_MS;
         this.#verifiedThroughIndex = index;
       } catch (error) {
@@ -250,7 +252,7 @@ export class FileRetention implements RetentionPolicy {
       }
     }
     const wasDue = this.#isVerificationDue;
-    await this.#files.sweep();
+    await this.#files.deleteUnneeded();
     return this.#isVerificationDue && !wasDue ? VERIFY_PAUSE_MS : SWEEP_INTERVAL_MS;
   }
 }
@@ -263,7 +265,7 @@ function logRetentionRequest(
 ): RetentionRequest {
   return {
     consumerName: holder,
-    kinds: ["log"],
+    fileKinds: ["log"],
     neededFiles: { fromIndex },
     maxBytes,
     keepWhenOverBudget: ifTooLarge,

@@ -1,5 +1,5 @@
 /** The background work of a node on its files: snapshots, freeing space, the disk reserve, scrubbing and repair. */
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../raft/status.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import { type LinearizableReads, requireReady } from "../linearizable-reads.ts";
 import type { Messenger } from "../messenger.ts";
@@ -17,7 +17,7 @@ export class Maintenance {
   readonly snapshotReceiver: SnapshotReceiver;
   readonly snapshotTaker: SnapshotTaker;
   readonly storeMaintenance: StoreMaintenance;
-  readonly #scrubs: ScrubScheduler;
+  readonly #scrubScheduler: ScrubScheduler;
   readonly valueRepair: ValueRepair;
   readonly #reserveKeeper: ReserveKeeper | null;
   readonly #retention: FileRetention | null;
@@ -32,10 +32,10 @@ export class Maintenance {
     this.snapshotTaker = new SnapshotTaker(context, feed);
     const { replacedFiles } = context.storage;
     this.#retention =
-      replacedFiles === undefined ? null : new FileRetention(context, replacedFiles, feed.archive);
+      replacedFiles === undefined ? null : new FileRetention(context, replacedFiles, feed.archiveProgress);
     this.storeMaintenance = new StoreMaintenance(context);
-    this.#scrubs = new ScrubScheduler(context);
-    this.valueRepair = new ValueRepair(context, () => this.snapshotTaker.segmentRepaired());
+    this.#scrubScheduler = new ScrubScheduler(context);
+    this.valueRepair = new ValueRepair(context, () => this.snapshotTaker.recordSegmentRepair());
     context.machine.onBeforeStoreReplaced = () => {
       this.snapshotTaker.beforeStoreReplaced();
       this.storeMaintenance.retireCurrentStore();
@@ -50,7 +50,7 @@ export class Maintenance {
    * or "overloaded".
    */
   async takeSnapshot(): Promise<SnapshotInfo> {
-    if (this.#context.raft.status().role === "leader") requireReady(await this.#reads.read());
+    if (this.#context.raft.status().role === "leader") requireReady(await this.#reads.waitUntilReadable());
     await this.valueRepair.untilRepaired();
     return this.snapshotTaker.takeNow();
   }
@@ -64,7 +64,7 @@ export class Maintenance {
   }
 
   start(): void {
-    this.#scrubs.start();
+    this.#scrubScheduler.start();
   }
 
   tick(): void {
@@ -72,22 +72,22 @@ export class Maintenance {
   }
 
   beforeTurn(): void {
-    this.storeMaintenance.update(this.snapshotTaker.needsCheckpointAfterGc);
+    this.storeMaintenance.runStep(this.snapshotTaker.needsCheckpointAfterGc);
   }
 
   afterTurn(status: RaftStatus): void {
-    this.#scrubs.update();
-    this.#reserveKeeper?.update();
-    this.#retention?.update();
-    this.snapshotTaker.update(status);
-    this.snapshotReceiver.update();
-    this.valueRepair.update();
+    this.#scrubScheduler.reportRepairedFiles();
+    this.#reserveKeeper?.deductWrittenBytes();
+    this.#retention?.sweepIfDiskFull();
+    this.snapshotTaker.startSnapshotIfDue(status);
+    this.snapshotReceiver.discardIfObsolete();
+    this.valueRepair.startDueRepairs();
   }
 
   async stop(): Promise<void> {
     await Promise.all([
       this.storeMaintenance.stop(),
-      this.#scrubs.stop(),
+      this.#scrubScheduler.stop(),
       this.#reserveKeeper?.stop(),
       this.#retention?.stop(),
       this.snapshotTaker.stop(),

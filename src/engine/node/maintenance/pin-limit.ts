@@ -16,13 +16,13 @@ const EVICT_AT_USED_FRACTION = 0.92;
  * While a slow reader blocks a compaction, the store may use up this fraction of its remaining space before the reader
  * is cancelled. Without this allowance, a nearly full store could not finish sending large responses.
  */
-const PINNED_FREE_SPACE_FRACTION = 1 / 4;
+const PINNABLE_FREE_SPACE_FRACTION = 1 / 4;
 
 /**
  * How much a full history may grow while a slow reader blocks its compaction, as a fraction of the history limit. A
  * single revision can exceed the limit, and watches need time to send it.
  */
-const PINNED_GROWTH_FRACTION = 1 / 8;
+const PINNED_HISTORY_GROWTH_FRACTION = 1 / 8;
 
 /**
  * The delay before eviction is tried again after it found no reader to cancel, for example because the only slow reader
@@ -31,28 +31,31 @@ const PINNED_GROWTH_FRACTION = 1 / 8;
 const EVICTION_RETRY_MS = 100;
 
 /** How long a write waits for compacted versions to be freed. This is less than the client's timeout of 7 s. */
-const MAX_WAIT_MS = 4000;
+const VERSION_FREEING_TIMEOUT_MS = 4000;
 
-type PinLimitContext = Pick<NodeContext, "machine" | "history" | "diskSpace" | "clock" | "wake" | "onEvent">;
+type SlowReaderEvictorContext = Pick<
+  NodeContext,
+  "machine" | "history" | "diskSpace" | "clock" | "wake" | "onEvent"
+>;
 
 interface HistorySize {
   readonly length: number;
-  readonly byteLength: number;
+  readonly retainedBytes: number;
 }
 
-export class PinLimit {
-  readonly #node: PinLimitContext;
+export class SlowReaderEvictor {
+  readonly #node: SlowReaderEvictorContext;
   /** The pins of stores that a snapshot has replaced. */
   #replacedStorePins: Pins[] = [];
   /**
    * The store's size at the moment when slow readers began to keep compacted versions from being freed. Null while no
    * reader does so.
    */
-  #sizeWhenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
-  #freeCompactedWaiter: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
-  #nextEvictionMs = 0;
+  #historySizeAtPinStart: (HistorySize & { readonly usedShare: number }) | null = null;
+  #versionsFreedWaiter: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
+  #nextEvictionAtMs = 0;
 
-  constructor(node: PinLimitContext) {
+  constructor(node: SlowReaderEvictorContext) {
     this.#node = node;
   }
 
@@ -61,48 +64,48 @@ export class PinLimit {
     this.#replacedStorePins.push(this.#node.machine.store.segments.pins);
   }
 
-  /** Frees all compacted versions, evicting readers that still use them. Resolves when that is done, or after MAX_WAIT_MS. */
-  freeCompacted(): Promise<void> {
+  /** Frees all compacted versions, evicting readers that still use them. Resolves when that is done, or after VERSION_FREEING_TIMEOUT_MS. */
+  freeCompactedVersions(): Promise<void> {
     const { machine, clock, wake } = this.#node;
     if (!machine.store.reclaimer.hasVersionsToFree) return Promise.resolve();
-    this.#freeCompactedWaiter ??= {
+    this.#versionsFreedWaiter ??= {
       freed: Promise.withResolvers(),
-      timer: clock.setTimer(MAX_WAIT_MS, () => this.stop()),
+      timer: clock.setTimer(VERSION_FREEING_TIMEOUT_MS, () => this.stop()),
     };
-    this.#nextEvictionMs = 0;
+    this.#nextEvictionAtMs = 0;
     wake();
-    return this.#freeCompactedWaiter.freed.promise;
+    return this.#versionsFreedWaiter.freed.promise;
   }
 
-  /** Resolves all pending calls of `freeCompacted`. */
+  /** Resolves all pending calls of `freeCompactedVersions`. */
   stop(): void {
-    this.#freeCompactedWaiter?.timer.cancel();
-    this.#freeCompactedWaiter?.freed.resolve();
-    this.#freeCompactedWaiter = null;
+    this.#versionsFreedWaiter?.timer.cancel();
+    this.#versionsFreedWaiter?.freed.resolve();
+    this.#versionsFreedWaiter = null;
   }
 
   /** Evicts slow readers if the store is near a limit. Called after each step of store maintenance. */
-  update(): void {
+  evictIfNearLimit(): void {
     const { machine, history: limits, clock, wake, onEvent } = this.#node;
     const { reclaimer, compactedRevision, history, segments } = machine.store;
     if (!reclaimer.hasVersionsToFree) this.stop();
     const isPinned = reclaimer.hasVersionsToFree && segments.pins.oldestRevision < compactedRevision;
-    if (!isPinned) this.#sizeWhenPinned = null;
+    if (!isPinned) this.#historySizeAtPinStart = null;
     else
-      this.#sizeWhenPinned ??= {
+      this.#historySizeAtPinStart ??= {
         length: history.length,
-        byteLength: history.byteLength,
+        retainedBytes: history.retainedBytes,
         usedShare: limits.usedShare ?? 0,
       };
     if (this.#replacedStorePins.length > 0)
       this.#replacedStorePins = this.#replacedStorePins.filter(({ size }) => size > 0);
     if (!isPinned && this.#replacedStorePins.length === 0) return;
     const pressure = this.#storagePressure();
-    if (pressure === null || clock.nowMs() < this.#nextEvictionMs) return;
+    if (pressure === null || clock.nowMs() < this.#nextEvictionAtMs) return;
     let readers = segments.pins.evictBefore(compactedRevision, pressure);
     for (const pins of this.#replacedStorePins) readers += pins.evictBefore(Infinity, pressure);
     if (readers === 0) {
-      this.#nextEvictionMs = clock.nowMs() + EVICTION_RETRY_MS;
+      this.#nextEvictionAtMs = clock.nowMs() + EVICTION_RETRY_MS;
       return;
     }
     onEvent({ kind: "slowClientsDropped", readers, compactedRevision });
@@ -112,18 +115,20 @@ export class PinLimit {
   #storagePressure(): StoreLimitPressure | null {
     const { machine, history: limits, diskSpace } = this.#node;
     const { usedShare = 0 } = limits;
-    if (usedShare >= 1 || diskSpace.isFull || this.#freeCompactedWaiter !== null) return "reached";
+    if (usedShare >= 1 || diskSpace.isFull || this.#versionsFreedWaiter !== null) return "reached";
     const { history } = machine.store;
-    const before = this.#sizeWhenPinned ?? history;
+    const before = this.#historySizeAtPinStart ?? history;
     const isBeyond = (size: keyof HistorySize, limit: number): boolean =>
-      history[size] > Math.max(limit, before[size] + PINNED_GROWTH_FRACTION * limit);
-    const shareBefore = this.#sizeWhenPinned?.usedShare ?? 0;
+      history[size] > Math.max(limit, before[size] + PINNED_HISTORY_GROWTH_FRACTION * limit);
+    const shareBefore = this.#historySizeAtPinStart?.usedShare ?? 0;
     const nearShare = Math.max(
       EVICT_AT_USED_FRACTION,
-      shareBefore + PINNED_FREE_SPACE_FRACTION * (1 - shareBefore),
+      shareBefore + PINNABLE_FREE_SPACE_FRACTION * (1 - shareBefore),
     );
     const isNear =
-      usedShare >= nearShare || isBeyond("length", limits.revisions) || isBeyond("byteLength", limits.bytes);
+      usedShare >= nearShare ||
+      isBeyond("length", limits.revisions) ||
+      isBeyond("retainedBytes", limits.bytes);
     return isNear ? "near" : null;
   }
 }

@@ -4,9 +4,9 @@ import type { NodeContext } from "../node-parts.ts";
 import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-policy.ts";
 
 const MEASURE_INTERVAL_MS = 1000;
-const LOW_DISK_INTERVAL_MS = 100;
+const LOW_DISK_MEASURE_INTERVAL_MS = 100;
 /** Measure again after writing this fraction of the available space, because several members may share a disk. */
-const REMEASURE_AFTER_FRACTION = 1 / 16;
+const REMEASURE_FREE_SPACE_FRACTION = 1 / 16;
 
 type ReserveKeeperContext = Pick<
   NodeContext,
@@ -19,15 +19,15 @@ export class ReserveKeeper {
   #measurementInProgress: Promise<void> | null = null;
   #nextMeasurementAtMs = 0;
   /** The available space and the size of the segments at the last measurement. */
-  #availableBytes = Infinity;
-  #segmentBytes = 0;
+  #lastMeasuredAvailableBytes = Infinity;
+  #lastMeasuredSegmentBytes = 0;
   #isStopped = false;
 
   constructor(node: ReserveKeeperContext, reserve: DiskReserve) {
     this.#node = node;
     this.#reserve = reserve;
     reserve.onReserveUsed = () => {
-      node.diskSpace.availableBytes = this.#availableBytes = 0;
+      node.diskSpace.availableBytes = this.#lastMeasuredAvailableBytes = 0;
       this.#nextMeasurementAtMs = 0;
     };
   }
@@ -37,12 +37,17 @@ export class ReserveKeeper {
   }
 
   /** Subtracts newly written data from the available space. Called during housekeeping. */
-  update(): void {
+  deductWrittenBytes(): void {
     const { machine, diskSpace } = this.#node;
-    const takenBytes = WRITE_AMPLIFICATION * (machine.store.segments.size - this.#segmentBytes);
+    const takenBytes =
+      WRITE_AMPLIFICATION * (machine.store.segments.totalBytes - this.#lastMeasuredSegmentBytes);
     if (takenBytes <= 0) return;
-    diskSpace.availableBytes = Math.max(0, this.#availableBytes - takenBytes);
-    if (takenBytes > REMEASURE_AFTER_FRACTION * Math.max(this.#reserve.unitBytes, this.#availableBytes))
+    diskSpace.availableBytes = Math.max(0, this.#lastMeasuredAvailableBytes - takenBytes);
+    if (
+      takenBytes >
+      REMEASURE_FREE_SPACE_FRACTION *
+        Math.max(this.#reserve.sizingUnitBytes, this.#lastMeasuredAvailableBytes)
+    )
       this.#startMeasurement();
   }
 
@@ -56,18 +61,18 @@ export class ReserveKeeper {
     const { machine, storage } = this.#node;
     const { segments, versions } = machine.store;
     let [keyBytes, largestSegmentBytes] = [0, 0];
-    for (const { keys, size } of segments.all()) {
+    for (const { keys, byteLength } of segments.all()) {
       keyBytes += keys.size;
-      largestSegmentBytes = Math.max(largestSegmentBytes, size);
+      largestSegmentBytes = Math.max(largestSegmentBytes, byteLength);
     }
     return {
-      segmentBytes: segments.size,
+      totalSegmentBytes: segments.totalBytes,
       largestSegmentBytes,
-      liveKeyBytes: (machine.size / Math.max(1, versions.count)) * keyBytes,
+      liveKeyBytes: (machine.keyCount / Math.max(1, versions.count)) * keyBytes,
       checkpointBytes: storage.snapshotFile?.size ?? 0,
-      freeBytes: (await this.#reserve.freeBytes()) ?? Infinity,
+      freeBytes: (await this.#reserve.measureFreeDiskBytes()) ?? Infinity,
       reserveFileBytes: this.#reserve.size,
-      unitBytes: this.#reserve.unitBytes,
+      reserveUnitBytes: this.#reserve.sizingUnitBytes,
     };
   }
 
@@ -92,12 +97,13 @@ export class ReserveKeeper {
       });
     }
     const { reserveBytes, isNearlyFull } = budget;
-    this.#availableBytes = diskSpace.availableBytes = budget.availableBytes;
+    this.#lastMeasuredAvailableBytes = diskSpace.availableBytes = budget.availableBytes;
     diskSpace.smallWriteBudgetBytes = budget.smallWriteBudgetBytes;
-    this.#segmentBytes = disk.segmentBytes;
-    this.update();
+    this.#lastMeasuredSegmentBytes = disk.totalSegmentBytes;
+    this.deductWrittenBytes();
     const isHurried = diskSpace.isLowOnSpace || reserve.size < reserveBytes;
-    this.#nextMeasurementAtMs = clock.nowMs() + (isHurried ? LOW_DISK_INTERVAL_MS : MEASURE_INTERVAL_MS);
+    this.#nextMeasurementAtMs =
+      clock.nowMs() + (isHurried ? LOW_DISK_MEASURE_INTERVAL_MS : MEASURE_INTERVAL_MS);
     if (isNearlyFull !== diskSpace.isNearlyFull)
       onEvent({ kind: isNearlyFull ? "diskShort" : "diskHasRoom", reserveBytes });
     diskSpace.isNearlyFull = isNearlyFull;

@@ -7,30 +7,30 @@ import { RaftKvError } from "../../../base/errors.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { PinLimit } from "./pin-limit.ts";
+import { SlowReaderEvictor } from "./pin-limit.ts";
 
 /** The pause between two garbage-collected chunks, which limits collection to 128 MB/s. */
 const SEGMENT_GC_PAUSE_MS = 2;
 /** The retry delay after a write fails on a full disk. */
-const RETRY_MS = 500;
+const DISK_FULL_RETRY_MS = 500;
 /** Start writeback after this many new chunks, because a backlog of dirty pages can delay the log's fsync. */
-const WRITE_BACK_CHUNKS = 1.5;
+const WRITE_BACK_AFTER_CHUNKS = 1.5;
 /**
  * A put with `ignore_value` copies the key's old value into memory. To bound that memory, applying pauses once this
  * many chunks have been copied while one segment write is in progress.
  */
-const MAX_COPIED_CHUNKS = 16;
+const MAX_COPIED_VALUE_CHUNKS = 16;
 
 export class StoreMaintenance {
-  readonly pinLimit: PinLimit;
+  readonly slowReaderEvictor: SlowReaderEvictor;
   readonly #node: NodeContext;
   /** The segments of replaced stores, kept until their last readers finish. */
   #replacedStoreSegments: SegmentSet[] = [];
   /** The segments of the store that a standby is building from a full copy of its source. */
-  #fullCopySegments: SegmentSet | null = null;
-  #segmentWrite: Promise<void> | null = null;
-  /** The value of the store's `copiedBytes` counter when the current segment write began. */
-  #copiedBytesAtWriteStart = 0;
+  #standbyFullCopySegments: SegmentSet | null = null;
+  #segmentWriteInProgress: Promise<void> | null = null;
+  /** The value of the store's `rewrittenValueBytes` counter when the current segment write began. */
+  #copiedValueBytesAtWriteStart = 0;
   #writeBackInProgress: Promise<void> | null = null;
   /** While set, `#writeRetryTimer` suspends segment writes, and `#gcPauseTimer` suspends garbage collection. */
   #writeRetryTimer: Timer | null = null;
@@ -39,7 +39,7 @@ export class StoreMaintenance {
 
   constructor(node: NodeContext) {
     this.#node = node;
-    this.pinLimit = new PinLimit(node);
+    this.slowReaderEvictor = new SlowReaderEvictor(node);
   }
 
   /**
@@ -49,18 +49,18 @@ export class StoreMaintenance {
    * `owesCheckpoint` means that garbage-collected segments cannot be deleted until the next checkpoint. If disk space
    * is low, garbage collection waits for that checkpoint.
    */
-  update(owesCheckpoint: boolean = false): void {
+  runStep(owesCheckpoint: boolean = false): void {
     const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
     const { store } = machine;
-    const isWriting = this.#segmentWrite !== null || this.#writeRetryTimer !== null;
+    const isWriting = this.#segmentWriteInProgress !== null || this.#writeRetryTimer !== null;
     try {
       const startMs = clock.nowMs();
       const lacksSpace = diskSpace.isFull || (diskSpace.isLowOnSpace && owesCheckpoint);
       const done = store.reclaimer.reclaimStep(!isWriting && this.#gcPauseTimer === null && !lacksSpace);
       if (done === "freed") {
-        meter?.compactionStepFinished(clock.nowMs() - startMs);
+        meter?.recordCompactionStep(clock.nowMs() - startMs);
         wake();
-      } else meter?.compactionFinished();
+      } else meter?.recordCompactionEnd();
       if (done === "recorded") wake();
       if (done === "collected") {
         this.#gcPauseTimer = clock.setTimer(SEGMENT_GC_PAUSE_MS, () => {
@@ -72,51 +72,53 @@ export class StoreMaintenance {
       if (!(error instanceof RaftKvError)) throw error;
       return fail(error);
     }
-    this.pinLimit.update();
+    this.slowReaderEvictor.evictIfNearLimit();
     this.#trackFullCopyStore();
     if (isWriting) return;
     const segments = store.segments.hasPendingIo
       ? store.segments
-      : this.#fullCopySegments?.hasPendingIo
-        ? this.#fullCopySegments
+      : this.#standbyFullCopySegments?.hasPendingIo
+        ? this.#standbyFullCopySegments
         : this.#replacedStoreSegments.find((each) => each.hasPendingIo);
-    if (segments !== undefined) this.#segmentWrite = this.#writeSegmentsToDisk(segments);
+    if (segments !== undefined) this.#segmentWriteInProgress = this.#writeSegmentsToDisk(segments);
   }
 
   /**
    * Whether applying entries must wait for segment writes. Otherwise a standby's full copy, or values copied by
    * `ignore_value` puts, would pile up in memory.
    */
-  get isBehind(): boolean {
-    if (this.#exceedsCopiedBytesLimit) return true;
+  get mustPauseApplying(): boolean {
+    if (this.#exceedsCopiedValueLimit) return true;
     return (
-      this.#node.machine.nextStore?.segments.hasPendingIo === true &&
-      (this.#segmentWrite !== null || this.#writeRetryTimer !== null)
+      this.#node.machine.storeBeingLoaded?.segments.hasPendingIo === true &&
+      (this.#segmentWriteInProgress !== null || this.#writeRetryTimer !== null)
     );
   }
 
   /**
-   * Whether the values that `ignore_value` puts have copied in memory exceed MAX_COPIED_CHUNKS, so that applying must
+   * Whether the values that `ignore_value` puts have copied in memory exceed MAX_COPIED_VALUE_CHUNKS, so that applying must
    * pause. It is false while a write waits to be retried on a full disk, because applying later entries may free space.
    */
-  get #exceedsCopiedBytesLimit(): boolean {
-    if (this.#segmentWrite === null) return false;
+  get #exceedsCopiedValueLimit(): boolean {
+    if (this.#segmentWriteInProgress === null) return false;
     const { counts, segments } = this.#node.machine.store;
     return (
-      counts.copiedBytes - this.#copiedBytesAtWriteStart > MAX_COPIED_CHUNKS * segments.tuning.chunkBytes
+      counts.rewrittenValueBytes - this.#copiedValueBytesAtWriteStart >
+      MAX_COPIED_VALUE_CHUNKS * segments.tuning.chunkBytes
     );
   }
 
   /** Called before the store is replaced. Marks its segments for release once their last readers have finished. */
   retireCurrentStore(): void {
-    if (this.#fullCopySegments === this.#node.machine.store.segments) this.#fullCopySegments = null;
+    if (this.#standbyFullCopySegments === this.#node.machine.store.segments)
+      this.#standbyFullCopySegments = null;
     this.#retireSegments(this.#node.machine.store.segments);
-    this.pinLimit.trackReplacedStore();
+    this.slowReaderEvictor.trackReplacedStore();
   }
 
   #retireSegments(segments: SegmentSet): void {
     segments.retireAll();
-    if (segments.hasRetired) this.#replacedStoreSegments.push(segments);
+    if (segments.hasRetiredSegments) this.#replacedStoreSegments.push(segments);
   }
 
   /**
@@ -124,29 +126,29 @@ export class StoreMaintenance {
    * superseded by a snapshot.
    */
   #trackFullCopyStore(): void {
-    const { store, nextStore } = this.#node.machine;
-    const next = nextStore?.segments ?? null;
+    const { store, storeBeingLoaded } = this.#node.machine;
+    const next = storeBeingLoaded?.segments ?? null;
     if (
-      this.#fullCopySegments !== null &&
-      this.#fullCopySegments !== next &&
-      this.#fullCopySegments !== store.segments
+      this.#standbyFullCopySegments !== null &&
+      this.#standbyFullCopySegments !== next &&
+      this.#standbyFullCopySegments !== store.segments
     )
-      this.#retireSegments(this.#fullCopySegments);
-    this.#fullCopySegments = next;
+      this.#retireSegments(this.#standbyFullCopySegments);
+    this.#standbyFullCopySegments = next;
   }
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    this.pinLimit.stop();
+    this.slowReaderEvictor.stop();
     for (const timer of [this.#writeRetryTimer, this.#gcPauseTimer]) timer?.cancel();
-    await this.#segmentWrite;
+    await this.#segmentWriteInProgress;
     await this.#writeBackInProgress;
   }
 
   async #writeSegmentsToDisk(segments: SegmentSet): Promise<void> {
     const { storage, clock, wake, machine } = this.#node;
-    this.#copiedBytesAtWriteStart = machine.store.counts.copiedBytes;
+    this.#copiedValueBytesAtWriteStart = machine.store.counts.rewrittenValueBytes;
     try {
       await storage.spill(segments);
       if (!this.#isStopped) this.#writeBackInProgress ??= this.#writeBack(segments);
@@ -154,25 +156,27 @@ export class StoreMaintenance {
       // The unwritten values stay in memory. Few more can accumulate, because the full disk also blocks appends to the
       // log.
       if (this.#shouldRetryAfter(error))
-        this.#writeRetryTimer = clock.setTimer(RETRY_MS, () => {
+        this.#writeRetryTimer = clock.setTimer(DISK_FULL_RETRY_MS, () => {
           this.#writeRetryTimer = null;
-          if (this.#fullCopySegments !== null) wake();
+          if (this.#standbyFullCopySegments !== null) wake();
         });
     }
-    this.#replacedStoreSegments = this.#replacedStoreSegments.filter(({ hasRetired }) => hasRetired);
-    if (this.#exceedsCopiedBytesLimit) wake();
-    this.#segmentWrite = null;
+    this.#replacedStoreSegments = this.#replacedStoreSegments.filter(
+      ({ hasRetiredSegments }) => hasRetiredSegments,
+    );
+    if (this.#exceedsCopiedValueLimit) wake();
+    this.#segmentWriteInProgress = null;
     if (
       this.#gcPauseTimer === null &&
       this.#writeRetryTimer === null &&
-      (segments.hasPendingIo || this.#fullCopySegments !== null)
+      (segments.hasPendingIo || this.#standbyFullCopySegments !== null)
     )
       wake();
   }
 
   async #writeBack({ tuning }: SegmentSet): Promise<void> {
     const { storage, fail } = this.#node;
-    await storage.writeBack(WRITE_BACK_CHUNKS * tuning.chunkBytes).catch(fail);
+    await storage.writeBack(WRITE_BACK_AFTER_CHUNKS * tuning.chunkBytes).catch(fail);
     this.#writeBackInProgress = null;
   }
 

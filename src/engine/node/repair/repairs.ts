@@ -22,7 +22,7 @@ export interface Repair {
  */
 const FAILING_DISK_REPAIR_COUNT = 3;
 
-export class Repairs {
+export class RepairTracker {
   readonly #log: Pick<Logger, "warn" | "error">;
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #counts = new Map<RepairKind, number>();
@@ -35,7 +35,7 @@ export class Repairs {
   }
 
   /** The number of repairs since the process started. Rebuilds of the member's files are counted across restarts. */
-  get total(): number {
+  get totalCount(): number {
     return REPAIR_KINDS.reduce((sum, kind) => sum + this.countOf(kind), 0);
   }
 

@@ -15,18 +15,18 @@ const SEGMENT_CHUNK_PAUSE_MS = 250;
  * The pause for files other than segments. They are scrubbed in smaller chunks, so a shorter pause gives the same bytes
  * per second.
  */
-const FILE_PAUSE_MS = SEGMENT_CHUNK_PAUSE_MS / 8;
-/** The pause between two passes is PAUSE_TO_PASS_RATIO times the last pass's duration, and at least MIN_PAUSE_BETWEEN_PASSES_MS. */
+const NON_SEGMENT_CHUNK_PAUSE_MS = SEGMENT_CHUNK_PAUSE_MS / 8;
+/** The pause between two passes is PAUSE_TO_PASS_DURATION_RATIO times the last pass's duration, and at least MIN_PAUSE_BETWEEN_PASSES_MS. */
 const MIN_PAUSE_BETWEEN_PASSES_MS = 10_000;
-const PAUSE_TO_PASS_RATIO = 5;
+const PAUSE_TO_PASS_DURATION_RATIO = 5;
 
 /** The retry delay after running out of file descriptors. */
-const RETRY_MS = 500;
+const NO_DESCRIPTORS_RETRY_MS = 500;
 
 interface ScrubPass {
   /** Checks the next chunk. Resolves to whether the pass is complete. */
-  readonly step: () => Promise<boolean>;
-  readonly pauseMs: number;
+  readonly scrubNextChunk: () => Promise<boolean>;
+  readonly chunkPauseMs: number;
   timer?: Timer;
   stepInProgress?: Promise<void>;
 }
@@ -46,9 +46,14 @@ export class ScrubScheduler {
     this.#node = node;
     const scrubber = node.storage.fileScrubber;
     this.#scrubber = scrubber;
-    this.#passes = [{ step: () => node.storage.scrub(), pauseMs: SEGMENT_CHUNK_PAUSE_MS }];
+    this.#passes = [
+      { scrubNextChunk: () => node.storage.scrubNextChunk(), chunkPauseMs: SEGMENT_CHUNK_PAUSE_MS },
+    ];
     if (scrubber === undefined) return;
-    this.#passes.push({ step: () => scrubber.step(), pauseMs: FILE_PAUSE_MS });
+    this.#passes.push({
+      scrubNextChunk: () => scrubber.checkNextChunk(),
+      chunkPauseMs: NON_SEGMENT_CHUNK_PAUSE_MS,
+    });
     scrubber.onDamage = ({ path }) => {
       node.onEvent({ kind: "fileDamaged", path });
       this.#scheduleWake();
@@ -68,10 +73,10 @@ export class ScrubScheduler {
   }
 
   /** Reports damaged files that have been replaced. Called during housekeeping. */
-  update(): void {
+  reportRepairedFiles(): void {
     if (this.#scrubber?.hasDamage !== true) return;
-    for (const { what, path } of this.#scrubber.takeRepairedFiles())
-      this.#node.onEvent({ kind: "repaired", what, why: `${path} was damaged, and is replaced` });
+    for (const { kind, path } of this.#scrubber.takeRepairedFiles())
+      this.#node.onEvent({ kind: "repaired", what: kind, why: `${path} was damaged, and is replaced` });
     if (this.#scrubber.hasDamage) this.#scheduleWake();
   }
 
@@ -87,13 +92,19 @@ export class ScrubScheduler {
     if (this.#isStopped) return;
     const { clock, fail } = this.#node;
     pass.timer = clock.setTimer(delayMs, () => {
-      const restMs = Math.max(MIN_PAUSE_BETWEEN_PASSES_MS, PAUSE_TO_PASS_RATIO * chunks * pass.pauseMs);
-      pass.stepInProgress = pass.step().then(
+      const restMs = Math.max(
+        MIN_PAUSE_BETWEEN_PASSES_MS,
+        PAUSE_TO_PASS_DURATION_RATIO * chunks * pass.chunkPauseMs,
+      );
+      pass.stepInProgress = pass.scrubNextChunk().then(
         (isOver) => {
           if (this.#scrubber?.hasDamage === true) this.#scheduleWake();
-          return isOver ? this.#schedule(pass, restMs, 0) : this.#schedule(pass, pass.pauseMs, chunks + 1);
+          return isOver
+            ? this.#schedule(pass, restMs, 0)
+            : this.#schedule(pass, pass.chunkPauseMs, chunks + 1);
         },
-        (error: unknown) => (isDiskFull(error) ? this.#schedule(pass, RETRY_MS, chunks) : fail(error)),
+        (error: unknown) =>
+          isDiskFull(error) ? this.#schedule(pass, NO_DESCRIPTORS_RETRY_MS, chunks) : fail(error),
       );
     });
   }

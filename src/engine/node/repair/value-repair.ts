@@ -9,7 +9,7 @@ import {
   type CopySearchState,
   type ValueIdentity,
   isIntactCopy,
-  type CopyLookup,
+  type CopyLookupResult,
 } from "../../kv/damaged-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import { votersOf } from "../../raft/configuration.ts";
@@ -21,16 +21,16 @@ import type { NodeContext } from "../node-parts.ts";
 import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
 import { readValueForRepair } from "../../kv/store/value-copy.ts";
 
-/** The limits of one request for copies of values. A value larger than BATCH_BYTES is requested on its own. */
+/** The limits of one request for copies of values. A value larger than MAX_BATCH_BYTES is requested on its own. */
 const MAX_BATCH_VALUES = 128;
-const BATCH_BYTES = 1024 * 1024;
+const MAX_BATCH_BYTES = 1024 * 1024;
 
 /**
  * The delay between requests for a copy of a damaged value. The longer delays below apply once the repair is overdue,
  * or the value is known to be lost.
  */
-const RETRY_MS = 100;
-const OVERDUE_RETRY_MS = 500;
+const FETCH_RETRY_MS = 100;
+const OVERDUE_FETCH_RETRY_MS = 500;
 const LOST_VALUE_RETRY_MS = 5000;
 const REPAIR_OVERDUE_AFTER_MS = 5000;
 /**
@@ -52,11 +52,11 @@ interface RepairAttemptTimes {
 /** Returns the fields of the reply to a request for values. */
 export function lookUpRequestedValues(
   names: readonly ValueIdentity[],
-  copyOf: (name: ValueIdentity) => CopyLookup,
+  copyOf: (name: ValueIdentity) => CopyLookupResult,
 ): Pick<FetchValuesReply, "values" | "mayHaveMore"> {
   let bytes = 0;
   const copies = names.slice(0, MAX_BATCH_VALUES).map((name) => {
-    const copy = bytes > BATCH_BYTES ? "unknown" : copyOf(name);
+    const copy = bytes > MAX_BATCH_BYTES ? "unknown" : copyOf(name);
     bytes += typeof copy === "string" ? 0 : copy.length;
     return copy;
   });
@@ -68,7 +68,7 @@ export class ValueRepair {
   readonly #node: NodeContext;
   readonly #onSegmentRepaired: () => void;
   #segments: SegmentSet | null = null;
-  readonly #attempts = new WeakMap<DamagedValue, RepairAttemptTimes>();
+  readonly #attemptTimes = new WeakMap<DamagedValue, RepairAttemptTimes>();
   /** The members with a request in flight. */
   readonly #awaitedMembers = new Set<MemberId>();
   /** Each peer's last reported applied index, and when it last changed. This shows whether a lagging peer is making progress. */
@@ -76,7 +76,7 @@ export class ValueRepair {
   #batchInFlight: readonly DamagedValue[] | null = null;
   /** The last lost value that was logged as blocking the state machine. It is remembered so that it is logged only once. */
   #loggedBlockingValue: DamagedValue | null = null;
-  #timer: Timer | null = null;
+  #retryTimer: Timer | null = null;
   #isStopped = false;
 
   constructor(node: NodeContext, onSegmentRepaired: () => void) {
@@ -89,9 +89,9 @@ export class ValueRepair {
   attachToStore(): void {
     const { machine, wake, onEvent } = this.#node;
     if (this.#segments === machine.store.segments) return;
-    this.#segments?.damaged.abandonRepairs();
+    this.#segments?.damagedValues.abandonRepairs();
     this.#segments = machine.store.segments;
-    this.#segments.damaged.onDamageFound = wake;
+    this.#segments.damagedValues.onDamageFound = wake;
     this.#segments.onRepaired = ({ part, why }, count) => {
       this.#onSegmentRepaired();
       onEvent({ kind: "repaired", what: part === "keys" ? "keys" : "value", why: withoutAdvice(why), count });
@@ -100,23 +100,23 @@ export class ValueRepair {
 
   stop(): void {
     this.#isStopped = true;
-    this.#timer?.cancel();
-    this.#segments?.damaged.abandonRepairs();
+    this.#retryTimer?.cancel();
+    this.#segments?.damagedValues.abandonRepairs();
   }
 
   /** Requests copies of the damaged values that are due for an attempt. Called during housekeeping. */
-  update(): void {
+  startDueRepairs(): void {
     const { machine, clock, wake } = this.#node;
     if (
-      machine.store.segments.damaged.unrepaired.size === 0 ||
+      machine.store.segments.damagedValues.unrepaired.size === 0 ||
       this.#batchInFlight !== null ||
       this.#isStopped
     )
       return;
     const batch = this.#valuesDueForRepair();
     if (batch.length > 0) this.#requestCopies(batch);
-    this.#timer ??= clock.setTimer(RETRY_MS, () => {
-      this.#timer = null;
+    this.#retryTimer ??= clock.setTimer(FETCH_RETRY_MS, () => {
+      this.#retryTimer = null;
       wake();
     });
   }
@@ -127,16 +127,16 @@ export class ValueRepair {
    */
   async untilRepaired(): Promise<void> {
     const { machine, clock } = this.#node;
-    for (let waitedMs = 0; !this.#isStopped; waitedMs += RETRY_MS) {
-      const { damaged, hasDamagedSegment } = machine.store.segments;
-      const [missing] = damaged.unrepaired.values();
+    for (let waitedMs = 0; !this.#isStopped; waitedMs += FETCH_RETRY_MS) {
+      const { damagedValues, hasDamagedSegment } = machine.store.segments;
+      const [missing] = damagedValues.unrepaired.values();
       if (missing === undefined && !hasDamagedSegment) return;
-      if (missing?.hasNoCopy === true || waitedMs >= REPAIR_OVERDUE_AFTER_MS)
+      if (missing?.hasCopySearchFailed === true || waitedMs >= REPAIR_OVERDUE_AFTER_MS)
         throw new RaftKvError(
           "unavailable",
           missing?.clientMessage ?? "a segment is being repaired; retry later",
         );
-      await pause(clock, RETRY_MS);
+      await pause(clock, FETCH_RETRY_MS);
     }
   }
 
@@ -145,7 +145,7 @@ export class ValueRepair {
     const copies = lookUpRequestedValues(names, (name) => {
       const stored = readValueForRepair(store, name);
       if (stored instanceof DamagedValue) return this.#findLocalCopy(stored);
-      return stored ?? this.#node.storage.lookUpSpareCopy(name);
+      return stored ?? this.#node.storage.lookUpCopyOfDamagedValue(name);
     });
     const { revision, compactedRevision } = store;
     return { kind: "fetchValuesReply", ...copies, revision, compactedRevision, appliedIndex };
@@ -155,10 +155,10 @@ export class ValueRepair {
    * Looks for an intact copy of a damaged value on this member. It first rereads the value, in case the disk error was
    * transient, and then searches the other files.
    */
-  #findLocalCopy({ id, value }: DamagedValue): CopyLookup {
-    const remains = this.#node.machine.store.segments.readUnverified(id);
-    if (remains !== null && isIntactCopy(value, remains)) return remains;
-    const spare = this.#node.storage.lookUpSpareCopy(value);
+  #findLocalCopy({ versionId, identity }: DamagedValue): CopyLookupResult {
+    const remains = this.#node.machine.store.segments.readUnverified(versionId);
+    if (remains !== null && isIntactCopy(identity, remains)) return remains;
+    const spare = this.#node.storage.lookUpCopyOfDamagedValue(identity);
     return spare === "none" && remains === null ? "unknown" : spare;
   }
 
@@ -167,14 +167,14 @@ export class ValueRepair {
     const nowMs = clock.nowMs();
     const batch: DamagedValue[] = [];
     let bytes = 0;
-    for (const damaged of machine.store.segments.damaged.unrepaired.values()) {
-      const attempts = this.#attempts.getOrInsert(damaged, {
+    for (const damaged of machine.store.segments.damagedValues.unrepaired.values()) {
+      const attempts = this.#attemptTimes.getOrInsert(damaged, {
         firstAttemptAtMs: nowMs,
         nextAttemptAtMs: nowMs,
       });
       if (attempts.nextAttemptAtMs > nowMs) continue;
-      bytes += damaged.value.key.length + damaged.value.valueLength;
-      if (batch.length === MAX_BATCH_VALUES || (batch.length > 0 && bytes > BATCH_BYTES)) break;
+      bytes += damaged.identity.key.length + damaged.identity.valueLength;
+      if (batch.length === MAX_BATCH_VALUES || (batch.length > 0 && bytes > MAX_BATCH_BYTES)) break;
       batch.push(damaged);
     }
     return batch;
@@ -192,7 +192,7 @@ export class ValueRepair {
     const pending = new Set(others.filter((id) => !this.#awaitedMembers.has(id)));
     const replies = new Map<MemberId, FetchValuesReply>();
     const endIfDone = (): void => {
-      const missing = batch.filter(({ isResolved }) => !isResolved);
+      const missing = batch.filter(({ isRepairOver }) => !isRepairOver);
       if (this.#batchInFlight !== batch || (pending.size > 0 && missing.length > 0)) return;
       this.#batchInFlight = null;
       if (segments !== machine.store.segments) return;
@@ -208,7 +208,7 @@ export class ValueRepair {
     this.#batchInFlight = batch;
     for (const to of others.filter((id) => pending.has(id))) {
       this.#awaitedMembers.add(to);
-      transport.send(to, { kind: "fetchValues", values: batch.map(({ value }) => value) }, (reply) => {
+      transport.send(to, { kind: "fetchValues", values: batch.map(({ identity }) => identity) }, (reply) => {
         this.#awaitedMembers.delete(to);
         pending.delete(to);
         if (this.#isStopped) return;
@@ -238,24 +238,27 @@ export class ValueRepair {
   ): void {
     const { clock, machine, raft, onEvent, wake, fail } = this.#node;
     const nowMs = clock.nowMs();
-    const attempts = this.#attempts.getOrInsert(damaged, { firstAttemptAtMs: nowMs, nextAttemptAtMs: nowMs });
+    const attempts = this.#attemptTimes.getOrInsert(damaged, {
+      firstAttemptAtMs: nowMs,
+      nextAttemptAtMs: nowMs,
+    });
     const isFinal = isComplete && [...replies].every((each) => this.#isReplyConclusive(damaged, ...each));
     const isLost = isFinal && !mayExist;
     const isOverdue = nowMs - attempts.firstAttemptAtMs >= REPAIR_OVERDUE_AFTER_MS;
-    const before = damaged.searchState;
+    const before = damaged.copySearchState;
     const late: CopySearchState = isFinal ? "unreadable" : "overdue";
     const search: CopySearchState = isLost ? "lost" : isOverdue ? late : "sought";
     attempts.nextAttemptAtMs =
-      nowMs + (isLost ? LOST_VALUE_RETRY_MS : isOverdue ? OVERDUE_RETRY_MS : RETRY_MS);
+      nowMs + (isLost ? LOST_VALUE_RETRY_MS : isOverdue ? OVERDUE_FETCH_RETRY_MS : FETCH_RETRY_MS);
     if (search !== before) {
-      damaged.searchState = search;
+      damaged.copySearchState = search;
       if (isLost)
         attempts.nextAttemptAtMs =
-          nowMs + (machine.blockingDamagedValue === damaged ? RETRY_MS : LOST_VALUE_RETRY_MS);
+          nowMs + (machine.blockingDamagedValue === damaged ? FETCH_RETRY_MS : LOST_VALUE_RETRY_MS);
       onEvent({ kind: "valueMissing", what: damaged.clientMessage, why: withoutAdvice(damaged.message) });
       damaged.notifyWaiters();
       // Garbage collection skipped the unreadable segment, so make it check again.
-      if (before === "unreadable") machine.store.segments.damaged.reportDamagedSegment();
+      if (before === "unreadable") machine.store.segments.damagedValues.reportDamagedSegment();
       return wake();
     }
     if (machine.blockingDamagedValue !== damaged) return;
@@ -279,7 +282,7 @@ export class ValueRepair {
   /** Returns whether a peer that has replied without the value is not worth asking again. */
   #isReplyConclusive(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
-    if (reply.revision < damaged.value.modRevision)
+    if (reply.revision < damaged.identity.modRevision)
       return (
         clock.nowMs() - (this.#peerApplyProgress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS
       );

@@ -1,6 +1,6 @@
 /** A set of pending asynchronous waits that can be cancelled together. */
 export class CancellableWaits {
-  readonly #cancels = new Set<() => void>();
+  readonly #cancelCallbacks = new Set<() => void>();
   #isCancelled = false;
 
   get isCancelled(): boolean {
@@ -11,21 +11,21 @@ export class CancellableWaits {
    * Calls `begin` with a callback, and resolves to the value that the callback is called with. Resolves to null when
    * `cancel` comes first; after `cancel` it does not call `begin`.
    */
-  until<T>(begin: (done: (value: T) => void) => void): Promise<T | null> {
+  waitForCallback<T>(begin: (done: (value: T) => void) => void): Promise<T | null> {
     if (this.#isCancelled) return Promise.resolve(null);
     return new Promise((resolve) => {
       const settle = (value: T | null): void => {
-        this.#cancels.delete(cancel);
+        this.#cancelCallbacks.delete(cancel);
         resolve(value);
       };
       const cancel = (): void => settle(null);
-      this.#cancels.add(cancel);
+      this.#cancelCallbacks.add(cancel);
       begin(settle);
     });
   }
 
   cancel(): void {
     this.#isCancelled = true;
-    for (const cancel of this.#cancels) cancel();
+    for (const cancel of this.#cancelCallbacks) cancel();
   }
 }

@@ -16,7 +16,7 @@ import type { KvState } from "../../kv/state/kv-state.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, Reply } from "../../raft/message.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { isSameSnapshot, type SnapshotContent, type IncomingSnapshot } from "../../storage/storage.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -26,7 +26,7 @@ import type { SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 export const MAX_WAITING_CHUNKS = 8;
 
 /** How long snapshots are refused after one did not fit on the disk, to leave the remaining space to the log. */
-const RETRY_AFTER_MS = 2000;
+const REFUSE_AFTER_DISK_FULL_MS = 2000;
 
 /** The snapshot that is being received. */
 interface SnapshotInProgress {
@@ -42,7 +42,7 @@ export class SnapshotReceiver {
   readonly #waits = new CancellableWaits();
   /** The tail of the promise chain that handles snapshot chunks one at a time. It never rejects. */
   #chunkQueueTail: Promise<unknown> = Promise.resolve();
-  #waitingChunks = 0;
+  #waitingChunkCount = 0;
   #incoming: SnapshotInProgress | null = null;
   /** The received snapshot, while the Raft core decides whether to install it. */
   #pendingInstall: SnapshotContent | null = null;
@@ -60,15 +60,15 @@ export class SnapshotReceiver {
    * durable. Rejects with RaftKvError "overloaded" or "diskFull", or with "unavailable" if the server stops.
    */
   handle(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
-    if (this.#waitingChunks >= MAX_WAITING_CHUNKS) {
+    if (this.#waitingChunkCount >= MAX_WAITING_CHUNKS) {
       return Promise.reject(new RaftKvError("overloaded", "too many chunks of snapshots wait"));
     }
-    this.#waitingChunks += 1;
-    return this.#enqueue(() => this.#receive(chunk)).finally(() => (this.#waitingChunks -= 1));
+    this.#waitingChunkCount += 1;
+    return this.#enqueue(() => this.#receive(chunk)).finally(() => (this.#waitingChunkCount -= 1));
   }
 
   /** Returns the state of the snapshot that the core has installed. */
-  takeState(position: SnapshotPosition): KvState {
+  takeInstalledState(position: LogPosition): KvState {
     const offered = this.#pendingInstall;
     assert(
       offered !== null &&
@@ -83,8 +83,8 @@ export class SnapshotReceiver {
   }
 
   /** Drops a partly received snapshot if the log has caught up meanwhile. Called during housekeeping. */
-  update(): void {
-    if (this.#incoming === null || this.#waitingChunks > 0 || !this.#isSnapshotObsolete(this.#incoming))
+  discardIfObsolete(): void {
+    if (this.#incoming === null || this.#waitingChunkCount > 0 || !this.#isSnapshotObsolete(this.#incoming))
       return;
     this.#enqueue(async () => {
       if (this.#incoming !== null && this.#isSnapshotObsolete(this.#incoming))
@@ -108,17 +108,17 @@ export class SnapshotReceiver {
   async #receive(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
     const { raft, clock } = this.#node;
     if (this.#waits.isCancelled) throw stoppingError();
-    if (chunk.term < raft.status().currentTerm) return this.#reply(0);
+    if (chunk.term < raft.status().currentTerm) return this.#buildChunkReply(0);
     // This server already has the snapshot's last entry, so the core can reply without the data.
     if (this.#hasEntry(chunk.info.position)) return this.#requestInstall(chunk, []);
     if (clock.nowMs() < this.#refuseUntilMs)
       throw new RaftKvError("diskFull", "no disk space for a snapshot; retry later");
     try {
       const file = await this.#fileFor(chunk);
-      if (file === null) return this.#reply(0);
-      if (chunk.offset === file.size && chunk.data.length > 0) await file.append(chunk.data);
-      this.#node.diskSpace.hasRefusedSnapshot = false;
-      if (file.size < file.info.totalBytes) return this.#reply(file.size);
+      if (file === null) return this.#buildChunkReply(0);
+      if (chunk.offset === file.nextOffset && chunk.data.length > 0) await file.append(chunk.data);
+      this.#node.diskSpace.lackedSpaceForSnapshot = false;
+      if (file.nextOffset < file.info.totalBytes) return this.#buildChunkReply(file.nextOffset);
       return await this.#finish(chunk, file);
     } catch (error) {
       return this.#handleError(chunk, error);
@@ -153,7 +153,7 @@ export class SnapshotReceiver {
     try {
       return await this.#requestInstall(chunk, content.configuration);
     } finally {
-      // If takeState was not called, the core did not need the snapshot.
+      // If takeInstalledState was not called, the core did not need the snapshot.
       if (this.#pendingInstall !== null) await this.#discardPartialSnapshot();
       this.#pendingInstall = null;
     }
@@ -166,7 +166,9 @@ export class SnapshotReceiver {
   ): Promise<SnapshotChunkReply> {
     const snapshot = info.position;
     const request = { kind: "installSnapshot", term, leaderId, snapshot, configuration } as const;
-    const reply = await this.#waits.until<Reply>((done) => void this.#submitWithCallback(request, done));
+    const reply = await this.#waits.waitForCallback<Reply>(
+      (done) => void this.#submitWithCallback(request, done),
+    );
     if (reply === null) throw stoppingError();
     assert(reply.kind === "installSnapshotReply", "a reply of another kind");
     return {
@@ -195,13 +197,13 @@ export class SnapshotReceiver {
     }
     onEvent({ kind: "snapshotRefused", from: leaderId, why: describeError(error) });
     await this.#discardPartialSnapshot();
-    if (code !== "diskFull") return this.#reply(0);
-    this.#node.diskSpace.hasRefusedSnapshot = true;
-    this.#refuseUntilMs = clock.nowMs() + RETRY_AFTER_MS;
+    if (code !== "diskFull") return this.#buildChunkReply(0);
+    this.#node.diskSpace.lackedSpaceForSnapshot = true;
+    this.#refuseUntilMs = clock.nowMs() + REFUSE_AFTER_DISK_FULL_MS;
     throw error;
   }
 
-  #reply(nextOffset: number): SnapshotChunkReply {
+  #buildChunkReply(nextOffset: number): SnapshotChunkReply {
     const { currentTerm: term } = this.#node.raft.status();
     return { kind: "snapshotChunkReply", term, nextOffset, installed: false };
   }
@@ -220,7 +222,7 @@ export class SnapshotReceiver {
    * Returns whether this server has committed the given entry or has it in its log. If so, a snapshot that ends at that
    * entry is unnecessary.
    */
-  #hasEntry({ index, term }: SnapshotPosition): boolean {
+  #hasEntry({ index, term }: LogPosition): boolean {
     const { raft } = this.#node;
     return index <= raft.status().commitIndex || raft.termAt(index) === term;
   }

@@ -18,7 +18,7 @@ import type { MemberId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { TransferRate } from "./transfer-rate.ts";
+import type { TransferRateLimiter } from "./transfer-rate.ts";
 import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 import type { SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 
@@ -26,7 +26,7 @@ import type { SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 const MAX_FAILED_ATTEMPTS = 5;
 const BACKOFF: Backoff = { firstMs: 50 };
 /** How long a transfer that has begun waits for a silent follower. Meanwhile the files of its snapshot stay on the disk. */
-export const MAX_SILENCE_MS = 60_000;
+export const MAX_FOLLOWER_SILENCE_MS = 60_000;
 
 /** Chunks are sized to take about this long at the measured rate, so an interruption loses little. */
 const TARGET_CHUNK_DURATION_MS = 1000;
@@ -48,9 +48,9 @@ export class SnapshotSender {
   readonly #waits = new CancellableWaits();
   /** The latest snapshot transfer to each follower. It may still be waiting for the previous transfer to end. */
   readonly #transfers = new Map<MemberId, Transfer>();
-  readonly #rateLimiter: TransferRate;
+  readonly #rateLimiter: TransferRateLimiter;
 
-  constructor(node: NodeContext, rate: TransferRate) {
+  constructor(node: NodeContext, rate: TransferRateLimiter) {
     this.#rateLimiter = rate;
     this.#node = node;
   }
@@ -62,7 +62,7 @@ export class SnapshotSender {
   send(to: MemberId, request: InstallSnapshot, settle: (reply: InstallSnapshotReply | null) => void): void {
     const previous = this.#transfers.get(to)?.done;
     const transfer: Transfer = { to, request, done: Promise.resolve() };
-    transfer.done = this.#run(transfer, previous).then(settle);
+    transfer.done = this.#runAfterPrevious(transfer, previous).then(settle);
     this.#transfers.set(to, transfer);
   }
 
@@ -73,10 +73,13 @@ export class SnapshotSender {
   }
 
   /** Runs a transfer after the previous one to the same follower has ended. Never rejects. */
-  async #run(transfer: Transfer, previous: Promise<void> | undefined): Promise<InstallSnapshotReply | null> {
+  async #runAfterPrevious(
+    transfer: Transfer,
+    previous: Promise<void> | undefined,
+  ): Promise<InstallSnapshotReply | null> {
     await previous;
     try {
-      return await this.#transfer(transfer);
+      return await this.#openAndSendSnapshot(transfer);
     } catch (error) {
       // An unreadable snapshot is not fatal, because this server's state in memory does not depend on the file.
       if (error instanceof RaftKvError) {
@@ -90,7 +93,7 @@ export class SnapshotSender {
     }
   }
 
-  async #transfer(transfer: Transfer): Promise<InstallSnapshotReply | null> {
+  async #openAndSendSnapshot(transfer: Transfer): Promise<InstallSnapshotReply | null> {
     const { request } = transfer;
     if (!this.#isStillLeaderFor(request)) return null;
     const source = await this.#node.storage.openSnapshot();
@@ -166,7 +169,7 @@ export class SnapshotSender {
   #mayWaitForFollower(transfer: Transfer, progressedAtMs: number): boolean {
     const { clock, raft, diskSpace } = this.#node;
     return (
-      clock.nowMs() - progressedAtMs < MAX_SILENCE_MS &&
+      clock.nowMs() - progressedAtMs < MAX_FOLLOWER_SILENCE_MS &&
       this.#transfers.get(transfer.to) === transfer &&
       !diskSpace.isFull &&
       memberOf(raft.status().configuration, transfer.to) !== null
@@ -189,7 +192,9 @@ export class SnapshotSender {
 
   async #sendChunk(to: MemberId, chunk: SnapshotChunk): Promise<SnapshotChunkReply | null> {
     const { transport } = this.#node;
-    const reply = await this.#waits.until<PeerReply | null>((done) => transport.send(to, chunk, done));
+    const reply = await this.#waits.waitForCallback<PeerReply | null>((done) =>
+      transport.send(to, chunk, done),
+    );
     if (reply?.kind === "snapshotChunkReply") return reply;
     assert(reply === null, "a reply of another kind");
     return null;
@@ -197,7 +202,7 @@ export class SnapshotSender {
 
   async #pause(delayMs: number): Promise<void> {
     if (delayMs <= 0) return;
-    await this.#waits.until<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
+    await this.#waits.waitForCallback<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
   }
 }
 

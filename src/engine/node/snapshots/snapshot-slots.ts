@@ -7,7 +7,7 @@
  * voters snapshot at about 7,168, 7,510 and 7,851.
  */
 import type { LogIndex } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../raft/status.ts";
 
 /**
  * Voters take their snapshots slightly early, so that they do not all take one at once. They are early by at most this
@@ -20,20 +20,20 @@ export interface LogGrowth {
   /** How many entries were applied since the last snapshot. */
   readonly newEntries: number;
   /** The log growth since the last snapshot, as a fraction of the snapshot threshold. */
-  readonly thresholdFraction: number;
+  readonly fractionOfThreshold: number;
 }
 
 /** Returns whether this member should take its snapshot now, before the threshold. */
 export function isStaggeredSnapshotDue(
   { id, configuration }: Pick<RaftStatus, "id" | "configuration">,
-  { appliedIndex, newEntries, thresholdFraction }: LogGrowth,
+  { appliedIndex, newEntries, fractionOfThreshold }: LogGrowth,
 ): boolean {
-  if (thresholdFraction < 1 - MAX_STAGGER_FRACTION) return false;
+  if (fractionOfThreshold < 1 - MAX_STAGGER_FRACTION) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
   // Voters take turns to snapshot, in a cycle of `roundEntries` log indexes. Round that length down to a power of two,
   // so that all members agree on it although their entry counts differ slightly.
-  const roundEntries = 2 ** Math.floor(Math.log2((MAX_STAGGER_FRACTION * newEntries) / thresholdFraction));
+  const roundEntries = 2 ** Math.floor(Math.log2((MAX_STAGGER_FRACTION * newEntries) / fractionOfThreshold));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);
 }

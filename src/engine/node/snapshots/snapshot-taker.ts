@@ -10,13 +10,13 @@
  */
 import { assert } from "../../../base/assert.ts";
 import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
-import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
 import type { FrozenState } from "../../kv/state/kv-state.ts";
 import { DamagedValue } from "../../kv/damaged-values.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex } from "../../raft/entry.ts";
-import type { RaftStatus } from "../../raft/raft.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { RaftStatus } from "../../raft/status.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
 import { maxLogBytesOnLowDisk } from "../maintenance/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
@@ -27,32 +27,32 @@ import type { RevisionStore } from "../../kv/store/revision-store.ts";
 import type { SnapshotInfo } from "../../storage/snapshot/snapshot-stream.ts";
 
 /** The pause after a snapshot that failed. */
-const RETRY_AFTER_MS = 5000;
+const FAILED_SNAPSHOT_RETRY_MS = 5000;
 
 /** The approximate size of a log entry, excluding its command. */
 const ENTRY_OVERHEAD_BYTES = 64;
 
 /**
  * A snapshot is due when the log has grown by this fraction of the last snapshot file's size, because larger snapshots
- * cost more. After IDLE_MS without a new entry, the lower fraction applies: a shorter log saves memory and speeds up
+ * cost more. After IDLE_AFTER_MS without a new entry, the lower fraction applies: a shorter log saves memory and speeds up
  * the next start.
  */
-const LOG_GROWTH_FRACTION = 1 / 2;
-const IDLE_LOG_GROWTH_FRACTION = 1 / 8;
-const IDLE_MS = 10_000;
+const LOG_TO_SNAPSHOT_RATIO = 1 / 2;
+const IDLE_LOG_TO_SNAPSHOT_RATIO = 1 / 8;
+const IDLE_AFTER_MS = 10_000;
 
 /** The minimum interval between checkpoints that are taken only so that garbage-collected segments can be deleted. */
-const RECLAIM_INTERVAL_MS = 1000;
+const RECLAIM_CHECKPOINT_INTERVAL_MS = 1000;
 const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
  * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size, or of one segment
  * if the store is smaller. `keepsWhenQuiet` disables this.
  *
- * A server is nearly idle if its log grew by less than MAX_QUIET_GROWTH_FRACTION of a segment in QUIET_PERIOD_MS.
+ * A server is nearly idle if its log grew by less than QUIET_GROWTH_TO_SEGMENT_RATIO of a segment in QUIET_PERIOD_MS.
  */
-const MAX_IDLE_LOG_FRACTION = 1 / 8;
-const MAX_QUIET_GROWTH_FRACTION = 1 / 256;
+const MAX_QUIET_LOG_TO_STORE_RATIO = 1 / 8;
+const QUIET_GROWTH_TO_SEGMENT_RATIO = 1 / 256;
 const QUIET_PERIOD_MS = 5000;
 
 const MAX_SNAPSHOT_WAITERS = 64;
@@ -67,7 +67,7 @@ interface SnapshotWaiter {
 
 export class SnapshotTaker {
   readonly #node: NodeContext;
-  readonly #feed: LogFeed;
+  readonly #logFeed: LogFeed;
   readonly #waits = new CancellableWaits();
   #snapshotInProgress: Promise<void> | null = null;
   /** The state that is being written, or null if there is none or the snapshot was abandoned. */
@@ -76,67 +76,68 @@ export class SnapshotTaker {
    * Set while a newly written snapshot waits to become the storage's current one. `done` is called once the storage has
    * replaced the old snapshot (`before`) with one that covers `index`.
    */
-  #snapshotSwitchWaiter: {
+  #snapshotActivationWaiter: {
     readonly index: LogIndex;
     readonly before: SnapshotInfo | null;
     readonly done: (info: SnapshotInfo) => void;
   } | null = null;
   #snapshotWaiters: SnapshotWaiter[] = [];
   /** How many log entries to keep behind the snapshot that is being written. */
-  #keepEntries = 0;
+  #logEntriesToKeep = 0;
   #retryAtMs = 0;
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
   #appliedBytes = 0;
   #appliedBytesAtSnapshot = 0;
   /** The time at which new entries were last applied, and the total of applied bytes at that time. */
   #lastApplyAtMs = 0;
-  #bytesAtLastApply = 0;
+  #lastSeenAppliedBytes = 0;
   /** The start of the current period with almost no writes, and the total of applied bytes at that time. */
   #quietSinceMs = 0;
-  #bytesAtQuietStart = 0;
+  #appliedBytesAtQuietStart = 0;
   /** When the last snapshot began, and the total size of the segments that had been garbage-collected by then. */
   #lastSnapshotAtMs = -Infinity;
   #gcBytesAtSnapshot = 0;
   /** Since when garbage-collected segments have been waiting for a checkpoint. */
   #checkpointNeededSinceMs: number | null = null;
   /** The number of segments repaired since the start, and how many of these repairs the last snapshot covers. */
-  #repairs = 0;
-  #repairsAtSnapshot = 0;
+  #segmentRepairCount = 0;
+  #repairCountAtSnapshot = 0;
 
   constructor(node: NodeContext, feed: LogFeed) {
-    this.#feed = feed;
+    this.#logFeed = feed;
     this.#node = node;
   }
 
   /** Called for every entry that was applied, with the size of its command. */
-  applied(byteLength: number): void {
+  recordApplied(byteLength: number): void {
     this.#appliedBytes += byteLength + ENTRY_OVERHEAD_BYTES;
   }
 
   /** Called when the values of a damaged segment have moved. The current checkpoint may still name that segment. */
-  segmentRepaired(): void {
-    this.#repairs += 1;
+  recordSegmentRepair(): void {
+    this.#segmentRepairCount += 1;
   }
 
   /** Whether garbage-collected segments still occupy the disk. Their files can be deleted only after the next checkpoint. */
   get needsCheckpointAfterGc(): boolean {
     return (
-      this.#takesCheckpoints && this.#node.machine.store.segments.collectedBytes > this.#gcBytesAtSnapshot
+      this.#takesCheckpoints &&
+      this.#node.machine.store.segments.garbageCollectedBytes > this.#gcBytesAtSnapshot
     );
   }
 
   /** Begins a snapshot if one is due or requested. Called during housekeeping, after entries are applied. */
-  update(status: RaftStatus): void {
+  startSnapshotIfDue(status: RaftStatus): void {
     const { clock, diskSpace, machine } = this.#node;
     const nowMs = clock.nowMs();
-    if (this.#bytesAtLastApply !== this.#appliedBytes) {
-      [this.#lastApplyAtMs, this.#bytesAtLastApply] = [nowMs, this.#appliedBytes];
+    if (this.#lastSeenAppliedBytes !== this.#appliedBytes) {
+      [this.#lastApplyAtMs, this.#lastSeenAppliedBytes] = [nowMs, this.#appliedBytes];
     }
     if (
-      this.#appliedBytes - this.#bytesAtQuietStart >
-      MAX_QUIET_GROWTH_FRACTION * machine.store.segments.tuning.segmentBytes
+      this.#appliedBytes - this.#appliedBytesAtQuietStart >
+      QUIET_GROWTH_TO_SEGMENT_RATIO * machine.store.segments.tuning.segmentBytes
     ) {
-      [this.#quietSinceMs, this.#bytesAtQuietStart] = [nowMs, this.#appliedBytes];
+      [this.#quietSinceMs, this.#appliedBytesAtQuietStart] = [nowMs, this.#appliedBytes];
     }
     this.#checkpointNeededSinceMs = this.needsCheckpointAfterGc
       ? (this.#checkpointNeededSinceMs ?? nowMs)
@@ -145,41 +146,42 @@ export class SnapshotTaker {
     if (nowMs < this.#retryAtMs || machine.isApplying || machine.appliedIndex === 0) return;
     // Wait until a large range deletion has written its tombstones. Freezing the state now would write them all at
     // once, and block the event loop.
-    if (machine.store.deletions.hasDeferredRecords) return;
-    const share = nowMs - this.#lastApplyAtMs < IDLE_MS ? LOG_GROWTH_FRACTION : IDLE_LOG_GROWTH_FRACTION;
+    if (machine.store.keyDeleter.hasDeferredTombstones) return;
+    const share =
+      nowMs - this.#lastApplyAtMs < IDLE_AFTER_MS ? LOG_TO_SNAPSHOT_RATIO : IDLE_LOG_TO_SNAPSHOT_RATIO;
     const dropsLog = this.#shouldDropIdleLog(status, nowMs) || this.#shouldDropLogForSpace(status, nowMs);
     const isWanted = dropsLog || this.#snapshotWaiters.length > 0;
     if (
       !isWanted &&
-      !this.#isDue(status, share) &&
-      !this.#isDueToFreeSpace(status, nowMs) &&
-      !this.#isDueToRepairFile(nowMs)
+      !this.#isDueForLogGrowth(status, share) &&
+      !this.#isDueForSpaceReclaim(status, nowMs) &&
+      !this.#isDueForFileRepair(nowMs)
     )
       return;
     const configuration = this.#appliedConfiguration();
     if (configuration.length === 0) {
       const why = "this server has not caught up with a cluster yet; retry later";
-      this.#rejectCallers(new RaftKvError("unavailable", why));
+      this.#rejectWaiters(new RaftKvError("unavailable", why));
       return;
     }
-    this.#keepEntries = dropsLog ? 0 : this.#node.snapshots.keepEntries;
+    this.#logEntriesToKeep = dropsLog ? 0 : this.#node.snapshots.keepEntries;
     this.#snapshotInProgress = this.#takeSnapshot(configuration).finally(
       () => (this.#snapshotInProgress = null),
     );
   }
 
   /** Called after each durable write. Resolves the waiters if the write has made a new snapshot the current one. */
-  persisted(): void {
+  onPersisted(): void {
     const info = this.#node.storage.snapshotInfo;
     if (info === null) return;
     const { index } = info.position;
     if (
-      this.#snapshotSwitchWaiter !== null &&
-      this.#snapshotSwitchWaiter.index <= index &&
-      this.#snapshotSwitchWaiter.before !== info
+      this.#snapshotActivationWaiter !== null &&
+      this.#snapshotActivationWaiter.index <= index &&
+      this.#snapshotActivationWaiter.before !== info
     )
-      this.#snapshotSwitchWaiter.done(info);
-    this.#resolveCallers(info);
+      this.#snapshotActivationWaiter.done(info);
+    this.#resolveWaiters(info);
   }
 
   /**
@@ -209,12 +211,12 @@ export class SnapshotTaker {
   }
 
   /** Called when the disk fills up. Rejects the callers that wait for a snapshot, because it may never be completed. */
-  diskFull(): void {
-    this.#rejectCallers(diskFullError());
+  onDiskFull(): void {
+    this.#rejectWaiters(diskFullError());
   }
 
   /** Gives up the snapshot that is being written. Called before a snapshot from the leader replaces the state. */
-  interrupt(): void {
+  abandonSnapshot(): void {
     this.#releaseFrozenState();
     this.#appliedBytesAtSnapshot = this.#appliedBytes;
     this.#gcBytesAtSnapshot = 0;
@@ -233,7 +235,7 @@ export class SnapshotTaker {
   async stop(): Promise<void> {
     this.#releaseFrozenState();
     this.#waits.cancel();
-    this.#rejectCallers(stoppingError());
+    this.#rejectWaiters(stoppingError());
     while (this.#snapshotInProgress !== null) await this.#snapshotInProgress;
   }
 
@@ -241,13 +243,13 @@ export class SnapshotTaker {
    * Returns whether the log has grown enough for a snapshot. `share` is the required growth, as a fraction of the
    * snapshot's size.
    */
-  #isDue(status: RaftStatus, share: number): boolean {
+  #isDueForLogGrowth(status: RaftStatus, share: number): boolean {
     const { snapshots, machine, storage } = this.#node;
     const { appliedIndex } = machine;
     const newEntries = appliedIndex - status.snapshotIndex;
     const newBytes = this.#appliedBytes - this.#appliedBytesAtSnapshot;
     const lastBytes = storage.snapshotFile?.size ?? 0;
-    const writtenKeys = this.#takesCheckpoints ? 0 : machine.size;
+    const writtenKeys = this.#takesCheckpoints ? 0 : machine.keyCount;
     const progress = Math.max(
       newEntries / Math.max(snapshots.entries, writtenKeys * share),
       newBytes / Math.max(snapshots.bytes, lastBytes * share),
@@ -255,26 +257,26 @@ export class SnapshotTaker {
     return (
       newEntries > 0 &&
       (progress >= 1 ||
-        isStaggeredSnapshotDue(status, { appliedIndex, newEntries, thresholdFraction: progress }))
+        isStaggeredSnapshotDue(status, { appliedIndex, newEntries, fractionOfThreshold: progress }))
     );
   }
 
   get #takesCheckpoints(): boolean {
-    return this.#node.machine.clusterInfo.version >= SEGMENTS_VERSION;
+    return this.#node.machine.clusterInfo.version >= MIN_VERSION_FOR_SEGMENTS;
   }
 
   /**
    * Returns whether to take a checkpoint now so that files can be deleted: garbage-collected segments, or a full
    * snapshot in the format of an earlier cluster version.
    */
-  #isDueToFreeSpace(status: RaftStatus, nowMs: number): boolean {
+  #isDueForSpaceReclaim(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
-    const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : RECLAIM_INTERVAL_MS;
+    const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : RECLAIM_CHECKPOINT_INTERVAL_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
     // Stagger the checkpoints, because after a compaction all members collect segments at the same time.
-    const isBusy = nowMs < this.#lastApplyAtMs + RECLAIM_INTERVAL_MS;
+    const isBusy = nowMs < this.#lastApplyAtMs + RECLAIM_CHECKPOINT_INTERVAL_MS;
     const turnMs =
-      (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_INTERVAL_MS;
+      (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_CHECKPOINT_INTERVAL_MS;
     // Do not stagger the checkpoint after a repair, because a repaired value is durable only once the checkpoint is
     // taken.
     const isUrgent = diskSpace.isLowOnSpace || storage.hasDamagedValues;
@@ -297,9 +299,12 @@ export class SnapshotTaker {
   }
 
   /** Returns whether a snapshot would replace a damaged file. */
-  #isDueToRepairFile(nowMs: number): boolean {
+  #isDueForFileRepair(nowMs: number): boolean {
     const { storage, machine } = this.#node;
-    if (storage.fileScrubber?.hasDamage !== true || nowMs < this.#lastSnapshotAtMs + RECLAIM_INTERVAL_MS)
+    if (
+      storage.fileScrubber?.hasDamage !== true ||
+      nowMs < this.#lastSnapshotAtMs + RECLAIM_CHECKPOINT_INTERVAL_MS
+    )
       return false;
     // Release 0.1 does not support a second snapshot at the same index.
     if (!this.#takesCheckpoints && machine.appliedIndex === storage.snapshotInfo?.position.index)
@@ -310,7 +315,7 @@ export class SnapshotTaker {
   /** Whether the current checkpoint has damage that a new one would not have. */
   get #isCheckpointDamaged(): boolean {
     if (!this.#takesCheckpoints) return false;
-    const namesDamagedSegment = this.#repairs > this.#repairsAtSnapshot;
+    const namesDamagedSegment = this.#segmentRepairCount > this.#repairCountAtSnapshot;
     return namesDamagedSegment || this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
   }
 
@@ -330,10 +335,10 @@ export class SnapshotTaker {
       nowMs < Math.max(this.#quietSinceMs, this.#lastSnapshotAtMs) + QUIET_PERIOD_MS
     )
       return false;
-    const { size, tuning } = machine.store.segments;
+    const { totalBytes, tuning } = machine.store.segments;
     return (
-      storage.logBytes > MAX_IDLE_LOG_FRACTION * Math.max(size, tuning.segmentBytes) &&
-      Math.min(machine.appliedIndex, raft.replicatedIndex) >= lastLogIndex
+      storage.logBytes > MAX_QUIET_LOG_TO_STORE_RATIO * Math.max(totalBytes, tuning.segmentBytes) &&
+      Math.min(machine.appliedIndex, raft.minFollowerMatchIndex) >= lastLogIndex
     );
   }
 
@@ -349,29 +354,29 @@ export class SnapshotTaker {
     const term = raft.termAt(index);
     assert(term !== null, `the log knows the term of entry ${index}, which was applied last`);
     const appliedBytes = this.#appliedBytes;
-    const repairs = this.#repairs;
+    const repairs = this.#segmentRepairCount;
     const { segments } = machine.store;
-    const { collectedBytes } = segments;
+    const { garbageCollectedBytes } = segments;
     this.#lastSnapshotAtMs = clock.nowMs();
-    this.#feed.saveStateSummary();
+    this.#logFeed.saveStateSummary();
     const frozen = machine.freeze();
     this.#frozenState = frozen;
     try {
       const info = await this.#write({ index, term }, configuration, frozen);
       if (info === null) return;
       this.#appliedBytesAtSnapshot = Math.max(this.#appliedBytesAtSnapshot, appliedBytes);
-      if (machine.store.segments === segments) this.#gcBytesAtSnapshot = collectedBytes;
-      this.#repairsAtSnapshot = repairs;
-      this.#resolveCallers(info);
-      this.#node.meter?.snapshotSaved(clock.nowMs() - this.#lastSnapshotAtMs);
+      if (machine.store.segments === segments) this.#gcBytesAtSnapshot = garbageCollectedBytes;
+      this.#repairCountAtSnapshot = repairs;
+      this.#resolveWaiters(info);
+      this.#node.meter?.recordSnapshotSave(clock.nowMs() - this.#lastSnapshotAtMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
     } catch (error) {
       if (!isRetryableError(error)) {
         fail(error);
         return;
       }
-      this.#retryAtMs = clock.nowMs() + RETRY_AFTER_MS;
-      this.#rejectCallers(error);
+      this.#retryAtMs = clock.nowMs() + FAILED_SNAPSHOT_RETRY_MS;
+      this.#rejectWaiters(error);
       onEvent({ kind: "snapshotFailed", why: describeError(error) });
     } finally {
       if (this.#frozenState === frozen) this.#releaseFrozenState();
@@ -383,17 +388,17 @@ export class SnapshotTaker {
    * after the Raft core has compacted its log, the file is kept, because the pending "compact" write refers to it.
    */
   async #write(
-    position: SnapshotPosition,
+    position: LogPosition,
     configuration: Configuration,
     frozen: FrozenState,
   ): Promise<SnapshotInfo | null> {
     const { store } = this.#node.machine;
     const writer = await this.#node.storage.prepareSnapshot(position, configuration);
     try {
-      if ((await this.#writeSections(frozen, writer)) && this.#compact(position, store)) {
+      if ((await this.#writeSections(frozen, writer)) && this.#tryCompactLog(position, store)) {
         const before = this.#node.storage.snapshotInfo;
-        return await this.#waits.until(
-          (done) => (this.#snapshotSwitchWaiter = { index: position.index, before, done }),
+        return await this.#waits.waitForCallback(
+          (done) => (this.#snapshotActivationWaiter = { index: position.index, before, done }),
         );
       }
     } catch (error) {
@@ -403,7 +408,7 @@ export class SnapshotTaker {
       if (isRetryableError(error)) throw error;
       return null;
     } finally {
-      this.#snapshotSwitchWaiter = null;
+      this.#snapshotActivationWaiter = null;
     }
     await writer.abandon();
     return null;
@@ -416,7 +421,7 @@ export class SnapshotTaker {
     if (this.#frozenState !== frozen) return false;
     for (const section of frozen.sections()) {
       await writer.append(section);
-      await this.#waits.until<void>((done) => this.#node.clock.defer(() => done()));
+      await this.#waits.waitForCallback<void>((done) => this.#node.clock.defer(() => done()));
       if (this.#frozenState !== frozen) return false;
     }
     this.#releaseFrozenState();
@@ -425,7 +430,7 @@ export class SnapshotTaker {
   }
 
   /** Tells the core to compact its log. Returns false if the core no longer needs the snapshot. */
-  #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
+  #tryCompactLog(snapshot: LogPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
     const through = Math.max(
       this.#lastDiscardableIndex(snapshot.index),
@@ -446,10 +451,10 @@ export class SnapshotTaker {
   #lastDiscardableIndex(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;
     const totalBytes = this.#takesCheckpoints ? 0 : (storage.snapshotInfo?.totalBytes ?? 0);
-    const before = (bytes: number): LogIndex => storage.firstIndexWithin(snapshotIndex, bytes) - 1;
+    const before = (bytes: number): LogIndex => storage.firstIndexWithinBytes(snapshotIndex, bytes) - 1;
     return Math.min(
-      Math.max(snapshotIndex - this.#keepEntries, before(snapshots.bytes / 2)),
-      Math.max(raft.replicatedIndex, before(Math.max(snapshots.bytes, totalBytes))),
+      Math.max(snapshotIndex - this.#logEntriesToKeep, before(snapshots.bytes / 2)),
+      Math.max(raft.minFollowerMatchIndex, before(Math.max(snapshots.bytes, totalBytes))),
     );
   }
 
@@ -458,14 +463,14 @@ export class SnapshotTaker {
     this.#frozenState = null;
   }
 
-  #resolveCallers(info: SnapshotInfo): void {
+  #resolveWaiters(info: SnapshotInfo): void {
     if (this.#snapshotWaiters.length === 0 || this.#isCheckpointDamaged) return;
     const { index } = info.position;
     for (const caller of this.#snapshotWaiters) if (caller.index <= index) caller.resolve(info);
     this.#snapshotWaiters = this.#snapshotWaiters.filter((caller) => caller.index > index);
   }
 
-  #rejectCallers(error: RaftKvError): void {
+  #rejectWaiters(error: RaftKvError): void {
     const callers = this.#snapshotWaiters;
     this.#snapshotWaiters = [];
     for (const { reject } of callers) reject(error);

@@ -1,7 +1,7 @@
 import type { NodeContext } from "../node-parts.ts";
 
 /** Keeps all snapshots and old entries that a leader sends within `transferBytesPerSecond`. */
-export class TransferRate {
+export class TransferRateLimiter {
   readonly #node: Pick<NodeContext, "clock" | "snapshots">;
   #nextSendAtMs = 0;
 

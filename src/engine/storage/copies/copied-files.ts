@@ -17,7 +17,7 @@ import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import { localSource, readLatestState } from "../rebuild/file-source.ts";
 import { setAside } from "../rebuild/set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
-import { CORRUPT_MARKER_FILE, END_MARK_FILE, STATE_COPY_FILE, type ServerFiles } from "../server-files.ts";
+import { CORRUPT_MARKER_FILE, END_MARK_FILE, STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { encodeStateFile, type ServerState } from "../state-file.ts";
 import { recoveryCandidates, type RecoveryCandidate } from "./recovery-candidate.ts";
 import { provenanceOf, type Provenance } from "./origin.ts";
@@ -33,7 +33,7 @@ export interface CopiedFiles extends Provenance {
  * Checks whether a tool such as cp or rsync may have copied the member's files. Resolves to null if they are the
  * originals, are marked as corrupt, or lack this member's state or end mark. Reads only small files.
  */
-export async function detectCopiedFiles(fs: FileSystem, files: ServerFiles): Promise<CopiedFiles | null> {
+export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Promise<CopiedFiles | null> {
   const state = await readLatestState(localSource(fs, files));
   if (state?.identity.serverId !== files.serverId || fs.exists(`${files.directory}/${CORRUPT_MARKER_FILE}`))
     return null;
@@ -54,17 +54,21 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerFiles): Pro
  */
 export async function findCandidateInCopy(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   copy: CopiedFiles,
 ): Promise<RecoveryCandidate | null> {
   let best: RecoveryCandidate | null = null;
   for await (const found of recoveryCandidates(fs, directory, copy.state)) {
-    if (isLessUpToDate(found.last, copy.endMark) && !mayLogEndBeforeEndMark(fs, directory, copy, found))
+    if (
+      isLessUpToDate(found.lastPosition, copy.endMark) &&
+      !canCopyingExplainShortLog(fs, directory, copy, found)
+    )
       continue;
     // A gap in the log is harmless if it lies beyond the last entry that the end mark file records. The log file after
     // the gap was created later, so the copy is complete without it.
     if (found.firstKnownMissingIndex > copy.endMark.index) return found;
-    if (copy.isOriginalDirectory && (best === null || isLessUpToDate(best.last, found.last))) best = found;
+    if (copy.isOriginalDirectory && (best === null || isLessUpToDate(best.lastPosition, found.lastPosition)))
+      best = found;
   }
   return best;
 }
@@ -73,7 +77,7 @@ export async function findCandidateInCopy(
  * Returns whether the order of copying can explain a log that is shorter than its end mark file says. That happens if
  * the member appended entries after the log was copied, but before the end mark was.
  */
-function mayLogEndBeforeEndMark(
+function canCopyingExplainShortLog(
   fs: FileSystem,
   directory: string,
   copy: CopiedFiles,
@@ -84,7 +88,7 @@ function mayLogEndBeforeEndMark(
   // The files may only have been chowned, not copied. So accept the short log only if there is no sign of damage: a
   // torn record, a reboot, a missing log file, or a log modified after the end mark.
   const name = state.log.at(-1) ?? "";
-  const modifiedMs = (each: string): number => fs.metadataOf(`${directory}/${each}`)?.modifiedMs ?? 0;
+  const modifiedMs = (each: string): number => fs.metadataOf(`${directory}/${each}`)?.modifiedAtMs ?? 0;
   return (
     !hasTornWrite &&
     copy.endMark.bootId === fs.bootId() &&
@@ -100,8 +104,8 @@ function mayLogEndBeforeEndMark(
  */
 export async function adoptCandidate(
   fs: FileSystem,
-  files: ServerFiles,
-  { state, last, logEndOffset, firstKnownMissingIndex }: RecoveryCandidate,
+  files: ServerPaths,
+  { state, lastPosition, logEndOffset, firstKnownMissingIndex }: RecoveryCandidate,
   hardState: HardState,
 ): Promise<void> {
   const { directory } = files;
@@ -118,9 +122,9 @@ export async function adoptCandidate(
   const outdated = [
     STATE_COPY_FILE,
     CLEAN_STOP_FILE,
-    ...(hint !== null && isLessUpToDate(last, hint) ? [COMMIT_HINT_FILE] : []),
+    ...(hint !== null && isLessUpToDate(lastPosition, hint) ? [COMMIT_HINT_FILE] : []),
   ];
   for (const name of outdated) await removeFile(fs, `${directory}/${name}`, "noData");
   await fs.syncDirectory(directory);
-  await (await EndMark.open(fs, directory, clusterId, last)).close();
+  await (await EndMark.open(fs, directory, clusterId, lastPosition)).close();
 }

@@ -15,7 +15,7 @@ import { END_MARK_FILE, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
 /** A copy tool finishes a small file within this time of creating it, even on a busy machine. */
-const MAX_COPY_DURATION_MS = 250;
+const MAX_SMALL_FILE_COPY_MS = 250;
 
 export interface Provenance {
   readonly kind: "original" | "copy" | "touched";
@@ -27,7 +27,7 @@ export interface Provenance {
 export function directoryFingerprint(fs: FileSystem, directory: string): string {
   const lock = fs.metadataOf(`${directory}/${LOCK_NAME}`);
   const mark = fs.metadataOf(`${directory}/${END_MARK_FILE}`);
-  return [fs.metadataOf(directory)?.id, mark?.id, lock?.id, lock?.modifiedMs, lock?.changedMs]
+  return [fs.metadataOf(directory)?.id, mark?.id, lock?.id, lock?.modifiedAtMs, lock?.statusChangedAtMs]
     .map((part) => checksumText(crc32(String(part))))
     .join(" ");
 }
@@ -39,8 +39,8 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
  */
 export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
   if (recorded === undefined) {
-    const { createdMs = 0, modifiedMs = 0 } = fs.metadataOf(`${directory}/${END_MARK_FILE}`) ?? {};
-    const isCopy = createdMs > 0 && modifiedMs < createdMs + MAX_COPY_DURATION_MS;
+    const { createdAtMs = 0, modifiedAtMs = 0 } = fs.metadataOf(`${directory}/${END_MARK_FILE}`) ?? {};
+    const isCopy = createdAtMs > 0 && modifiedAtMs < createdAtMs + MAX_SMALL_FILE_COPY_MS;
     return { kind: isCopy ? "copy" : "original", isOriginalDirectory: !isCopy };
   }
   const present = directoryFingerprint(fs, directory).split(" ");

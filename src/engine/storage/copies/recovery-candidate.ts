@@ -8,16 +8,16 @@
  */
 import { crc32 } from "node:zlib";
 import { isCorruptionError } from "../../../base/errors.ts";
-import { FIRST_VERSION } from "../../kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import type { SegmentInfo } from "../../kv/store/value-segment.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isPossibleLogFileSize } from "../log/disk-log.ts";
 import { readIntactPart, SECTOR_BYTES } from "../log/log-file.ts";
 import { RECORD_TERMINATOR } from "../log/log-record.ts";
-import { versionRaisesAfter, withVersionRaise } from "../raised-format.ts";
+import { versionRaisesAfterAppend, withVersionRaise } from "../raised-format.ts";
 import { readRequiredFile } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
 import {
@@ -26,7 +26,7 @@ import {
   logFileName,
   snapshotIndexOf,
   snapshotNamesNewestFirst,
-  valueFileName,
+  segmentFileName,
 } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import type { ServerState } from "../state-file.ts";
@@ -39,7 +39,7 @@ export interface RecoveryCandidate {
   readonly snapshot: SnapshotContent | null;
   /** The log entries after the checkpoint. */
   readonly entries: readonly Entry[];
-  readonly last: SnapshotPosition;
+  readonly lastPosition: LogPosition;
   readonly configuration: Configuration;
   /** Where the last entry ends in the last log file, in bytes. */
   readonly logEndOffset: number;
@@ -49,7 +49,7 @@ export interface RecoveryCandidate {
    * Whether the last log file was cut off: it ends inside a record, and the member's own writes cannot have produced
    * its size.
    */
-  readonly isTruncated: boolean;
+  readonly isLastLogFileTruncated: boolean;
   /**
    * Whether the last log file has entries after a run of NULs. That happens if the member appends while a copy tool
    * reads the file's padding.
@@ -59,10 +59,10 @@ export interface RecoveryCandidate {
   readonly firstKnownMissingIndex: LogIndex;
 }
 
-interface CandidateSearch {
+interface CandidateSearchContext {
   readonly fs: FileSystem;
-  readonly path: string;
-  readonly names: readonly string[];
+  readonly directory: string;
+  readonly fileNames: readonly string[];
   readonly state: ServerState;
   /** If true, a candidate's log ends at the first damage. If false, a candidate with a damaged log file is rejected. */
   readonly stopsAtDamage: boolean;
@@ -70,9 +70,9 @@ interface CandidateSearch {
 
 interface LogChain extends Pick<
   RecoveryCandidate,
-  "entries" | "last" | "logEndOffset" | "hasTornWrite" | "isTruncated" | "hasHoleInLog"
+  "entries" | "lastPosition" | "logEndOffset" | "hasTornWrite" | "isLastLogFileTruncated" | "hasHoleInLog"
 > {
-  readonly names: readonly string[];
+  readonly logFileNames: readonly string[];
 }
 
 /**
@@ -83,17 +83,18 @@ export async function* recoveryCandidates(
   fs: FileSystem,
   path: string,
   state: ServerState,
-  { stopsAtDamage }: Pick<CandidateSearch, "stopsAtDamage"> = { stopsAtDamage: false },
+  { stopsAtDamage }: Pick<CandidateSearchContext, "stopsAtDamage"> = { stopsAtDamage: false },
 ): AsyncGenerator<RecoveryCandidate> {
   const names = (await fs.listDirectory(path)) ?? [];
   for (const name of new Set([state.snapshot, ...snapshotNamesNewestFirst(names), null])) {
     if (name !== null && !names.includes(name)) continue;
-    const found = await buildCandidate({ fs, path, names, state, stopsAtDamage }, name).catch(
-      (error: unknown) => {
-        if (isCorruptionError(error)) return null;
-        throw error;
-      },
-    );
+    const found = await buildCandidate(
+      { fs, directory: path, fileNames: names, state, stopsAtDamage },
+      name,
+    ).catch((error: unknown) => {
+      if (isCorruptionError(error)) return null;
+      throw error;
+    });
     if (found !== null) yield found;
   }
 }
@@ -113,45 +114,45 @@ export async function findCompleteCandidate(
 }
 
 async function buildCandidate(
-  directory: CandidateSearch,
+  directory: CandidateSearchContext,
   name: string | null,
 ): Promise<RecoveryCandidate | null> {
-  const { fs, path, names, state } = directory;
+  const { fs, directory: path, fileNames, state } = directory;
   const { identity } = state;
   const snapshot = name === null ? null : await readSnapshotFile(fs, `${path}/${name}`);
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
-  const { names: log, entries, ...chain } = await readLogChainAfter(directory, base);
+  const { logFileNames: log, entries, ...chain } = await readLogChainAfter(directory, base);
   // A candidate without log files may be incomplete: a member keeps the log file that contains the checkpoint's last
   // entry, unless that entry is the last in the file.
   const lacksLog = state.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
   if (log.length === 0 && (name === state.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList
-    ? await findSegments(directory, snapshot.segmentList.segments)
+    ? await findSegmentNumbers(directory, snapshot.segmentList.segments)
     : undefined;
   if (segments === null) return null;
-  const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
-  const raisedAt = versionRaisesAfter(withVersionRaise(version, base.index), entries);
-  const forced = await findForcedClusterCheckpoint(directory, chain.last);
-  const proven = names.filter((each) => each !== forced).map(lastIndexImpliedBy);
+  const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
+  const raisedAt = versionRaisesAfterAppend(withVersionRaise(version, base.index), entries);
+  const forced = await findForcedClusterCheckpoint(directory, chain.lastPosition);
+  const proven = fileNames.filter((each) => each !== forced).map(lastIndexImpliedBy);
   return {
     ...chain,
     snapshot,
     entries,
     state: { ...state, snapshot: name, log, segments, raisedAt },
     configuration: latestConfiguration({ identity, snapshot, log: { base, entries } }),
-    firstKnownMissingIndex: Math.min(...proven.filter((index) => index > chain.last.index)),
+    firstKnownMissingIndex: Math.min(...proven.filter((index) => index > chain.lastPosition.index)),
   };
 }
 
 /** Resolves to the name of the checkpoint that an interrupted --force-new-cluster may have left after `last`, or to null. */
 async function findForcedClusterCheckpoint(
-  { fs, path, names, state }: CandidateSearch,
-  last: SnapshotPosition,
+  { fs, directory, fileNames, state }: CandidateSearchContext,
+  last: LogPosition,
 ): Promise<string | null> {
-  const name = names.find((each) => snapshotIndexOf(each) === last.index + 1);
+  const name = fileNames.find((each) => snapshotIndexOf(each) === last.index + 1);
   if (name === undefined || name === state.snapshot) return null;
-  const { clusterId } = JSON.parse(firstRecordOf(await readRequiredFile(fs, `${path}/${name}`)) ?? "{}");
+  const { clusterId } = JSON.parse(firstRecordOf(await readRequiredFile(fs, `${directory}/${name}`)) ?? "{}");
   return clusterId === state.identity.clusterId ? null : name;
 }
 
@@ -167,42 +168,45 @@ function lastIndexImpliedBy(name: string): LogIndex {
  * Reads the log files that follow the entry `base` without a gap. Rejects if a record is damaged. A record that was
  * copied while the member was still writing it does not count as damaged.
  */
-async function readLogChainAfter(directory: CandidateSearch, base: SnapshotPosition): Promise<LogChain> {
-  const { fs, path, names, state, stopsAtDamage } = directory;
+async function readLogChainAfter(directory: CandidateSearchContext, base: LogPosition): Promise<LogChain> {
+  const { fs, directory: path, fileNames, state, stopsAtDamage } = directory;
   let chain: LogChain = {
-    names: [],
+    logFileNames: [],
     entries: [],
-    last: base,
+    lastPosition: base,
     logEndOffset: 0,
     hasTornWrite: false,
-    isTruncated: false,
+    isLastLogFileTruncated: false,
     hasHoleInLog: false,
   };
-  let name = names.findLast((each) => isLogFile(each) && lastIndexImpliedBy(each) <= base.index);
-  while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
+  let name = fileNames.findLast((each) => isLogFile(each) && lastIndexImpliedBy(each) <= base.index);
+  while (name !== undefined && fileNames.includes(name) && !chain.logFileNames.includes(name)) {
     const bytes = await readRequiredFile(fs, `${path}/${name}`);
     // An empty file was copied right after its creation, so it is not damaged.
-    if (bytes.length === 0 && lastIndexImpliedBy(name) === chain.last.index) break;
+    if (bytes.length === 0 && lastIndexImpliedBy(name) === chain.lastPosition.index) break;
     let part: ReturnType<typeof readIntactPart>;
     try {
       part = readIntactPart(`${path}/${name}`, bytes, state.identity);
     } catch (error) {
-      if (stopsAtDamage && isCorruptionError(error)) return { ...chain, names: [...chain.names, name] };
+      if (stopsAtDamage && isCorruptionError(error))
+        return { ...chain, logFileNames: [...chain.logFileNames, name] };
       throw error;
     }
-    const { header, entries, offsets, end, damage, tornBytes } = part;
-    if (damage !== null && !stopsAtDamage && !wasCopiedMidWrite(bytes, end)) throw damage;
-    const known = chain.last.index - lastIndexImpliedBy(name);
+    const { header, entries, entryOffsets, entriesEndOffset, damage, tornBytes } = part;
+    if (damage !== null && !stopsAtDamage && !wasCopiedMidWrite(bytes, entriesEndOffset)) throw damage;
+    const known = chain.lastPosition.index - lastIndexImpliedBy(name);
     const previousTerm = known === 0 ? header.previousTerm : entries[known - 1]?.term;
-    if (header.firstIndex !== fileNumberOf(name) || previousTerm !== chain.last.term) break;
-    const { index, term } = entries.at(-1) ?? chain.last;
+    if (header.firstIndex !== fileNumberOf(name) || previousTerm !== chain.lastPosition.term) break;
+    const { index, term } = entries.at(-1) ?? chain.lastPosition;
     chain = {
-      names: [...chain.names, name],
+      logFileNames: [...chain.logFileNames, name],
       entries: chain.entries.concat(entries.slice(known)),
-      last: { index, term },
-      logEndOffset: end,
-      hasTornWrite: (bytes[end] ?? 0) !== 0,
-      isTruncated: !bytes.includes(0, end) && !isPossibleLogFileSize(bytes.length, [...offsets, end]),
+      lastPosition: { index, term },
+      logEndOffset: entriesEndOffset,
+      hasTornWrite: (bytes[entriesEndOffset] ?? 0) !== 0,
+      isLastLogFileTruncated:
+        !bytes.includes(0, entriesEndOffset) &&
+        !isPossibleLogFileSize(bytes.length, [...entryOffsets, entriesEndOffset]),
       hasHoleInLog: damage !== null,
     };
     if (tornBytes > 0) break;
@@ -228,25 +232,26 @@ function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
  * Resolves to the file number of each segment, or to null if a segment is missing. Only the checksums of the keys files
  * are compared, because a keys file contains the checksums of its values.
  */
-async function findSegments(
-  { fs, path, names, state }: CandidateSearch,
+async function findSegmentNumbers(
+  { fs, directory, fileNames, state }: CandidateSearchContext,
   segments: readonly SegmentInfo[],
 ): Promise<readonly number[] | null> {
   const sizes = new Map<string, number>();
-  for (const name of names.filter(isSegmentFile)) {
-    const file = await fs.openRead(`${path}/${name}`);
+  for (const name of fileNames.filter(isSegmentFile)) {
+    const file = await fs.openRead(`${directory}/${name}`);
     sizes.set(name, file?.size ?? -1);
     await file?.close();
   }
   const unused = new Set([...(state.segments ?? []), ...sizes.keys().map(fileNumberOf)]);
   const find = async ({ keys, values }: SegmentInfo): Promise<number | null> => {
-    const excessOf = (number: number): number => (sizes.get(valueFileName(number, "keys")) ?? -1) - keys.size;
+    const excessOf = (number: number): number =>
+      (sizes.get(segmentFileName(number, "keys")) ?? -1) - keys.size;
     const candidates = [...unused]
       .filter((number) => excessOf(number) >= 0)
-      .filter((number) => (sizes.get(valueFileName(number, "values")) ?? -1) >= values.size)
+      .filter((number) => (sizes.get(segmentFileName(number, "values")) ?? -1) >= values.size)
       .toSorted((a, b) => excessOf(a) - excessOf(b));
     for (const number of candidates) {
-      const bytes = await readRequiredFile(fs, `${path}/${valueFileName(number, "keys")}`);
+      const bytes = await readRequiredFile(fs, `${directory}/${segmentFileName(number, "keys")}`);
       if (crc32(bytes.subarray(0, keys.size)) === keys.checksum) return number;
     }
     return null;

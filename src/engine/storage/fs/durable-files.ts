@@ -1,6 +1,6 @@
 /** Changes of files and directories that survive a power loss. */
 import { dirname } from "node:path";
-import { errnoOf, isUnsupported, RaftKvError } from "../../../base/errors.ts";
+import { errnoOf, isUnsupportedSyscallError, RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "./file-system.ts";
 import { renameOver, removeFile } from "./removal.ts";
 
@@ -69,7 +69,7 @@ async function syncParent(fs: FileSystem, path: string): Promise<void> {
   try {
     await fs.syncDirectory(dirname(path));
   } catch (error) {
-    const lacksSync = error instanceof RaftKvError && isUnsupported(error.cause);
+    const lacksSync = error instanceof RaftKvError && isUnsupportedSyscallError(error.cause);
     if (!isPermissionError(error) && !lacksSync) throw error;
   }
 }

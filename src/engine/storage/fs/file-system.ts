@@ -26,11 +26,11 @@ export interface FileMetadata {
   /** An identifier that differs between a file and its copy. */
   readonly id: string;
   /** The creation time; 0 if the file system does not record it. */
-  readonly createdMs: number;
+  readonly createdAtMs: number;
   /** When the content was last written. A tool can set this. */
-  readonly modifiedMs: number;
+  readonly modifiedAtMs: number;
   /** When the content or an attribute last changed. */
-  readonly changedMs: number;
+  readonly statusChangedAtMs: number;
 }
 
 export interface FileSystem {

@@ -29,11 +29,11 @@ import {
   type ReadFile,
   type FileMetadata,
 } from "./file-system.ts";
-import { OpenFiles, ReopenedFile } from "./reopened-file.ts";
+import { DescriptorPool, ReopenableFile } from "./reopened-file.ts";
 
 export interface FileMeter {
-  appended(byteLength: number, durationMs: number): void;
-  synced(durationMs: number): void;
+  recordAppend(byteLength: number, durationMs: number): void;
+  recordSync(durationMs: number): void;
 }
 
 /** The limit on attempts to lock a file that keeps being replaced. */
@@ -66,7 +66,7 @@ const MACOS_LIBC =
 const F_FULLFSYNC = 51;
 
 let zeroBuffer = Buffer.alloc(0);
-let openFiles: OpenFiles | null = null;
+let descriptorPool: DescriptorPool | null = null;
 
 export class OsFileSystem implements FileSystem {
   readonly #meterForPath: (path: string) => FileMeter | null;
@@ -100,7 +100,12 @@ export class OsFileSystem implements FileSystem {
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
     // Prefer the creation time as id: device numbers change at a reboot, and a restore often reuses inodes.
-    return { id: String(createdMs || stats.ino), createdMs, modifiedMs, changedMs };
+    return {
+      id: String(createdMs || stats.ino),
+      createdAtMs: createdMs,
+      modifiedAtMs: modifiedMs,
+      statusChangedAtMs: changedMs,
+    };
   }
 
   async readFile(path: string): Promise<Uint8Array | null> {
@@ -152,11 +157,11 @@ export class OsFileSystem implements FileSystem {
       const { handle, size } = await openFile(path, "r");
       if (!staysOnDisk) return new OsReadFile(path, handle, size);
       await handle.close();
-      openFiles ??= new OpenFiles(fileDescriptorBudget().valueFiles, {
+      descriptorPool ??= new DescriptorPool(fileDescriptorBudget().maxOpenValueFiles, {
         open: (name) => openSync(name, READ_FLAGS),
         close: closeSync,
       });
-      return new ReopenedReadFile(new ReopenedFile(path, openFiles), size);
+      return new ReopenableReadFile(new ReopenableFile(path, descriptorPool), size);
     });
   }
 
@@ -174,7 +179,7 @@ export class OsFileSystem implements FileSystem {
   async lock(path: string): Promise<FileLock | null> {
     for (let attempts = 0; attempts < MAX_LOCK_ATTEMPTS; attempts++) {
       const before = identityAt(path);
-      const database = lockDatabase(path);
+      const database = tryLockWithSqlite(path);
       if (database === null) return null;
       if (before !== null && before === identityAt(path)) {
         return { release: async () => database.close() };
@@ -224,7 +229,7 @@ class OsAppendFile implements AppendFile {
         this.#size += count;
         if (this.#size < end) buffers = skipBytes(buffers, count);
       }
-      this.#meter?.appended(byteLength, performance.now() - startMs);
+      this.#meter?.recordAppend(byteLength, performance.now() - startMs);
     } catch (error) {
       throw asRaftKvError(`cannot write ${this.#path}`, error);
     }
@@ -257,7 +262,7 @@ class OsAppendFile implements AppendFile {
     if (error !== null) throw ioError(`cannot sync ${this.#path}`, error);
     flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
-    this.#meter?.synced(endMs - startMs);
+    this.#meter?.recordSync(endMs - startMs);
     if (endMs - this.#pathCheckedAtMs < PATH_CHECK_INTERVAL_MS) return;
     if (identityAt(this.#path) !== this.#inode) {
       throw new VanishedFileError(this.#path);
@@ -325,11 +330,11 @@ class OsReadFile implements ReadFile {
   }
 }
 
-class ReopenedReadFile implements ReadFile {
+class ReopenableReadFile implements ReadFile {
   readonly size: number;
-  readonly #file: ReopenedFile;
+  readonly #file: ReopenableFile;
 
-  constructor(file: ReopenedFile, size: number) {
+  constructor(file: ReopenableFile, size: number) {
     this.#file = file;
     this.size = size;
   }
@@ -440,7 +445,7 @@ function statsAt(path: string): Stats | undefined {
 }
 
 /** Creates the SQLite database if necessary and locks it. Returns null if it is locked already. */
-function lockDatabase(path: string): Database | null {
+function tryLockWithSqlite(path: string): Database | null {
   let database: Database | null = null;
   try {
     database = new Database(path);

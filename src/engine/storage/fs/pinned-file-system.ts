@@ -12,7 +12,7 @@ export class ReplacedDirectoryError extends RaftKvError {
   }
 }
 
-export interface PinnedFileSystem extends FileSystem {
+export interface DirectoryBoundFileSystem extends FileSystem {
   /** Throws ReplacedDirectoryError if a pinned directory was deleted, moved or replaced. */
   throwIfDirectoryReplaced(): void;
 }
@@ -21,7 +21,10 @@ export interface PinnedFileSystem extends FileSystem {
  * Returns a view of `fs` that rejects every call by path once one of `directories` was replaced, for example by a
  * mount. Open files stay usable, because they still belong to the member.
  */
-export function pinnedFileSystem(fs: FileSystem, directories: readonly string[]): PinnedFileSystem {
+export function directoryBoundFileSystem(
+  fs: FileSystem,
+  directories: readonly string[],
+): DirectoryBoundFileSystem {
   const pinned = new Map<string, string>();
   let replaced: string | null = null;
   const requireInPlace = (): void => {

@@ -9,10 +9,10 @@ export interface DescriptorSyscalls {
 }
 
 /** Limits the number of open descriptors by closing the files that were opened first. */
-export class OpenFiles {
+export class DescriptorPool {
   readonly #maxOpen: number;
   readonly #syscalls: DescriptorSyscalls;
-  readonly #files = new Set<ReopenedFile>();
+  readonly #files = new Set<ReopenableFile>();
 
   constructor(maxOpen: number, system: DescriptorSyscalls) {
     this.#syscalls = system;
@@ -23,7 +23,7 @@ export class OpenFiles {
    * Opens the file and returns its descriptor. Closes the oldest files if descriptors run out. Throws the system call's
    * error.
    */
-  open(file: ReopenedFile): number {
+  open(file: ReopenableFile): number {
     if (this.#files.size >= this.#maxOpen) this.#closeOldest();
     for (;;) {
       try {
@@ -38,28 +38,28 @@ export class OpenFiles {
     }
   }
 
-  close(file: ReopenedFile, descriptor: number): void {
+  close(file: ReopenableFile, descriptor: number): void {
     this.#files.delete(file);
     this.#syscalls.close(descriptor);
   }
 
   /** Evicts in FIFO order. LRU would add work to every read, and reopening a file is cheap. */
   #closeOldest(): void {
-    this.#files.values().next().value?.release();
+    this.#files.values().next().value?.releaseDescriptor();
   }
 }
 
 /** A file that is opened again when it is needed. It must stay at its path until `close`. */
-export class ReopenedFile {
+export class ReopenableFile {
   readonly path: string;
-  readonly #openFiles: OpenFiles;
+  readonly #descriptorPool: DescriptorPool;
   #descriptor = -1;
   #isClosed = false;
 
   /** Opens the file, and throws the system call's error if that fails. */
-  constructor(path: string, openFiles: OpenFiles) {
+  constructor(path: string, openFiles: DescriptorPool) {
     this.path = path;
-    this.#openFiles = openFiles;
+    this.#descriptorPool = openFiles;
     this.#descriptor = openFiles.open(this);
   }
 
@@ -70,19 +70,19 @@ export class ReopenedFile {
   get fd(): number {
     if (this.#descriptor >= 0) return this.#descriptor;
     assert(!this.#isClosed, `${this.path} is read after it was closed`);
-    this.#descriptor = this.#openFiles.open(this);
+    this.#descriptor = this.#descriptorPool.open(this);
     return this.#descriptor;
   }
 
   /** Gives up the descriptor until the next read. */
-  release(): void {
+  releaseDescriptor(): void {
     const descriptor = this.#descriptor;
     this.#descriptor = -1;
-    if (descriptor >= 0) this.#openFiles.close(this, descriptor);
+    if (descriptor >= 0) this.#descriptorPool.close(this, descriptor);
   }
 
   close(): void {
     this.#isClosed = true;
-    this.release();
+    this.releaseDescriptor();
   }
 }

@@ -2,7 +2,7 @@
  * A file that reserves disk space (rule I8). When a write fails on a full disk, the reserve file is shortened and the
  * write is retried. The file's content is never read. node/maintenance/disk-policy.ts decides its size.
  */
-import { isDiskFull, nullIfExpected, type RaftKvError } from "../../../base/errors.ts";
+import { isDiskFull, nullIfRaftKvError, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 import { retryingFileSystem } from "./retrying-file-system.ts";
 import { truncateOpenFile, removeFile } from "./removal.ts";
@@ -17,7 +17,7 @@ const RANDOM_FILL_BYTES = 256 * 1024;
  * The most that one `resize` adds. This keeps a resize short, because a write that needs reserved space must wait until
  * the resize ends.
  */
-const MAX_GROWTH_BYTES = 4 * MIB;
+const MAX_BYTES_ADDED_PER_RESIZE = 4 * MIB;
 /**
  * A reserve above this size is synced as it grows. The kernel would otherwise flush all of it at once, and delay the
  * fsyncs of the log.
@@ -28,11 +28,11 @@ let incompressibleBytes: Uint8Array | null = null;
 
 export class DiskReserve {
   /** Resolves to the free space on the disk; null if that is not known. */
-  readonly freeBytes: () => Promise<number | null>;
+  readonly measureFreeDiskBytes: () => Promise<number | null>;
   /** Called when a write has found the disk full. */
   onReserveUsed: () => void = () => {};
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
-  readonly unitBytes: number;
+  readonly sizingUnitBytes: number;
   /**
    * The file operations that have failed on a full disk and are being retried. The reserve does not grow while there
    * are any. An operation may keep failing because the disk is out of inodes, and the reserve would then be refilled
@@ -48,13 +48,13 @@ export class DiskReserve {
   constructor(
     fs: FileSystem,
     directory: string,
-    freeBytes: DiskReserve["freeBytes"],
+    freeBytes: DiskReserve["measureFreeDiskBytes"],
     unitBytes: number = MIB,
   ) {
-    this.unitBytes = unitBytes;
+    this.sizingUnitBytes = unitBytes;
     this.#fs = fs;
     this.#path = `${directory}/${RESERVE_FILE_NAME}`;
-    this.freeBytes = freeBytes;
+    this.measureFreeDiskBytes = freeBytes;
   }
 
   /** The file's size after the last change; 0 if it was deleted since. */
@@ -82,7 +82,7 @@ export class DiskReserve {
     this.onReserveUsed();
     await this.#queueFileChange(async (file) => {
       if (file.size === 0) return;
-      await this.#shrink(file, Math.max(0, file.size - this.unitBytes / SHRINK_STEPS_PER_UNIT));
+      await this.#shrink(file, Math.max(0, file.size - this.sizingUnitBytes / SHRINK_STEPS_PER_UNIT));
       this.#releaseCount += 1;
     });
     return this.#releaseCount > before;
@@ -102,13 +102,13 @@ export class DiskReserve {
    */
   resize(sizeFor: (size: number) => number): Promise<void> {
     return this.#queueFileChange(async (file) => {
-      const size = Math.min(sizeFor(file.size), file.size + MAX_GROWTH_BYTES);
+      const size = Math.min(sizeFor(file.size), file.size + MAX_BYTES_ADDED_PER_RESIZE);
       if (size < file.size) return this.#shrink(file, size);
       if (size === file.size || this.callsAwaitingSpace.size > 0) return;
       while (file.size < size)
         await file.append((incompressibleBytes ??= makeIncompressibleBytes()).subarray(0, size - file.size));
       // Nothing depends on this sync, so it may fail.
-      if (size > MAX_UNSYNCED_BYTES) await this.#fs.syncFile(this.#path).catch(nullIfExpected);
+      if (size > MAX_UNSYNCED_BYTES) await this.#fs.syncFile(this.#path).catch(nullIfRaftKvError);
     });
   }
 

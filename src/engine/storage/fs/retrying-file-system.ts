@@ -12,7 +12,7 @@ interface SpaceReserve {
   readonly callsAwaitingSpace: Set<object>;
 }
 
-type RetryCall = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
+type RunWithRetries = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
 
 /**
  * Wraps `fs` so that a call that fails with "diskFull" is undone and retried, until it succeeds or `whenFull` rejects.
@@ -24,7 +24,7 @@ export function retryingFileSystem(
   whenFull: DiskFullHandler,
   source?: SpaceReserve,
 ): FileSystem {
-  const repeat: RetryCall = (call, undo) => retryWhileDiskFull(whenFull, source, call, undo);
+  const repeat: RunWithRetries = (call, undo) => retryWhileDiskFull(whenFull, source, call, undo);
   return {
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
@@ -46,7 +46,7 @@ export function retryingFileSystem(
   };
 }
 
-function retryingFile(file: AppendFile, repeat: RetryCall): AppendFile {
+function retryingFile(file: AppendFile, repeat: RunWithRetries): AppendFile {
   // Truncation is retried too, because it needs free space on a copy-on-write file system.
   const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
   return {

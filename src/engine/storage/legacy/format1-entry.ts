@@ -6,7 +6,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { encodeText } from "../../../base/text.ts";
 import { encodeCommand } from "../../kv/commands/command-codec.ts";
-import { textFingerprint } from "../../kv/retries/retry-window.ts";
+import { legacyTextFingerprint } from "../../kv/retries/retry-window.ts";
 import type { Entry } from "../../raft/entry.ts";
 import type { Format1DuplicateFilter } from "./format1-retries.ts";
 import type { Format1Entry } from "./format1-log-file.ts";
@@ -21,7 +21,7 @@ export function convertEntry(entry: Format1Entry, retries: Pick<Format1Duplicate
   }
   const pairs = entry.kind === "put" ? [[entry.key, entry.value]] : splitIntoRows(2, entry.writes);
   const request = clientId === undefined ? null : { clientId, requestId };
-  const fingerprint = request === null ? "" : textFingerprint(entry.kind === "put" ? pairs[0] : pairs);
+  const fingerprint = request === null ? "" : legacyTextFingerprint(entry.kind === "put" ? pairs[0] : pairs);
   if (!retries.admit(entry, fingerprint)) return noop;
   const writes = pairs.map(([key = "", value = ""]) => ({
     key: textToByteString(key),

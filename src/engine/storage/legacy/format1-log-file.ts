@@ -9,14 +9,14 @@
  */
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { corruptFileError, wrongFormatError } from "../refusal.ts";
 import { containsZeroedSector, type LogOwner } from "../log/log-file.ts";
-import { BASE_FILE_FORMAT } from "../server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
 import { decodeTextRecord } from "../text-record.ts";
 import { parseFields } from "./format1-state.ts";
 
-export interface Format1Ids {
+export interface Format1RequestIds {
   readonly clientId?: number;
   readonly requestId?: number;
   readonly routerId?: number;
@@ -26,8 +26,8 @@ export interface Format1Ids {
 }
 
 /** Keys and values are text, not bytes. `writes` has each key followed by its value. */
-export type Format1Entry = SnapshotPosition &
-  Format1Ids &
+export type Format1Entry = LogPosition &
+  Format1RequestIds &
   (
     | { readonly kind: "noop" }
     | { readonly kind: "configuration"; readonly members: Configuration }
@@ -44,9 +44,9 @@ interface Header extends LogOwner {
 export interface Format1LogFile {
   readonly header: Header;
   /** The position of the file's last entry. If the file has none, it is the position of the preceding entry. */
-  readonly last: SnapshotPosition;
+  readonly lastPosition: LogPosition;
   /** Where the last entry ends, in bytes. */
-  readonly end: number;
+  readonly entriesEndOffset: number;
   readonly tornBytes: number;
   readonly isSealed: boolean;
 }
@@ -71,8 +71,8 @@ export function scanFormat1LogFile(
 ): Format1LogFile {
   const header = recordAt(bytes, 0) as Header | null;
   if (header === null) throw corruptFileError(path, 0, "the log file's header is damaged");
-  if (header.format !== 1) throw wrongFormatError(path, header.format, BASE_FILE_FORMAT);
-  let last: SnapshotPosition = { index: header.firstIndex - 1, term: header.previousTerm };
+  if (header.format !== 1) throw wrongFormatError(path, header.format, CLUSTER_V1_FILE_FORMAT);
+  let last: LogPosition = { index: header.firstIndex - 1, term: header.previousTerm };
   let end = nextLineOffset(bytes, 0);
   for (; end < bytes.length; end = nextLineOffset(bytes, end)) {
     const line = recordAt(bytes, end) as Line | null;
@@ -82,7 +82,7 @@ export function scanFormat1LogFile(
       break;
     }
     if (line.nextIndex === index && nextLineOffset(bytes, end) === bytes.length) {
-      return { header, last, end, tornBytes: 0, isSealed: true };
+      return { header, lastPosition: last, entriesEndOffset: end, tornBytes: 0, isSealed: true };
     }
     if (line.index !== index || line.term < last.term || !ENTRY_KINDS.has(line.kind)) {
       throw corruptFileError(path, end, `this is not entry ${index}`);
@@ -90,7 +90,13 @@ export function scanFormat1LogFile(
     onEntry(line);
     last = line;
   }
-  return { header, last, end, tornBytes: bytes.length - end, isSealed: false };
+  return {
+    header,
+    lastPosition: last,
+    entriesEndOffset: end,
+    tornBytes: bytes.length - end,
+    isSealed: false,
+  };
 }
 
 function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index: LogIndex): void {

@@ -16,20 +16,20 @@ import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { LogRecordEncoder } from "../log/log-record.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
-import { isServerData, logFileName, snapshotName, type ServerFiles } from "../server-files.ts";
+import { isServerDataFile, logFileName, snapshotName, type ServerPaths } from "../server-files.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
 import { encodeStateFile } from "../state-file.ts";
-import { FORMAT_1_RESERVE_FILE, isFormat1Data } from "./format1-names.ts";
+import { FORMAT_1_RESERVE_FILE, isFormat1DataFile } from "./format1-names.ts";
 import { readFormat1Server, readFormat1State, type Format1Server } from "./format1-server.ts";
 import { removeFile } from "../fs/removal.ts";
 
 /**
  * Migrates the files if they have format 1, and resolves to a log message for each change. The caller holds the
- * server's lock. Rejects with the errors of `readServer`, or with RaftKvError "diskFull" or "io".
+ * server's lock. Rejects with the errors of `readServerContent`, or with RaftKvError "diskFull" or "io".
  */
 export async function migrateFormat1(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   serverId: MemberId,
 ): Promise<readonly string[]> {
   const server = await readFormat1Server(fs, files, serverId);
@@ -43,7 +43,7 @@ export async function migrateFormat1(
     const log = await writeLog(fs, directory, server);
     await fs.syncDirectory(directory);
     await replaceFile(fs, files.stateFile, encodeStateFile({ identity, hardState, snapshot, log }));
-    return server.repairs;
+    return server.repairMessages;
   } catch (error) {
     if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
     // If the state file was already replaced, the new files are in use and must not be deleted.
@@ -60,11 +60,12 @@ export async function migrateFormat1(
 
 async function removePartialMigration(
   fs: FileSystem,
-  { directory, stateFileTemporary }: ServerFiles,
+  { directory, temporaryStateFile }: ServerPaths,
 ): Promise<void> {
-  await removeFile(fs, stateFileTemporary, "noData");
+  await removeFile(fs, temporaryStateFile, "noData");
   for (const name of (await fs.listDirectory(directory)) ?? []) {
-    if (isServerData(name) && !isFormat1Data(name)) await removeFile(fs, `${directory}/${name}`, "neverUsed");
+    if (isServerDataFile(name) && !isFormat1DataFile(name))
+      await removeFile(fs, `${directory}/${name}`, "neverUsed");
   }
 }
 
@@ -97,9 +98,9 @@ async function writeLog(
   if (entries.length === 0) return [];
   const { index, term } = snapshot?.info.position ?? LOG_ORIGIN;
   const records = new LogRecordEncoder();
-  // The whole file is synced before it is used, so it cannot contain a torn write. `followsSync` tells recovery that
+  // The whole file is synced before it is used, so it cannot contain a torn write. `wasWrittenAfterSync` tells recovery that
   // the preceding entries were durable, so that damage to them is reported as corruption.
-  for (const entry of entries) records.add({ entry, followsSync: true });
+  for (const entry of entries) records.add({ entry, wasWrittenAfterSync: true });
   const name = logFileName(index + 1);
   const path = `${directory}/${name}`;
   await fs.writeFile(

@@ -8,7 +8,7 @@ export function isFormat1LogFile(name: string): boolean {
 }
 
 /** Returns whether the name is that of a log or snapshot file, finished or not. */
-export function isFormat1Data(name: string): boolean {
+export function isFormat1DataFile(name: string): boolean {
   return isFormat1LogFile(name) || /^snapshot-[1-9][0-9]*\.json(\.tmp|\.part)?$/.test(name);
 }
 

@@ -3,7 +3,7 @@
  * those in kv/retries/sessions.ts, and must never change.
  */
 import { FifoMap } from "../../kv/retries/fifo-map.ts";
-import type { Format1Ids } from "./format1-log-file.ts";
+import type { Format1RequestIds } from "./format1-log-file.ts";
 
 interface Session {
   /** The lowest call number that the frontend may still retry. */
@@ -13,7 +13,7 @@ interface Session {
    * MAX_CALLS_FORGOTTEN_AT_ONCE.
    */
   readonly lowestRetainedCall: number;
-  /** The highest call number that was evicted from `calls` for lack of capacity, although the frontend could still retry it. */
+  /** The highest call number that was evicted from `appliedCalls` for lack of capacity, although the frontend could still retry it. */
   highestEvictedCall: number;
   /**
    * The number of the call that opened this session. Retries of earlier calls are refused, because an expired session
@@ -28,20 +28,20 @@ export class Format1DuplicateFilter {
   /** The fingerprint of each applied request's keys and values, by "clientId/requestId". */
   readonly requestFingerprints: FifoMap<string>;
   /** The set of applied calls. Key and value are both "routerId/routerCall". */
-  readonly calls: FifoMap<string>;
+  readonly appliedCalls: FifoMap<string>;
   /** The session of each frontend, by router id. */
   readonly sessions: FifoMap<Session>;
   #hasExpiredSessions: boolean;
 
   constructor(retryCapacity = 65_536, sessionCapacity = 1024, expiredSessions = 0) {
     this.requestFingerprints = new FifoMap(retryCapacity);
-    this.calls = new FifoMap(retryCapacity);
+    this.appliedCalls = new FifoMap(retryCapacity);
     this.sessions = new FifoMap(sessionCapacity);
     this.#hasExpiredSessions = expiredSessions > 0;
   }
 
   /** Records the log's next write. Returns false if the write must be skipped as a possible duplicate. */
-  admit(ids: Format1Ids, fingerprint: string): boolean {
+  admit(ids: Format1RequestIds, fingerprint: string): boolean {
     if (ids.routerId !== undefined && !this.#admitCall(ids)) return false;
     if (ids.clientId === undefined) return true;
     const name = `${ids.clientId}/${ids.requestId}`;
@@ -50,10 +50,10 @@ export class Format1DuplicateFilter {
     return true;
   }
 
-  #admitCall(ids: Format1Ids): boolean {
+  #admitCall(ids: Format1RequestIds): boolean {
     const name = `${ids.routerId}/${ids.routerCall}`;
-    if (this.calls.has(name) || !this.#admitToSession(ids)) return false;
-    const dropped = this.calls.set(name, name);
+    if (this.appliedCalls.has(name) || !this.#admitToSession(ids)) return false;
+    const dropped = this.appliedCalls.set(name, name);
     if (dropped === null) return true;
     const [routerId = "", call] = dropped.split("/");
     const session = this.sessions.get(routerId);
@@ -71,7 +71,7 @@ export class Format1DuplicateFilter {
     routerCall = 0,
     routerPending = 0,
     routerRetried = false,
-  }: Format1Ids): boolean {
+  }: Format1RequestIds): boolean {
     if (routerPending === 0) return true;
     const session = this.sessions.get(`${routerId}`);
     if (session === undefined) {
@@ -91,7 +91,7 @@ export class Format1DuplicateFilter {
     const pending = Math.max(session.lowestPendingCall, routerPending);
     const released = Math.min(pending, session.lowestRetainedCall + MAX_CALLS_FORGOTTEN_AT_ONCE);
     for (let call = session.lowestRetainedCall; call < released; call++)
-      this.calls.delete(`${routerId}/${call}`);
+      this.appliedCalls.delete(`${routerId}/${call}`);
     this.sessions.set(`${routerId}`, {
       ...session,
       lowestPendingCall: pending,

@@ -1,9 +1,9 @@
 /** Reads the files of a server in format 1, decides whether it can start with them, and converts them in memory. */
 import type { Entry, MemberId } from "../../raft/entry.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError, unusableFileError } from "../refusal.ts";
-import type { ServerFiles } from "../server-files.ts";
+import type { ServerPaths } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { convertEntry } from "./format1-entry.ts";
 import { format1FilesInUse } from "./format1-names.ts";
@@ -16,7 +16,7 @@ import {
 } from "./format1-log-file.ts";
 import { readFormat1Snapshot } from "./format1-snapshot.ts";
 import { decodeFormat1State, type Format1State } from "./format1-state.ts";
-import { readRequiredFile, requireKnownTerm } from "../recovery/log-recovery.ts";
+import { readRequiredFile, throwIfAboveCurrentTerm } from "../recovery/log-recovery.ts";
 
 export interface Format1Server {
   readonly state: Format1State;
@@ -27,7 +27,7 @@ export interface Format1Server {
    */
   readonly entries: readonly Entry[];
   /** Log messages that describe the changes which startup makes to the files. */
-  readonly repairs: readonly string[];
+  readonly repairMessages: readonly string[];
 }
 
 interface LogFile extends Format1LogFile {
@@ -38,7 +38,7 @@ interface LogFile extends Format1LogFile {
 /** Reads the server's state file. Resolves to null if the file is missing or is not in format 1. */
 export async function readFormat1State(
   fs: FileSystem,
-  { stateFile }: ServerFiles,
+  { stateFile }: ServerPaths,
 ): Promise<Format1State | null> {
   const bytes = await fs.readFile(stateFile);
   return bytes === null ? null : decodeFormat1State(stateFile, bytes);
@@ -46,11 +46,11 @@ export async function readFormat1State(
 
 /**
  * Reads the server's files and converts them in memory. Resolves to null if they are not in format 1. Rejects with the
- * same errors as `readServer`.
+ * same errors as `readServerContent`.
  */
 export async function readFormat1Server(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   serverId: MemberId,
 ): Promise<Format1Server | null> {
   const state = await readFormat1State(fs, files);
@@ -66,9 +66,17 @@ export async function readFormat1Server(
   const entries = entriesAfter(snapshot?.info.position ?? LOG_ORIGIN, directory, logFiles, state);
   const repairs = logFiles
     .filter(({ tornBytes }) => tornBytes > 0)
-    .map(({ path, end, tornBytes }) => `${path}: byte ${end}: cut off a torn write of ${tornBytes} bytes`);
+    .map(
+      ({ path, entriesEndOffset, tornBytes }) =>
+        `${path}: byte ${entriesEndOffset}: cut off a torn write of ${tornBytes} bytes`,
+    );
   repairs.push(`${directory}: converted from format 1; the release that wrote it cannot read the result`);
-  return { state, snapshot, entries: entries.map((entry) => convertEntry(entry, retries)), repairs };
+  return {
+    state,
+    snapshot,
+    entries: entries.map((entry) => convertEntry(entry, retries)),
+    repairMessages: repairs,
+  };
 }
 
 async function readSnapshot(
@@ -78,7 +86,7 @@ async function readSnapshot(
 ): ReturnType<typeof readFormat1Snapshot> {
   const snapshot = await readFormat1Snapshot(fs, path);
   requireOwner(path, "cluster", snapshot.content.clusterId, identity.clusterId);
-  requireKnownTerm(path, snapshot.content.info.position, hardState.currentTerm);
+  throwIfAboveCurrentTerm(path, snapshot.content.info.position, hardState.currentTerm);
   return snapshot;
 }
 
@@ -104,7 +112,7 @@ async function readLogFiles(
     const logFile = scanFormat1LogFile(path, bytes, (entry) => entries.push(entry));
     requireOwner(path, "cluster", logFile.header.clusterId, identity.clusterId);
     requireOwner(path, "server", logFile.header.serverId, identity.serverId);
-    requireKnownTerm(path, logFile.last, hardState.currentTerm);
+    throwIfAboveCurrentTerm(path, logFile.lastPosition, hardState.currentTerm);
     logFiles.push({ ...logFile, path, entries });
   }
   return logFiles;
@@ -112,7 +120,7 @@ async function readLogFiles(
 
 /** Returns the entries after the snapshot. Throws RaftKvError "corruption" if a durable entry is missing. */
 function entriesAfter(
-  snapshot: SnapshotPosition,
+  snapshot: LogPosition,
   directory: string,
   logFiles: readonly LogFile[],
   { installingSnapshot, knownDurableEntry }: Format1State,
@@ -133,9 +141,9 @@ function entriesAfter(
   const isInstalled = isSamePosition(snapshot, installingSnapshot);
   // To install a snapshot, format 1 emptied the old log file, created a new one, and then deleted the old one. A crash
   // before the deletion leaves a harmless gap between the two files.
-  if (isInstalled && entries.length === 0 && isSamePosition(snapshot, last.last)) return [];
+  if (isInstalled && entries.length === 0 && isSamePosition(snapshot, last.lastPosition)) return [];
   requireNoGap(logFiles);
-  const reaches = (position: SnapshotPosition): boolean =>
+  const reaches = (position: LogPosition): boolean =>
     position.index < base.index || isSamePosition(position, entries[position.index - base.index - 1] ?? base);
   if (isInstalled && !reaches(snapshot)) return [];
   const lost = [snapshot, isInstalled ? snapshot : (knownDurableEntry ?? snapshot)].find(
@@ -144,7 +152,7 @@ function entriesAfter(
   if (lost === undefined) return entries.slice(snapshot.index - base.index);
   throw corruptFileError(
     last.path,
-    last.end,
+    last.entriesEndOffset,
     `the log lacks entry ${lost.index} of term ${lost.term}, which was durable`,
   );
 }
@@ -152,20 +160,20 @@ function entriesAfter(
 function requireNoGap(logFiles: readonly LogFile[]): void {
   for (const [at, logFile] of logFiles.entries()) {
     const before = logFiles[at - 1];
-    if (before === undefined || isSamePosition(before.last, positionBeforeFile(logFile))) continue;
+    if (before === undefined || isSamePosition(before.lastPosition, positionBeforeFile(logFile))) continue;
     throw corruptFileError(
       logFile.path,
       0,
-      `does not continue the log, which ends with entry ${before.last.index} of term ${before.last.term}`,
+      `does not continue the log, which ends with entry ${before.lastPosition.index} of term ${before.lastPosition.term}`,
     );
   }
 }
 
-function positionBeforeFile({ header }: LogFile): SnapshotPosition {
+function positionBeforeFile({ header }: LogFile): LogPosition {
   return { index: header.firstIndex - 1, term: header.previousTerm };
 }
 
-function isSamePosition(left: SnapshotPosition, right: SnapshotPosition | null): boolean {
+function isSamePosition(left: LogPosition, right: LogPosition | null): boolean {
   return left.index === right?.index && left.term === right.term;
 }
 

@@ -18,7 +18,7 @@ import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import { TEXT_FINGERPRINT_PREFIX } from "../../kv/retries/retry-window.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError, wrongFormatError } from "../refusal.ts";
-import { BASE_FILE_FORMAT } from "../server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
 import { readFileInChunks, readLinesWithOffsets } from "../snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
@@ -95,14 +95,21 @@ export async function readFormat1Snapshot(
   const { clusterId, index, term } = begun.header;
   const info = snapshotInfoOf({ index, term }, file, []);
   return {
-    content: { clusterId, info, configuration: membersOf(begun.header), state, segmentList: null, file },
+    content: {
+      clusterId,
+      info,
+      configuration: membersOf(begun.header),
+      state,
+      segmentList: null,
+      fileSizeAndChecksum: file,
+    },
     retries,
   };
 }
 
 function decodeHeader(path: string, fields: object): InferShape<typeof headerShape> {
   const format = zod().object({ snapshot: zod().int() }).safeParse(fields).data?.snapshot ?? 1;
-  if (format !== 1) throw wrongFormatError(path, format, BASE_FILE_FORMAT);
+  if (format !== 1) throw wrongFormatError(path, format, CLUSTER_V1_FILE_FORMAT);
   const header = headerShape().safeParse(fields).data;
   if (header === undefined) throw corruptFileError(path, 0, "this is not the header of a snapshot");
   return header;
@@ -137,7 +144,7 @@ function loadRetryState(
 ): void {
   for (const [name, fingerprint] of splitIntoRows(3, requests))
     retries.requestFingerprints.set(`${name}`, `${TEXT_FINGERPRINT_PREFIX}${fingerprint}`);
-  for (const [name] of splitIntoRows(2, routedCalls)) retries.calls.set(`${name}`, `${name}`);
+  for (const [name] of splitIntoRows(2, routedCalls)) retries.appliedCalls.set(`${name}`, `${name}`);
   for (const [name, ...numbers] of splitIntoRows(6, sessions)) {
     const [pending = 0, released = 0, forgotten = 0, opener = 0] = numbers.map(Number);
     retries.sessions.set(`${name}`, {

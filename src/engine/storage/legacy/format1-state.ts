@@ -7,7 +7,7 @@ import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { initialConfiguration, type Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { corruptFileError } from "../refusal.ts";
 import { checksumText } from "../text-record.ts";
 import type { ServerIdentity } from "../identity.ts";
@@ -16,9 +16,9 @@ export interface Format1State {
   readonly identity: ServerIdentity;
   readonly hardState: HardState;
   /** An entry that was durable, so a log without it is damaged. */
-  readonly knownDurableEntry: SnapshotPosition | null;
+  readonly knownDurableEntry: LogPosition | null;
   /** The position of a leader's snapshot that was about to replace the log. */
-  readonly installingSnapshot: SnapshotPosition | null;
+  readonly installingSnapshot: LogPosition | null;
 }
 
 /** A file lists the members in one of these two fields. `servers` are voters at the addresses in config.ini. */
@@ -38,8 +38,8 @@ interface Format1StateFields extends MemberFields {
   readonly abstainsThrough?: Term;
   /** The server does not vote before it has this entry. */
   readonly abstainsTo?: LogIndex;
-  readonly logReaches?: SnapshotPosition;
-  readonly installing?: SnapshotPosition;
+  readonly logReaches?: LogPosition;
+  readonly installing?: LogPosition;
   readonly checksum: string;
 }
 

@@ -8,13 +8,13 @@
  *                     The guarantee ends when the server runs again, so startup deletes this file durably.
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { TermRuns } from "../../raft/term-runs.ts";
 import type { RewritableFile } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { RecoveredStorage } from "../storage.ts";
 import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
-import { readsWithoutDamage } from "../read-outcome.ts";
+import { canReadIntact } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
 
 export const COMMIT_HINT_FILE = "commit-hint";
@@ -24,7 +24,7 @@ export const COMMIT_HINT_FILE = "commit-hint";
  */
 export const CLEAN_STOP_FILE = "snapshot-9999999999999999.jsonl.tmp";
 
-export class CommitFiles {
+export class CommitIndexFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #clusterId: string;
@@ -32,7 +32,7 @@ export class CommitFiles {
    * The position last read from or written to the commit hint file. It is null during a write, and if startup found no
    * valid hint. The file may be torn in both cases, so it is then not checked for damage.
    */
-  #hintPosition: SnapshotPosition | null = null;
+  #commitHintPosition: LogPosition | null = null;
   #pendingRewrite: Promise<boolean> | null = null;
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
@@ -41,23 +41,23 @@ export class CommitFiles {
     this.#clusterId = clusterId;
   }
 
-  get hintFile(): RewritableFile {
+  get commitHintFile(): RewritableFile {
     const path = `${this.#directory}/${COMMIT_HINT_FILE}`;
     return {
       path,
       isDamaged: async () => {
-        const hinted = this.#hintPosition;
+        const hinted = this.#commitHintPosition;
         if (hinted === null) return false;
         let isIntact = false;
-        await readsWithoutDamage(async () => {
+        await canReadIntact(async () => {
           const bytes = await this.#fs.readFile(path);
           isIntact = bytes === null || firstRecordOf(bytes) !== null;
         });
-        return !isIntact && this.#hintPosition === hinted;
+        return !isIntact && this.#commitHintPosition === hinted;
       },
       rewrite: async () => {
-        if (this.#hintPosition === null) return true;
-        this.#pendingRewrite = this.#writeHint(this.#hintPosition);
+        if (this.#commitHintPosition === null) return true;
+        this.#pendingRewrite = this.#writeHint(this.#commitHintPosition);
         return this.#pendingRewrite.finally(() => (this.#pendingRewrite = null));
       },
     };
@@ -67,28 +67,28 @@ export class CommitFiles {
    * Reads the commit index from the clean-stop file, or else from the commit hint, and deletes the clean-stop file. The
    * caller must sync the directory before serving requests, to make the deletion durable.
    */
-  async consumeAtStart(terms: TermRuns): Promise<Pick<RecoveredStorage, "committed">> {
-    const marked = await this.#read(CLEAN_STOP_FILE, terms);
+  async takeCommitIndexAtStart(terms: TermRuns): Promise<Pick<RecoveredStorage, "committed">> {
+    const marked = await this.#readPosition(CLEAN_STOP_FILE, terms);
     const mark = `${this.#directory}/${CLEAN_STOP_FILE}`;
     if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");
-    this.#hintPosition = await this.#read(COMMIT_HINT_FILE, terms);
-    const index = (marked ?? this.#hintPosition)?.index ?? null;
+    this.#commitHintPosition = await this.#readPosition(COMMIT_HINT_FILE, terms);
+    const index = (marked ?? this.#commitHintPosition)?.index ?? null;
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
   }
 
-  /** Implements Storage.saveCommitted. */
-  async save(position: SnapshotPosition, coversServed: boolean): Promise<void> {
+  /** Implements Storage.saveCommitIndex. */
+  async save(position: LogPosition, coversServed: boolean): Promise<void> {
     if (this.#pendingRewrite !== null) await this.#pendingRewrite;
     await this.#writeHint(position);
-    if (!coversServed || !(await this.#write(CLEAN_STOP_FILE, position))) return;
+    if (!coversServed || !(await this.#writePosition(CLEAN_STOP_FILE, position))) return;
     await this.#fs.syncFile(`${this.#directory}/${CLEAN_STOP_FILE}`);
     await this.#fs.syncDirectory(this.#directory);
   }
 
-  async #writeHint({ index, term }: SnapshotPosition): Promise<boolean> {
-    this.#hintPosition = null;
-    const isWritten = await this.#write(COMMIT_HINT_FILE, { index, term });
-    if (isWritten) this.#hintPosition = { index, term };
+  async #writeHint({ index, term }: LogPosition): Promise<boolean> {
+    this.#commitHintPosition = null;
+    const isWritten = await this.#writePosition(COMMIT_HINT_FILE, { index, term });
+    if (isWritten) this.#commitHintPosition = { index, term };
     return isWritten;
   }
 
@@ -96,7 +96,7 @@ export class CommitFiles {
    * Writes a committed position to the file `name`. Resolves to false on a disk error, and leaves it to the next log
    * write to report the failing disk.
    */
-  async #write(name: string, { index, term }: SnapshotPosition): Promise<boolean> {
+  async #writePosition(name: string, { index, term }: LogPosition): Promise<boolean> {
     const record = encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, index, term }));
     try {
       await this.#fs.writeFile(`${this.#directory}/${name}`, record);
@@ -107,7 +107,7 @@ export class CommitFiles {
     }
   }
 
-  async #read(name: string, terms: TermRuns): Promise<SnapshotPosition | null> {
+  async #readPosition(name: string, terms: TermRuns): Promise<LogPosition | null> {
     const position = await readCommitHint(this.#fs, this.#directory, this.#clusterId, name);
     return position !== null && terms.termAt(position.index) === position.term ? position : null;
   }
@@ -122,11 +122,9 @@ export async function readCommitHint(
   directory: string,
   ownClusterId: string,
   name: string = COMMIT_HINT_FILE,
-): Promise<SnapshotPosition | null> {
+): Promise<LogPosition | null> {
   const path = `${directory}/${name}`;
   const json = fs.exists(path) ? firstRecordOf(await fs.readFile(path)) : null;
-  const { clusterId, index, term }: SnapshotPosition & { readonly clusterId: string } = JSON.parse(
-    json ?? "{}",
-  );
+  const { clusterId, index, term }: LogPosition & { readonly clusterId: string } = JSON.parse(json ?? "{}");
   return clusterId === ownClusterId ? { index, term } : null;
 }

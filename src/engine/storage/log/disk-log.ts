@@ -19,14 +19,14 @@ import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { closeOnError, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { readEntries } from "./log-reading.ts";
 import { LogRecordEncoder } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
 import { truncateOpenFile, removeFile } from "../fs/removal.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
+import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { replaceFile, type SyncReferencedFiles } from "../fs/durable-files.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
@@ -54,10 +54,10 @@ export interface LogOptions {
 /** What recovery finds in the files of the log. */
 export interface LogContent {
   /** The index and term of the entry just before the log's first entry. */
-  readonly base: SnapshotPosition;
+  readonly base: LogPosition;
   readonly logFiles: readonly LogFile[];
   /** Where the last entry ends in the last log file, in bytes. */
-  readonly end: number;
+  readonly entriesEndOffset: number;
   /** The size of a torn write after the last entry; usually 0. */
   readonly tornBytes: number;
   /** The number of NULs that pad the end of the file. */
@@ -88,16 +88,16 @@ export class DiskLog {
   readonly #dependencies: DiskLogDependencies;
   readonly #maxLogFileBytes: number;
   /** The index and term of the entry just before the log's first entry. */
-  #base: SnapshotPosition;
+  #base: LogPosition;
   #logFiles: readonly LogFile[];
   /** The last log file, which takes the appends; null if there is none. */
-  #file: AppendFile | null;
+  #appendFile: AppendFile | null;
   /** Whether entries were appended since the last sync. */
   #hasUnsyncedWrites = false;
   /** The offset at which the last log file's padding ends, or 0 if it has not been padded since it was opened or truncated. */
-  #paddingEnd = 0;
+  #paddingEndOffset = 0;
   /** The records that are being appended. */
-  readonly #records = new LogRecordEncoder();
+  readonly #recordEncoder = new LogRecordEncoder();
   /** The first entry that is being appended or removed. */
   #firstIndexBeingWritten: LogIndex = Infinity;
   /** Counts truncations, so that a read which races with one is not taken for damage. */
@@ -106,7 +106,7 @@ export class DiskLog {
 
   private constructor(
     parts: DiskLogDependencies,
-    base: SnapshotPosition,
+    base: LogPosition,
     logFiles: readonly LogFile[],
     file: AppendFile | null,
     { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES }: LogOptions,
@@ -114,7 +114,7 @@ export class DiskLog {
     this.#dependencies = parts;
     this.#base = base;
     this.#logFiles = logFiles;
-    this.#file = file;
+    this.#appendFile = file;
     this.#maxLogFileBytes = maxLogFileBytes;
   }
 
@@ -124,14 +124,19 @@ export class DiskLog {
    */
   static async open(
     parts: DiskLogDependencies,
-    { base, logFiles, end, tornBytes, paddingBytes }: LogContent,
+    { base, logFiles, entriesEndOffset, tornBytes, paddingBytes }: LogContent,
     options: LogOptions,
   ): Promise<DiskLog> {
     const last = logFiles.at(-1);
     if (last === undefined) return new DiskLog(parts, base, logFiles, null, options);
-    const file = await reopenLogFile(parts, last, (size) => size === end + tornBytes, paddingBytes);
+    const file = await reopenLogFile(
+      parts,
+      last,
+      (size) => size === entriesEndOffset + tornBytes,
+      paddingBytes,
+    );
     return closeOnError(file, async () => {
-      if (tornBytes > 0) await truncateOpenFile(file, end, "uncommitted");
+      if (tornBytes > 0) await truncateOpenFile(file, entriesEndOffset, "uncommitted");
       await file.sync();
       return new DiskLog(parts, base, logFiles, file, options);
     });
@@ -157,7 +162,7 @@ export class DiskLog {
   }
 
   /** Returns the index and term of the entry before `index`. The entry at `index` must be in the log. */
-  positionBefore(index: LogIndex): SnapshotPosition {
+  positionBefore(index: LogIndex): LogPosition {
     const logFile = this.#logFiles.findLast(({ firstIndex }) => firstIndex <= index);
     const term = logFile?.terms.termAt(index - 1);
     return { index: index - 1, term: defined(term, `the log has no entry ${index}`) };
@@ -165,18 +170,18 @@ export class DiskLog {
 
   /** The total size of the log files, without padding. */
   get byteLength(): number {
-    return this.#logFiles.reduce((sum, { end }) => sum + end, 0);
+    return this.#logFiles.reduce((sum, { entriesEndOffset }) => sum + entriesEndOffset, 0);
   }
 
-  /** Implements Storage.firstIndexWithin. */
-  firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex {
+  /** Implements Storage.firstIndexWithinBytes. */
+  firstIndexWithinBytes(index: LogIndex, maxBytes: number): LogIndex {
     let first = Math.min(index, this.lastIndex) + 1;
     let leftBytes = maxBytes;
-    for (const { firstIndex, offsets, end } of this.#logFiles.toReversed()) {
+    for (const { firstIndex, entryOffsets, entriesEndOffset } of this.#logFiles.toReversed()) {
       if (firstIndex >= first) continue;
       const count = first - firstIndex;
-      const stop = offsets[count] ?? end;
-      const at = binarySearchFirst(0, count, (each) => stop - (offsets[each] ?? 0) <= leftBytes);
+      const stop = entryOffsets[count] ?? entriesEndOffset;
+      const at = binarySearchFirst(0, count, (each) => stop - (entryOffsets[each] ?? 0) <= leftBytes);
       first = firstIndex + at;
       if (at > 0) break;
       leftBytes -= stop;
@@ -190,7 +195,7 @@ export class DiskLog {
     const logFile = this.#logFiles.find(
       ({ firstIndex, terms }) => firstIndex <= from && from <= terms.lastIndex,
     );
-    if (logFile === undefined) return replacedFiles.read(from, limits);
+    if (logFile === undefined) return replacedFiles.readLogEntries(from, limits);
     const truncations = this.#truncationCount;
     const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.writtenIndex;
     const read = await readEntries(readingFs, pathOf(this.#dependencies, logFile), logFile, from, limits);
@@ -214,7 +219,7 @@ export class DiskLog {
     this.#firstIndexBeingWritten = this.lastIndex + 1;
     for (let at = 0; at < entries.length;) {
       if (this.#needsNewLogFile) await this.#startNewLogFile();
-      at = await this.#appendFrom(entries, at);
+      at = await this.#appendOneBatch(entries, at);
     }
     this.#firstIndexBeingWritten = Infinity;
   }
@@ -233,13 +238,17 @@ export class DiskLog {
     if (this.lastIndex < from) return;
     const last = defined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - last.firstIndex;
-    const file = defined(this.#file, "the last log file is open");
-    await truncateOpenFile(file, defined(last.offsets[kept], "the log file has the entry"), "uncommitted");
+    const file = defined(this.#appendFile, "the last log file is open");
+    await truncateOpenFile(
+      file,
+      defined(last.entryOffsets[kept], "the log file has the entry"),
+      "uncommitted",
+    );
     await file.sync();
-    last.offsets.length = kept;
+    last.entryOffsets.length = kept;
     last.terms.removeFrom(from);
-    last.end = file.size;
-    this.#paddingEnd = 0;
+    last.entriesEndOffset = file.size;
+    this.#paddingEndOffset = 0;
     this.#hasUnsyncedWrites = false;
   }
 
@@ -259,7 +268,7 @@ export class DiskLog {
    * Durably removes all entries, so that the log continues after `snapshot`. `save` must also record that snapshot in
    * the state file.
    */
-  async replace(snapshot: SnapshotPosition, save: DiskLogDependencies["saveLogFileNames"]): Promise<void> {
+  async resetToSnapshot(snapshot: LogPosition, save: DiskLogDependencies["saveLogFileNames"]): Promise<void> {
     await save([]);
     await this.#dropAllExcept([]);
     this.#base = snapshot;
@@ -268,13 +277,13 @@ export class DiskLog {
   /** Makes the appended entries durable. */
   async sync(): Promise<void> {
     if (!this.#hasUnsyncedWrites) return;
-    await this.#file?.sync();
+    await this.#appendFile?.sync();
     this.#hasUnsyncedWrites = false;
   }
 
   async close(): Promise<void> {
-    await this.#restoreDeletedFile().catch(nullIfExpected);
-    await this.#file?.close();
+    await this.#restoreDeletedFile().catch(nullIfRaftKvError);
+    await this.#appendFile?.close();
   }
 
   /**
@@ -282,7 +291,7 @@ export class DiskLog {
    * read its entries.
    */
   async #restoreDeletedFile(): Promise<void> {
-    const [last, bytes] = [this.logFiles.at(-1), await this.#file?.readIfDeleted?.()];
+    const [last, bytes] = [this.logFiles.at(-1), await this.#appendFile?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
     const [fs, path] = [
       this.#dependencies.readingFs ?? this.#dependencies.fs,
@@ -296,10 +305,11 @@ export class DiskLog {
   }
 
   get #needsNewLogFile(): boolean {
-    if (this.#file === null) return true;
+    if (this.#appendFile === null) return true;
     const last = this.#logFiles.at(-1) as LogFile;
     return (
-      (this.#file.size >= this.#maxLogFileBytes || this.#damagedFiles.has(last)) && last.offsets.length !== 0
+      (this.#appendFile.size >= this.#maxLogFileBytes || this.#damagedFiles.has(last)) &&
+      last.entryOffsets.length !== 0
     );
   }
 
@@ -307,42 +317,42 @@ export class DiskLog {
    * Appends entries in one write, starting with `entries[at]`, until the write or the log file reaches its size limit.
    * Returns the array index of the first entry that was not written.
    */
-  async #appendFrom(entries: readonly Entry[], at: number): Promise<number> {
-    const file = defined(this.#file, "the last log file is open");
+  async #appendOneBatch(entries: readonly Entry[], at: number): Promise<number> {
+    const file = defined(this.#appendFile, "the last log file is open");
     const last = defined(this.#logFiles.at(-1), "there is a log file");
     const start = file.size;
     let next = at;
     const availableBytes = Math.min(TARGET_WRITE_BYTES, this.#maxLogFileBytes - start);
-    while (next < entries.length && (next === at || this.#records.size < availableBytes)) {
+    while (next < entries.length && (next === at || this.#recordEncoder.size < availableBytes)) {
       const entry = defined(entries[next], "the position is inside the array");
       last.terms.append(entry.index, entry.term);
-      last.offsets.push(start + this.#records.size);
-      this.#records.add({ entry, followsSync: !this.#hasUnsyncedWrites });
+      last.entryOffsets.push(start + this.#recordEncoder.size);
+      this.#recordEncoder.add({ entry, wasWrittenAfterSync: !this.#hasUnsyncedWrites });
       this.#hasUnsyncedWrites = true;
       next++;
     }
-    const { bytes } = this.#records;
-    last.end = start + bytes.length;
+    const { bytes } = this.#recordEncoder;
+    last.entriesEndOffset = start + bytes.length;
     await file.append(bytes);
     assert(file.size === start + bytes.length, "the file is as long as its records");
-    this.#records.clear();
-    if (file.size >= this.#paddingEnd) await this.#pad(file, bytes.length);
+    this.#recordEncoder.clear();
+    if (file.size >= this.#paddingEndOffset) await this.#pad(file, bytes.length);
     return next;
   }
 
   async #pad(file: AppendFile, appendedBytes: number): Promise<void> {
     const byteLength = Math.min(MAX_PADDING_BYTES, file.size, this.#maxLogFileBytes - file.size);
     if (byteLength < MIN_APPENDS_PER_PADDING * appendedBytes) return;
-    this.#paddingEnd = file.size + byteLength;
+    this.#paddingEndOffset = file.size + byteLength;
     await file.pad(byteLength);
   }
 
   /** Begins a new log file after the last entry. */
   async #startNewLogFile(): Promise<void> {
-    if (this.#file !== null && this.#file.size < this.#maxLogFileBytes) {
+    if (this.#appendFile !== null && this.#appendFile.size < this.#maxLogFileBytes) {
       // The file is not full, so it is being closed early because of damage. Remove its padding, because only the last
       // log file may have padding.
-      await truncateOpenFile(this.#file, this.#file.size, "noData");
+      await truncateOpenFile(this.#appendFile, this.#appendFile.size, "noData");
       this.#hasUnsyncedWrites = true;
     }
     await this.sync();
@@ -351,7 +361,7 @@ export class DiskLog {
     const name = logFileName(firstIndex);
     const header = encodeLogFileHeader(owner, firstIndex, this.lastTerm);
     const terms = new TermRuns({ index: this.lastIndex, term: this.lastTerm });
-    const next: LogFile = { name, firstIndex, terms, offsets: [], end: header.length };
+    const next: LogFile = { name, firstIndex, terms, entryOffsets: [], entriesEndOffset: header.length };
     const file = await fs.openAppend(pathOf(this.#dependencies, next));
     await closeOnError(file, async () => {
       assert(file.size === 0, "a new log file did not exist");
@@ -359,10 +369,10 @@ export class DiskLog {
       const names = [...this.#logFiles, next].map(({ name }) => name);
       await saveLogFileNames(names, () => Promise.all([file.sync(), fs.syncDirectory(directory)]));
     });
-    await this.#file?.close();
+    await this.#appendFile?.close();
     this.#logFiles = [...this.#logFiles, next];
-    this.#file = file;
-    this.#paddingEnd = 0;
+    this.#appendFile = file;
+    this.#paddingEndOffset = 0;
   }
 
   /** Rewrites the state file so that it lists only the `kept` log files, and then deletes the other log files. */
@@ -377,17 +387,17 @@ export class DiskLog {
     const dropped = this.#logFiles.filter((logFile) => !kept.includes(logFile));
     const last = kept.at(-1);
     if (last !== this.#logFiles.at(-1)) {
-      await this.#file?.close();
-      this.#file = null;
+      await this.#appendFile?.close();
+      this.#appendFile = null;
       if (last !== undefined)
-        this.#file = await reopenLogFile(
+        this.#appendFile = await reopenLogFile(
           this.#dependencies,
           last,
-          (size) => size > (last.offsets.at(-1) ?? 0),
+          (size) => size > (last.entryOffsets.at(-1) ?? 0),
         );
       // The remaining files need no sync, because each was synced before the next one was started.
       this.#hasUnsyncedWrites = false;
-      this.#paddingEnd = 0;
+      this.#paddingEndOffset = 0;
     }
     this.#logFiles = kept;
     if (takeOver !== undefined) return takeOver(dropped);

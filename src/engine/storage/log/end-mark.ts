@@ -14,23 +14,23 @@
 import { dirname } from "node:path";
 import { crc32 } from "node:zlib";
 import { isDiskFull } from "../../../base/errors.ts";
-import { type SnapshotPosition, isLessUpToDate } from "../../raft/snapshot-position.ts";
+import { type LogPosition, isLessUpToDate } from "../../raft/snapshot-position.ts";
 import { closeOnError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { truncateOpenFile } from "../fs/removal.ts";
 import { END_MARK_FILE } from "../server-files.ts";
-import { firstRecordOf, FixedTextRecord } from "../text-record.ts";
+import { firstRecordOf, FixedLengthRecordEncoder } from "../text-record.ts";
 import { directoryFingerprint } from "../copies/origin.ts";
 
 const PADDED_JSON_LENGTH = 180;
 
-export interface SyncedLogEnd extends SnapshotPosition {
+export interface SyncedLogEnd extends LogPosition {
   /**
    * True if the member has acknowledged no entry after this position. False if it may have, as after a power loss.
    */
-  readonly isExact: boolean;
+  readonly coversAllAcks: boolean;
 }
 
-export interface EndMarkFields extends SnapshotPosition {
+export interface EndMarkFields extends LogPosition {
   /** The CRC-32 of the cluster id. */
   readonly cluster: number;
   readonly bootId: string;
@@ -50,7 +50,7 @@ export async function readEndMark(
   const fields = await readEndMarkFields(fs, directory, clusterId);
   if (fields === null) return null;
   const { index, term, bootId } = fields;
-  return { index, term, isExact: bootId === "" || bootId === fs.bootId() };
+  return { index, term, coversAllAcks: bootId === "" || bootId === fs.bootId() };
 }
 
 /** Reads the mark's raw fields. Resolves to null if it is missing, damaged, or from another cluster. */
@@ -69,19 +69,13 @@ export class EndMark {
   readonly #path: string;
   #file: AppendFile;
   readonly #clusterIdChecksum: number;
-  readonly #record = new FixedTextRecord(PADDED_JSON_LENGTH);
+  readonly #recordEncoder = new FixedLengthRecordEncoder(PADDED_JSON_LENGTH);
   #bootId: string;
   #directoryFingerprint: string;
-  #end: SnapshotPosition;
+  #end: LogPosition;
   #lastSync: Promise<void> = Promise.resolve();
 
-  private constructor(
-    fs: FileSystem,
-    path: string,
-    file: AppendFile,
-    clusterId: string,
-    end: SnapshotPosition,
-  ) {
+  private constructor(fs: FileSystem, path: string, file: AppendFile, clusterId: string, end: LogPosition) {
     this.#fs = fs;
     this.#path = path;
     this.#file = file;
@@ -99,7 +93,7 @@ export class EndMark {
     fs: FileSystem,
     directory: string,
     clusterId: string,
-    end: SnapshotPosition,
+    end: LogPosition,
   ): Promise<EndMark> {
     const path = `${directory}/${END_MARK_FILE}`;
     const file = await fs.openAppend(path);
@@ -111,7 +105,7 @@ export class EndMark {
     return mark;
   }
 
-  get end(): SnapshotPosition {
+  get end(): LogPosition {
     return this.#end;
   }
 
@@ -119,7 +113,7 @@ export class EndMark {
    * Records that the log is durable up to `end`. On a full copy-on-write file system the write fails, and the old
    * position stays.
    */
-  advance(end: SnapshotPosition): void {
+  advance(end: LogPosition): void {
     this.#end = end;
     this.#write();
   }
@@ -128,7 +122,7 @@ export class EndMark {
    * Moves the recorded end of the log back to `end`, durably, so that a following truncation is not mistaken for lost
    * entries.
    */
-  async moveBackTo(end: SnapshotPosition): Promise<void> {
+  async moveBackTo(end: LogPosition): Promise<void> {
     if (!isLessUpToDate(end, this.#end)) return;
     this.#end = end;
     if (!this.#write()) await truncateOpenFile(this.#file, 0, "noData");
@@ -136,7 +130,7 @@ export class EndMark {
   }
 
   /** Writes the mark again, which repairs damage. */
-  refresh(): void {
+  rewrite(): void {
     this.#write();
   }
 
@@ -180,7 +174,7 @@ export class EndMark {
       origin: this.#directoryFingerprint,
     };
     try {
-      this.#file.overwrite(this.#record.encode(JSON.stringify(fields)));
+      this.#file.overwrite(this.#recordEncoder.encode(JSON.stringify(fields)));
       return true;
     } catch (error) {
       if (isDiskFull(error)) return false;

@@ -20,7 +20,7 @@ import type { Entry, LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "./log-record.ts";
 import { corruptFileError, unusableFileError, wrongFormatError } from "../refusal.ts";
-import { BASE_FILE_FORMAT } from "../server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
 import { decodeTextRecord, encodeTextRecord, firstRecordOf } from "../text-record.ts";
 import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 
@@ -30,9 +30,9 @@ export interface LogFile {
   readonly firstIndex: LogIndex;
   readonly terms: TermRuns;
   /** The byte offset of each entry's record. With all offsets in memory, a truncation does not have to read the file. */
-  readonly offsets: number[];
+  readonly entryOffsets: number[];
   /** Where the last entry ends, in bytes. */
-  end: number;
+  entriesEndOffset: number;
 }
 
 /** The unit that a disk writes completely or not at all, in bytes. */
@@ -62,9 +62,9 @@ export interface LogFileContent {
   readonly entries: readonly Entry[];
   readonly terms: TermRuns;
   /** Where the record of each entry starts, in bytes. */
-  readonly offsets: number[];
+  readonly entryOffsets: number[];
   /** Where the last entry ends, in bytes. */
-  readonly end: number;
+  readonly entriesEndOffset: number;
   /** The size of a torn write after `end`; usually 0. */
   readonly tornBytes: number;
   /** The number of NULs that pad the end of the file. */
@@ -74,7 +74,13 @@ export interface LogFileContent {
 /** Returns the header line of a new log file. */
 export function encodeLogFileHeader(owner: LogOwner, firstIndex: LogIndex, previousTerm: Term): Buffer {
   const { clusterId, serverId } = owner;
-  const header: LogFileHeader = { format: BASE_FILE_FORMAT, clusterId, serverId, firstIndex, previousTerm };
+  const header: LogFileHeader = {
+    format: CLUSTER_V1_FILE_FORMAT,
+    clusterId,
+    serverId,
+    firstIndex,
+    previousTerm,
+  };
   return encodeTextRecord(JSON.stringify(header));
 }
 
@@ -125,8 +131,8 @@ export function readIntactPart(
     header,
     entries,
     terms,
-    offsets,
-    end,
+    entryOffsets: offsets,
+    entriesEndOffset: end,
     tornBytes: bytes.length - end,
     paddingBytes: file.length - bytes.length,
   };
@@ -179,7 +185,8 @@ function readHeader(path: string, bytes: Buffer): ParsedHeader {
   // valid.
   if (header.format === undefined || "position" in header)
     throw corruptFileError(path, 0, "this is not the header of a log file");
-  if (header.format !== BASE_FILE_FORMAT) throw wrongFormatError(path, header.format, BASE_FILE_FORMAT);
+  if (header.format !== CLUSTER_V1_FILE_FORMAT)
+    throw wrongFormatError(path, header.format, CLUSTER_V1_FILE_FORMAT);
   return { header, headerEnd };
 }
 
@@ -213,7 +220,7 @@ function readEntries(
 
 /** Throws unless the record at `offset`, which should contain entry `index` and cannot be read, is a torn write. */
 function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
-  if (hasLaterSyncProof(bytes, offset)) {
+  if (laterRecordProvesSync(bytes, offset)) {
     throw corruptFileError(
       path,
       offset,
@@ -242,14 +249,14 @@ function lacksOnlyTerminator(bytes: Buffer, offset: number): boolean {
  * Returns whether an intact record after `offset` was written right after a sync, which proves that all earlier records
  * were durable.
  */
-function hasLaterSyncProof(bytes: Buffer, offset: number): boolean {
+function laterRecordProvesSync(bytes: Buffer, offset: number): boolean {
   for (let start = offset; start < bytes.length;) {
     const end = bytes.indexOf(RECORD_TERMINATOR, start);
     if (end === -1) break;
     // A zeroed sector may have erased the previous record's terminator, so the next record may start right after the
     // NULs.
     const lastNul = bytes.subarray(start, end).lastIndexOf(NUL);
-    if (decodeLogRecord(bytes, start + lastNul + 1, end)?.followsSync === true) return true;
+    if (decodeLogRecord(bytes, start + lastNul + 1, end)?.wasWrittenAfterSync === true) return true;
     start = end + 1;
   }
   return false;

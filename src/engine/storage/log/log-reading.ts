@@ -16,7 +16,7 @@ import {
 import { decodeLogRecord, RECORD_TERMINATOR } from "./log-record.ts";
 
 /** Log files are read in slices of this size, so that decoding one blocks the event loop for only about a millisecond. */
-const SLICE_BYTES = 256 * 1024;
+const READ_SLICE_BYTES = 256 * 1024;
 
 /**
  * Reads entries from a log file, starting at index `from`. They must already be written. Resolves to null if the file
@@ -26,16 +26,16 @@ const SLICE_BYTES = 256 * 1024;
 export async function readEntries(
   fs: FileSystem,
   path: string,
-  { firstIndex, terms, offsets, end: fileEnd }: LogFile,
+  { firstIndex, terms, entryOffsets, entriesEndOffset: fileEnd }: LogFile,
   from: LogIndex,
   limits: EntryLimits,
 ): Promise<FetchedEntries | null> {
   const first = from - firstIndex;
-  const start = offsets[first] ?? fileEnd;
-  const limit = Math.min(offsets.length, first + limits.maxEntries, limits.through + 1 - firstIndex);
+  const start = entryOffsets[first] ?? fileEnd;
+  const limit = Math.min(entryOffsets.length, first + limits.maxEntries, limits.through + 1 - firstIndex);
   let end = first + 1;
-  while (end < limit && (offsets[end + 1] ?? fileEnd) - start <= limits.maxBytes) end += 1;
-  const length = (offsets[end] ?? fileEnd) - start;
+  while (end < limit && (entryOffsets[end + 1] ?? fileEnd) - start <= limits.maxBytes) end += 1;
+  const length = (entryOffsets[end] ?? fileEnd) - start;
   const bytes = await withFile(fs, path, (file) => readBuffer(file, start, length)).catch(nullIfUnreadable);
   const previousTerm = terms.termAt(from - 1);
   if (bytes === null || previousTerm === null) return null;
@@ -45,7 +45,7 @@ export async function readEntries(
     return entry.index === from + entries.length - 1 && entry.term === terms.termAt(entry.index);
   });
   if (decodedBytes !== length || entries.length !== end - first) return null;
-  return { previous: { index: from - 1, term: previousTerm }, entries };
+  return { previousPosition: { index: from - 1, term: previousTerm }, entries };
 }
 
 /**
@@ -87,7 +87,7 @@ async function scanOpenLogFile(
     if (keeps(entry)) entries.push(entry);
     return true;
   };
-  for (let sliceBytes = SLICE_BYTES; ;) {
+  for (let sliceBytes = READ_SLICE_BYTES; ;) {
     const bytes = await readBuffer(file, end, sliceBytes);
     const decodedBytes = decodeRecords(bytes, add);
     end += decodedBytes;
@@ -95,7 +95,15 @@ async function scanOpenLogFile(
     if (rest.includes(RECORD_TERMINATOR)) return null;
     if (bytes.length < sliceBytes) {
       if (stripLogPadding(rest).length > 0) return null;
-      return { header, entries, terms, offsets, end, tornBytes: 0, paddingBytes: rest.length };
+      return {
+        header,
+        entries,
+        terms,
+        entryOffsets: offsets,
+        entriesEndOffset: end,
+        tornBytes: 0,
+        paddingBytes: rest.length,
+      };
     }
     // The incomplete record at the end of a slice is read again with the next slice. Use larger slices if that wastes
     // more than half of each read.

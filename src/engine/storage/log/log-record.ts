@@ -2,11 +2,11 @@
  * A log record contains one entry:
  *
  *   checksum     4 bytes, little-endian: the CRC-32 of the whole record, with zeros in this place
- *   position     a varint: twice the entry's index, plus 1 if `followsSync` is set
+ *   position     a varint: twice the entry's index, plus 1 if `wasWrittenAfterSync` is set
  *   entry        the message LogEntry of raft.proto, as in AppendEntries
  *   terminator   the byte RECORD_TERMINATOR
  *
- * `followsSync` is set in the first record after each sync. It proves that no earlier record is a torn write.
+ * `wasWrittenAfterSync` is set in the first record after each sync. It proves that no earlier record is a torn write.
  *
  * The terminator and NUL never occur inside a record. So the next record can be found after any damage, and a sector of
  * NULs is known to be unwritten. Where the data contains these bytes, each is replaced by ESCAPE and the byte with one
@@ -18,7 +18,7 @@ import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { decodeEntry, writeEntry } from "../../raft/entry-codec.ts";
 import type { Entry, Payload } from "../../raft/entry.ts";
-import { ESCAPE, vectorEscape } from "./vector-escape.ts";
+import { ESCAPE, getSimdEscaper } from "./vector-escape.ts";
 
 /** The last byte of a record. */
 export const RECORD_TERMINATOR = 0xff;
@@ -57,14 +57,14 @@ const writer = new MessageWriter();
 const sourceView = new DataViewCache();
 
 const DECODE_BUFFER_BYTES = 16 * 1024;
-/** Short records are decoded into this buffer, from `sharedBufferOffset` on. */
-let sharedBuffer = Buffer.alloc(0);
-let sharedBufferOffset = 0;
+/** Short records are decoded into this buffer, from `decodeBufferOffset` on. */
+let decodeBuffer = Buffer.alloc(0);
+let decodeBufferOffset = 0;
 
 export interface LogRecord {
   readonly entry: Entry;
   /** Whether everything before the record was durable when it was written. */
-  readonly followsSync: boolean;
+  readonly wasWrittenAfterSync: boolean;
 }
 
 /** Encodes records one after the other into one buffer, so that a single write appends them all. */
@@ -88,7 +88,7 @@ export class LogRecordEncoder {
     this.#size = 0;
   }
 
-  add({ entry, followsSync }: LogRecord): void {
+  add({ entry, wasWrittenAfterSync }: LogRecord): void {
     const { payload } = entry;
     // The command comes last in an encoded entry, so a long one can be appended separately.
     const long =
@@ -97,7 +97,7 @@ export class LogRecordEncoder {
     const endAt = writer.reserve(1);
     writer.buffer[endAt] = RECORD_TERMINATOR;
     writeEntry(writer, long === null ? entry : { ...entry, payload: EMPTY_COMMAND });
-    writer.integer(2 * entry.index + (followsSync ? 1 : 0));
+    writer.writeInteger(2 * entry.index + (wasWrittenAfterSync ? 1 : 0));
     const start = writer.reserve(CHECKSUM_BYTES);
     const { buffer } = writer;
     buffer.writeUInt32LE(0, start);
@@ -113,7 +113,7 @@ export class LogRecordEncoder {
   }
 
   #addLongCommand(command: Buffer): void {
-    const vectors = vectorEscape();
+    const vectors = getSimdEscaper();
     if (vectors === null) this.#addEscaped(command, 0, command.length);
     else this.#size = vectors.escape(command, this.#bytes, this.#size);
   }
@@ -161,25 +161,25 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
   const checksum = crc32(TERMINATOR_BUFFER, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_ZEROED_CHECKSUM));
   if (content.readUInt32LE() !== checksum) return null;
   const cursor = new MessageCursor(content, CHECKSUM_BYTES);
-  const position = cursor.integer();
+  const position = cursor.readInteger();
   const entry = decodeEntry(Math.floor(position / 2), cursor);
-  return { entry, followsSync: position % 2 === 1 };
+  return { entry, wasWrittenAfterSync: position % 2 === 1 };
 }
 
 /** Unescapes a short record into a shared buffer, because an allocation costs more than the decoding. */
 function unescapeShortRecord(bytes: Buffer, start: number, end: number): Buffer {
-  if (sharedBufferOffset + end - start > sharedBuffer.length)
-    [sharedBuffer, sharedBufferOffset] = [Buffer.allocUnsafeSlow(DECODE_BUFFER_BYTES), 0];
-  const first = sharedBufferOffset;
-  sharedBufferOffset = unescapeBytes(bytes, start, end, sharedBuffer, first);
-  return sharedBuffer.subarray(first, sharedBufferOffset);
+  if (decodeBufferOffset + end - start > decodeBuffer.length)
+    [decodeBuffer, decodeBufferOffset] = [Buffer.allocUnsafeSlow(DECODE_BUFFER_BYTES), 0];
+  const first = decodeBufferOffset;
+  decodeBufferOffset = unescapeBytes(bytes, start, end, decodeBuffer, first);
+  return decodeBuffer.subarray(first, decodeBufferOffset);
 }
 
 function unescapeLongRecord(stored: Buffer): Buffer {
   if (!stored.includes(ESCAPE)) return stored;
   const bytes = Buffer.allocUnsafe(stored.length);
   // Only a damaged record ends inside an escape sequence. Leave that case to the scalar loop.
-  const vectors = stored.at(-1) === ESCAPE ? null : vectorEscape();
+  const vectors = stored.at(-1) === ESCAPE ? null : getSimdEscaper();
   return bytes.subarray(
     0,
     vectors?.unescape(stored, bytes) ?? unescapeBytes(stored, 0, stored.length, bytes, 0),

@@ -23,7 +23,7 @@ interface WasmExports {
   readonly memory: WebAssembly.Memory;
 }
 
-class VectorEscape {
+class SimdEscaper {
   readonly #exports: WasmExports;
   readonly #memory: Buffer;
 
@@ -79,18 +79,18 @@ class VectorEscape {
   }
 }
 
-let instance: VectorEscape | null | undefined;
+let sharedEscaper: SimdEscaper | null | undefined;
 
 /**
  * Returns the shared SIMD implementation, or null if WebAssembly cannot run for lack of executable memory, address
  * space or vector instructions.
  */
-export function vectorEscape(): VectorEscape | null {
-  if (instance !== undefined) return instance;
+export function getSimdEscaper(): SimdEscaper | null {
+  if (sharedEscaper !== undefined) return sharedEscaper;
   try {
-    instance = new VectorEscape();
+    sharedEscaper = new SimdEscaper();
   } catch {
-    instance = null;
+    sharedEscaper = null;
   }
-  return instance;
+  return sharedEscaper;
 }

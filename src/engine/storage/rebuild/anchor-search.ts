@@ -22,24 +22,24 @@ const ANCHORS_PER_SIDE = 2;
 const MAX_ANCHORS = 16;
 const MAX_OFFSETS_PER_CHECKSUM = 8;
 /** Up to this length, different values have different checksums. */
-const MAX_COLLISION_FREE_BYTES = 4;
+const MAX_UNIQUE_CRC_VALUE_BYTES = 4;
 /** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
 const CHECKSUM_FILTER_MASK = 0xffff;
 
 type LengthAndChecksum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
 
-interface Anchor extends LengthAndChecksum {
+interface NeighbourAnchor extends LengthAndChecksum {
   readonly wantedValue: ValueIdentity;
   /** The offset of the wanted value relative to the anchor's start, in bytes. */
   readonly bytesToWantedValue: number;
 }
 
-export class AnchorSearch {
+export class LostValueSearch {
   /** The values found so far, by length and checksum. */
   readonly #foundValues = new Map<string, Uint8Array>();
   readonly #wantedByChecksum: ReadonlyMap<number, readonly ValueIdentity[]>;
-  readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, Anchor>>;
+  readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, NeighbourAnchor>>;
 
   constructor(allNames: readonly ValueIdentity[]) {
     // Search for equal values only once. Otherwise the work would be quadratic in the number of equal values.
@@ -47,7 +47,7 @@ export class AnchorSearch {
     this.#wantedByChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
     this.#anchors = new Map(names.map((name) => [name, new Map()]));
     for (const name of names)
-      if (name.valueLength <= MAX_COLLISION_FREE_BYTES) this.#addAnchor(name, name, 0);
+      if (name.valueLength <= MAX_UNIQUE_CRC_VALUE_BYTES) this.#addAnchor(name, name, 0);
   }
 
   foundCopyOf(name: ValueIdentity): Uint8Array | null {
@@ -124,7 +124,7 @@ export class AnchorSearch {
     file: ReadFile,
     first: ValueIdentity,
     firstOffset: number,
-    bySum: ReadonlyMap<string, readonly Anchor[]>,
+    bySum: ReadonlyMap<string, readonly NeighbourAnchor[]>,
   ): Promise<void> {
     const candidates = [{ name: first, offset: firstOffset }];
     for (const { name, offset } of candidates) {
@@ -142,7 +142,7 @@ function lengthAndChecksumKey({ valueLength, valueChecksum }: LengthAndChecksum)
   return `${valueLength} ${valueChecksum}`;
 }
 
-function anchorKey(anchor: Anchor): string {
+function anchorKey(anchor: NeighbourAnchor): string {
   return `${lengthAndChecksumKey(anchor)} ${anchor.bytesToWantedValue} ${lengthAndChecksumKey(anchor.wantedValue)}`;
 }
 

@@ -4,11 +4,11 @@
  */
 import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";
 import type { SizeAndChecksum, SegmentInfo } from "../../kv/store/value-segment.ts";
-import { valueFileName } from "../server-files.ts";
+import { segmentFileName } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../state-file.ts";
 import { ChecksumVerifier } from "../values/segment-reading.ts";
-import { readSourceChunks, readAvailableBytes, STATE_FILE, type FileSource } from "./file-source.ts";
+import { readSourceChunks, readAvailableBytes, STATE_FILE_ALIAS, type FileSource } from "./file-source.ts";
 import { decodeKeyRecords } from "./key-records.ts";
 
 /**
@@ -21,8 +21,8 @@ export async function findDamagedValues(
   verifiedSegments: Set<string> = new Set(),
 ): Promise<readonly ValueIdentity[]> {
   const { snapshot, segments: numbers = [] } = decodeStateFile(
-    STATE_FILE,
-    await readAvailableBytes(source, STATE_FILE),
+    STATE_FILE_ALIAS,
+    await readAvailableBytes(source, STATE_FILE_ALIAS),
   );
   if (snapshot === null) return [];
   const { segmentList } = await loadSnapshot(snapshot, readSourceChunks(source, snapshot));
@@ -41,11 +41,11 @@ async function findDamagedValuesInSegment(
   number: number,
   info: SegmentInfo,
 ): Promise<readonly ValueIdentity[]> {
-  const values = readSourceChunks(source, valueFileName(number, "values"));
+  const values = readSourceChunks(source, segmentFileName(number, "values"));
   const damaged: ValueIdentity[] = [];
   let [unchecked, record] = [Buffer.alloc(0), 0];
   for await (const records of decodeKeyRecords(
-    checkedChunks(source, valueFileName(number, "keys"), info.keys),
+    readVerifiedChunks(source, segmentFileName(number, "keys"), info.keys),
   )) {
     for (const name of records) {
       while (unchecked.length < name.valueLength) {
@@ -62,13 +62,13 @@ async function findDamagedValuesInSegment(
 }
 
 /** Yields a file's chunks. Throws if its size or checksum differs from `sum`. */
-async function* checkedChunks(
+async function* readVerifiedChunks(
   source: FileSource,
   name: string,
   sum: SizeAndChecksum,
 ): AsyncGenerator<Uint8Array> {
   for (const check = new ChecksumVerifier(name, sum); check.remainingBytes > 0;) {
-    const chunk = (await source(name, check.size)).subarray(0, check.remainingBytes);
+    const chunk = (await source(name, check.consumedBytes)).subarray(0, check.remainingBytes);
     check.add(chunk);
     yield chunk;
   }

@@ -3,15 +3,15 @@ import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { isFormat1Data } from "../legacy/format1-names.ts";
+import { isFormat1DataFile } from "../legacy/format1-names.ts";
 import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
-import { readServer } from "../recovery/server-recovery.ts";
+import { readServerContent } from "../recovery/server-recovery.ts";
 import {
   CORRUPT_MARKER_FILE,
   DAMAGE_MARKER_FILE,
   isLogFile,
-  isServerData,
-  type ServerFiles,
+  isServerDataFile,
+  type ServerPaths,
   RETIRED_MARKER_FILE,
   STATE_COPY_FILE,
 } from "../server-files.ts";
@@ -30,11 +30,11 @@ const MAX_BIT_REPAIR_FILE_BYTES = 8 * 1024;
 /** Thrown when a running member can no longer use its files. The process then restarts and rebuilds them. */
 export class NeedsRebuildError extends RaftKvError {
   /** The message that is logged before the restart. */
-  readonly summary: string;
+  readonly restartLogMessage: string;
 
   constructor(cause: RaftKvError, summary: string = "a file is damaged: starting again to rebuild it") {
     super("corruption", cause.message, { cause });
-    this.summary = summary;
+    this.restartLogMessage = summary;
   }
 }
 
@@ -64,17 +64,17 @@ export interface StorageDamage {
  */
 export async function findDamage(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   id: MemberId,
 ): Promise<StorageDamage | null> {
   const names = await fs.listDirectory(files.directory);
-  if (names?.some((name) => name === CORRUPT_MARKER_FILE || isFormat1Data(name)) === true) return null;
+  if (names?.some((name) => name === CORRUPT_MARKER_FILE || isFormat1DataFile(name)) === true) return null;
   // Verify the values only if the member has stopped because of a damaged value. Normally that is not needed, because a
   // running member repairs damaged values itself.
   const isMarked = isMarkedDamaged(fs, files);
   const found = await tryRead(async () =>
     closeSegments(
-      (await readServer(fs, files, id, isMarked ? Infinity : 0, !isMarked, () => false)).segments,
+      (await readServerContent(fs, files, id, isMarked ? Infinity : 0, !isMarked, () => false)).segments,
     ),
   );
   if (found.kind === "intact" || found.kind === "unreadable") return null;
@@ -91,39 +91,40 @@ export async function findDamage(
  * Marks the files as belonging to an earlier incarnation of the member. The marker file is not synced, because the next
  * start can detect the outdated files again.
  */
-export function markRetired(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
+export function markRetired(fs: FileSystem, { directory }: ServerPaths): Promise<void> {
   return fs.writeFile(`${directory}/${RETIRED_MARKER_FILE}`, new Uint8Array());
 }
 
-export function isMarkedRetired(fs: FileSystem, { directory }: ServerFiles): boolean {
+export function isMarkedRetired(fs: FileSystem, { directory }: ServerPaths): boolean {
   return fs.exists(`${directory}/${RETIRED_MARKER_FILE}`);
 }
 
-export function markDamaged(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
+export function markDamaged(fs: FileSystem, { directory }: ServerPaths): Promise<void> {
   return fs.writeFile(`${directory}/${DAMAGE_MARKER_FILE}`, new Uint8Array());
 }
 
-export function isMarkedDamaged(fs: FileSystem, { directory }: ServerFiles): boolean {
+export function isMarkedDamaged(fs: FileSystem, { directory }: ServerPaths): boolean {
   return fs.exists(`${directory}/${DAMAGE_MARKER_FILE}`);
 }
 
-export async function unmarkDamaged(fs: FileSystem, files: ServerFiles): Promise<void> {
+export async function unmarkDamaged(fs: FileSystem, files: ServerPaths): Promise<void> {
   if (isMarkedDamaged(fs, files)) await removeFile(fs, `${files.directory}/${DAMAGE_MARKER_FILE}`, "noData");
 }
 
 /** Resolves to whether a member has run with these files, and its state file is damaged or missing. */
 export async function hasDamagedStateFile(
   fs: FileSystem,
-  { stateFile, directory }: ServerFiles,
+  { stateFile, directory }: ServerPaths,
 ): Promise<boolean> {
   const names = (await fs.listDirectory(directory)) ?? [];
-  if (names.some(isFormat1Data)) return false;
+  if (names.some(isFormat1DataFile)) return false;
   const bytes = await fs.readFile(stateFile);
   // A snapshot alone does not show that the state file was lost: an interrupted restore leaves one too.
   if (bytes === null)
     return (
       names.some(isLogFile) ||
-      ([COMMIT_HINT_FILE, STATE_COPY_FILE].some((name) => names.includes(name)) && names.some(isServerData))
+      ([COMMIT_HINT_FILE, STATE_COPY_FILE].some((name) => names.includes(name)) &&
+        names.some(isServerDataFile))
     );
   try {
     decodeStateFile(stateFile, bytes);
@@ -137,7 +138,7 @@ export async function hasDamagedStateFile(
  * Corrects a single flipped bit in the state file, and resolves to whether it did. The file cannot be repaired from
  * peers, because they do not store this member's term and vote.
  */
-export async function repairStateFileBitFlip(fs: FileSystem, files: ServerFiles): Promise<boolean> {
+export async function repairStateFileBitFlip(fs: FileSystem, files: ServerPaths): Promise<boolean> {
   const bytes = (await hasDamagedStateFile(fs, files)) ? await fs.readFile(files.stateFile) : null;
   const corrected = bytes === null ? null : undoSingleBitFlip(bytes);
   if (corrected !== null) await replaceFile(fs, files.stateFile, corrected);

@@ -9,13 +9,13 @@ import {
   damagedCopyName,
   damagedCopyNumber,
   type DamagedCopyPrefix,
-  type ServerFiles,
+  type ServerPaths,
 } from "../server-files.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
+import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { removeFile } from "../fs/removal.ts";
 
 const MAX_KEPT_COPIES = 3;
-const MAX_KEPT_BYTES = 32 * 1024 * 1024;
+const MAX_DAMAGED_COPY_BYTES = 32 * 1024 * 1024;
 
 export interface DamagedFile {
   readonly name: string;
@@ -26,13 +26,13 @@ export interface DamagedFile {
 export async function readDamagedFile(fs: FileSystem, path: string): Promise<DamagedFile> {
   const read = async (): Promise<Uint8Array | undefined> => {
     const file = await fs.openRead(path);
-    return file?.read(0, MAX_KEPT_BYTES).finally(() => file.close());
+    return file?.read(0, MAX_DAMAGED_COPY_BYTES).finally(() => file.close());
   };
-  return { name: basename(path), bytes: (await read().catch(nullIfExpected)) ?? new Uint8Array() };
+  return { name: basename(path), bytes: (await read().catch(nullIfRaftKvError)) ?? new Uint8Array() };
 }
 
 /** Resolves to how often the member was rebuilt. */
-export function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promise<number> {
+export function countRebuilds(fs: FileSystem, { directory }: ServerPaths): Promise<number> {
   return highestCopyNumber(fs, directory, "damaged");
 }
 
@@ -40,13 +40,13 @@ export function countRebuilds(fs: FileSystem, { directory }: ServerFiles): Promi
  * Saves a numbered copy of the damaged file that caused a rebuild, and resolves to the copy's path. On a full disk the
  * copy is empty or missing.
  */
-export async function keepDamagedFile(
+export async function saveDamagedCopy(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   file: DamagedFile,
 ): Promise<string> {
   const path = await writeCopy(fs, directory, file, "damaged");
-  await fs.syncDirectory(directory).catch(nullIfExpected);
+  await fs.syncDirectory(directory).catch(nullIfRaftKvError);
   return path;
 }
 
@@ -59,7 +59,7 @@ export async function saveDamagedCopyUnsynced(
   directory: string,
   path: string,
 ): Promise<void> {
-  await writeCopy(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(nullIfExpected);
+  await writeCopy(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(nullIfRaftKvError);
 }
 
 async function highestCopyNumber(
@@ -86,6 +86,6 @@ async function writeCopy(
   await fs
     .writeFile(path, bytes)
     .catch(() => fs.writeFile(path, new Uint8Array()))
-    .catch(nullIfExpected);
+    .catch(nullIfRaftKvError);
   return path;
 }

@@ -2,18 +2,18 @@
  * Reads a member's files for a rebuild. The files are read straight from disk, so a member that is too damaged to start
  * can still supply them to its peers.
  */
-import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { isServerData, type ServerFiles, STATE_COPY_FILE } from "../server-files.ts";
-import { decodeStateFileOrNull, isOlderThanCopy, type ServerState } from "../state-file.ts";
+import { isServerDataFile, type ServerPaths, STATE_COPY_FILE } from "../server-files.ts";
+import { decodeStateFileOrNull, isStateOlderThanItsCopy, type ServerState } from "../state-file.ts";
 
 /** The name by which the state file is requested from a `FileSource`. */
-export const STATE_FILE = "state";
+export const STATE_FILE_ALIAS = "state";
 /**
  * The name of a virtual file. A member that starts from a copied directory serves its last log position to peers under
  * this name.
  */
-export const COPIED_LOG_END_FILE = "copy-end";
+export const VIRTUAL_LOG_END_FILE = "copy-end";
 /** A chunk of this size takes two seconds on a 1 Mbit/s link. */
 const CHUNK_BYTES = 256 * 1024;
 
@@ -23,11 +23,11 @@ const CHUNK_BYTES = 256 * 1024;
  */
 export type FileSource = (name: string, offset: number) => Promise<Uint8Array>;
 
-export function localSource(fs: FileSystem, { stateFile, directory }: ServerFiles): FileSource {
+export function localSource(fs: FileSystem, { stateFile, directory }: ServerPaths): FileSource {
   return async (name, offset) => {
-    if (name !== STATE_FILE && name !== STATE_COPY_FILE && !isServerData(name))
+    if (name !== STATE_FILE_ALIAS && name !== STATE_COPY_FILE && !isServerDataFile(name))
       throw new RaftKvError("invalidArgument", `${JSON.stringify(name)} is no file of a member`);
-    const file = await fs.openRead(name === STATE_FILE ? stateFile : `${directory}/${name}`);
+    const file = await fs.openRead(name === STATE_FILE_ALIAS ? stateFile : `${directory}/${name}`);
     return file === null ? new Uint8Array() : file.read(offset, CHUNK_BYTES).finally(() => file.close());
   };
 }
@@ -41,7 +41,7 @@ export async function readAvailableBytes(
   const chunks: Uint8Array[] = [];
   let size = 0;
   while (size < maxBytes) {
-    const chunk = await source(name, size).catch(nullIfExpected);
+    const chunk = await source(name, size).catch(nullIfRaftKvError);
     if (chunk === null) break;
     chunks.push(chunk);
     size += chunk.length;
@@ -56,11 +56,11 @@ export async function readAvailableBytes(
  */
 export async function readLatestState(source: FileSource): Promise<ServerState | null> {
   const readBoth = async (): Promise<ServerState | null> => {
-    const state = await readState(source, STATE_FILE);
+    const state = await readState(source, STATE_FILE_ALIAS);
     const copy = await readState(source, STATE_COPY_FILE);
-    return state === null || isOlderThanCopy(state, copy) ? copy : state;
+    return state === null || isStateOlderThanItsCopy(state, copy) ? copy : state;
   };
-  return readBoth().catch(nullIfExpected);
+  return readBoth().catch(nullIfRaftKvError);
 }
 
 /** Reads the state file or its copy. Resolves to null if it is missing or damaged. */

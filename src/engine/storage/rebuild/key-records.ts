@@ -1,5 +1,5 @@
 import type { ValueIdentity } from "../../kv/damaged-values.ts";
-import { readRecordHead, RECORD_HEAD_BYTES, type KeyRecordHeader } from "../../kv/store/value-segment.ts";
+import { readRecordHeader, RECORD_HEADER_BYTES, type KeyRecordHeader } from "../../kv/store/value-segment.ts";
 
 export interface SegmentKeyRecord extends ValueIdentity {
   /** Where the value begins in the values file. */
@@ -18,11 +18,11 @@ export async function* decodeKeyRecords(
     const bytes = Buffer.concat([rest, chunk]);
     const records: SegmentKeyRecord[] = [];
     let at = 0;
-    while (at + RECORD_HEAD_BYTES <= bytes.length) {
-      const { modRevision, valueLength, valueChecksum, keyLength } = readRecordHead(bytes, at);
-      const end = at + RECORD_HEAD_BYTES + keyLength;
+    while (at + RECORD_HEADER_BYTES <= bytes.length) {
+      const { modRevision, valueLength, valueChecksum, keyLength } = readRecordHeader(bytes, at);
+      const end = at + RECORD_HEADER_BYTES + keyLength;
       if (end > bytes.length) break;
-      const key = bytes.toString("latin1", at + RECORD_HEAD_BYTES, end);
+      const key = bytes.toString("latin1", at + RECORD_HEADER_BYTES, end);
       records.push({ key, modRevision, valueLength, valueChecksum, offset });
       [at, offset] = [end, offset + valueLength];
     }
@@ -40,10 +40,10 @@ export async function* scanForRecordHeaders(
     const bytes = Buffer.concat([rest, chunk]);
     const heads: KeyRecordHeader[] = [];
     let at = 0;
-    while (at + RECORD_HEAD_BYTES <= bytes.length) {
+    while (at + RECORD_HEADER_BYTES <= bytes.length) {
       const head = tryReadRecordHeader(bytes, at);
       if (head !== null) heads.push(head);
-      at += head === null ? 1 : RECORD_HEAD_BYTES;
+      at += head === null ? 1 : RECORD_HEADER_BYTES;
     }
     rest = bytes.subarray(at);
     yield heads;
@@ -53,6 +53,6 @@ export async function* scanForRecordHeaders(
 function tryReadRecordHeader(bytes: Buffer, at: number): KeyRecordHeader | null {
   const modRevision = bytes.readDoubleLE(at);
   if (!Number.isSafeInteger(modRevision) || modRevision < 1) return null;
-  const head = readRecordHead(bytes, at);
+  const head = readRecordHeader(bytes, at);
   return Number.isSafeInteger(head.createRevision) && Number.isSafeInteger(head.version) ? head : null;
 }

@@ -11,8 +11,12 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { truncateOpenFile, removeFile } from "../fs/removal.ts";
 import { EndMark } from "../log/end-mark.ts";
 import { tryRead } from "../read-outcome.ts";
-import { latestConfiguration, readWithoutSegments, type ServerContent } from "../recovery/server-recovery.ts";
-import { STATE_COPY_FILE, type ServerFiles } from "../server-files.ts";
+import {
+  latestConfiguration,
+  readServerWithoutSegments,
+  type ServerContent,
+} from "../recovery/server-recovery.ts";
+import { STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { encodeStateFile } from "../state-file.ts";
 import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import type { MemberId } from "../../raft/entry.ts";
@@ -21,10 +25,10 @@ import type { MemberId } from "../../raft/entry.ts";
  * Restores the state file from its copy, if the copy is consistent with the other files. Only a cluster's sole voter
  * may do so, because the copy may lack the latest vote.
  */
-export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
+export async function restoreStateFile(fs: FileSystem, files: ServerPaths): Promise<boolean> {
   const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY_FILE}` };
-  const found = await tryRead(() => readWithoutSegments(fs, copy));
-  if (found.kind !== "intact" || !isOnlyVoter(found.value) || found.value.log.lostEnd !== null) return false;
+  const found = await tryRead(() => readServerWithoutSegments(fs, copy));
+  if (found.kind !== "intact" || !isOnlyVoter(found.value) || found.value.log.lostTail !== null) return false;
   const bytes = encodeStateFile(found.value.state);
   if (
     !found.value.leftOvers.areSafeToDelete ||
@@ -49,25 +53,25 @@ export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Prom
  */
 export async function truncateDamagedLogTail(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   hasIntactPeer: boolean = false,
 ): Promise<boolean> {
-  const found = await tryRead(() => readWithoutSegments(fs, files));
+  const found = await tryRead(() => readServerWithoutSegments(fs, files));
   if (found.kind !== "intact") return false;
   const { state, log } = found.value;
-  if (log.lostEnd?.canBeTruncated !== true) return false;
-  const { lastAcknowledged } = log.lostEnd;
+  if (log.lostTail?.canBeTruncated !== true) return false;
+  const { lastAcknowledged } = log.lostTail;
   const isSmall = votersIn(found.value).length < 3;
   if (
     !(hasIntactPeer && isSmall) &&
-    (lastAcknowledged === null || isLessUpToDate(log.last, lastAcknowledged))
+    (lastAcknowledged === null || isLessUpToDate(log.lastPosition, lastAcknowledged))
   ) {
     if (lastAcknowledged === null || isSmall) return false;
     const hardState = hardStateAfterLostLogTail(state.hardState, lastAcknowledged);
     await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
   }
   const file = await fs.openAppend(`${files.directory}/${defined(state.log.at(-1), "a file can be cut")}`);
-  await truncateOpenFile(file, log.end, "noData")
+  await truncateOpenFile(file, log.entriesEndOffset, "noData")
     .then(() => file.sync())
     .finally(() => file.close());
   await removeFile(fs, `${files.directory}/${COMMIT_HINT_FILE}`, "noData");
@@ -75,7 +79,7 @@ export async function truncateDamagedLogTail(
   // (lost-state.ts).
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
-  await (await EndMark.open(fs, files.directory, state.identity.clusterId, log.last)).close();
+  await (await EndMark.open(fs, files.directory, state.identity.clusterId, log.lastPosition)).close();
   return true;
 }
 

@@ -1,21 +1,21 @@
 /** Finds the end of another member's log, even if that member's files are damaged. */
-import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { logFileName, STATE_COPY_FILE } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
-import { readState, STATE_FILE, readWholeFile, type FileSource } from "./file-source.ts";
+import { nullIfRaftKvError } from "../../../base/errors.ts";
+import { readState, STATE_FILE_ALIAS, readWholeFile, type FileSource } from "./file-source.ts";
 import { readFragment } from "./log-fragment.ts";
 
 /**
  * Resolves to the position of the last readable entry, or to null if neither the state file nor its copy is readable.
  * Rejects if `source` fails.
  */
-export async function readLogEnd(source: FileSource): Promise<SnapshotPosition | null> {
-  let end: SnapshotPosition | null = null;
+export async function readLogEnd(source: FileSource): Promise<LogPosition | null> {
+  let end: LogPosition | null = null;
   // Read both the state file and its copy, because either may be damaged or outdated.
-  for (const name of [STATE_FILE, STATE_COPY_FILE]) {
-    const state = await readState(source, name).catch(nullIfExpected);
+  for (const name of [STATE_FILE_ALIAS, STATE_COPY_FILE]) {
+    const state = await readState(source, name).catch(nullIfRaftKvError);
     if (state !== null) end = laterPosition(end ?? LOG_ORIGIN, await lastPositionInFiles(source, state));
   }
   // The log may continue in newer files that neither the state file nor its copy lists.
@@ -30,9 +30,9 @@ export async function readLogEnd(source: FileSource): Promise<SnapshotPosition |
 async function lastPositionInFiles(
   source: FileSource,
   { snapshot, log }: Pick<ServerState, "snapshot" | "log">,
-): Promise<SnapshotPosition> {
+): Promise<LogPosition> {
   const header = snapshot === null ? null : firstRecordOf(await source(snapshot, 0));
-  const { position = LOG_ORIGIN }: { position?: SnapshotPosition } = JSON.parse(header ?? "{}");
+  const { position = LOG_ORIGIN }: { position?: LogPosition } = JSON.parse(header ?? "{}");
   for (const name of log.toReversed()) {
     const { lastIndex: index, terms } = readFragment(name, await readWholeFile(source, name));
     const term = terms.get(index);
@@ -41,6 +41,6 @@ async function lastPositionInFiles(
   return position;
 }
 
-export function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
+export function laterPosition(a: LogPosition, b: LogPosition): LogPosition {
   return isLessUpToDate(a, b) ? b : a;
 }

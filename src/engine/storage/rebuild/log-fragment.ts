@@ -12,7 +12,7 @@
  * `withoutMisplacedEntries` filters such records out first.
  */
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { stripLogPadding } from "../log/log-file.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../log/log-record.ts";
 import { decodeTextRecord } from "../text-record.ts";
@@ -59,7 +59,7 @@ export function readFragment(name: string, file: Buffer): LogFragment {
   if (header?.firstIndex === lastIndex + 1) fragment.terms.set(lastIndex, header.previousTerm);
   // If a record ends before the first newline, the header's newline is lost. Scan from the start then.
   if (bytes.subarray(0, readableEnd).includes(RECORD_TERMINATOR)) readableEnd = 0;
-  const seen: SnapshotPosition[] = Array.from(fragment.terms, ([index, term]) => ({ index, term }));
+  const seen: LogPosition[] = Array.from(fragment.terms, ([index, term]) => ({ index, term }));
   for (
     let start = readableEnd, end;
     (end = bytes.indexOf(RECORD_TERMINATOR, start)) !== -1;
@@ -80,7 +80,7 @@ export function readFragment(name: string, file: Buffer): LogFragment {
 }
 
 /** Returns whether the positions can come from one log: each index has one term, and terms never decrease. */
-function couldBeFromOneLog(positions: readonly SnapshotPosition[]): boolean {
+function couldBeFromOneLog(positions: readonly LogPosition[]): boolean {
   return positions
     .toSorted((a, b) => a.index - b.index || b.term - a.term)
     .every(({ term }, at, sorted) => term >= (sorted[at - 1]?.term ?? 0));

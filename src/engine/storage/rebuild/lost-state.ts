@@ -11,7 +11,7 @@ import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readEndMark } from "../log/end-mark.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
-import { logFileName, type ServerFiles } from "../server-files.ts";
+import { logFileName, type ServerPaths } from "../server-files.ts";
 import { encodeStateFile, readStateCopy } from "../state-file.ts";
 import { hasDamagedStateFile } from "./damage.ts";
 
@@ -20,15 +20,15 @@ import { hasDamagedStateFile } from "./damage.ts";
  * takes the old term from an unsynced copy of the file, which may lack the last updates before a power loss. No cluster
  * holds this many elections in so short a time.
  */
-const SKIPPED_TERMS = 1000;
+const LOST_STATE_TERM_BUMP = 1000;
 
 /**
  * Writes a new state file to replace a lost one. Resolves to false if the remaining files do not show which entries the
  * member has acknowledged. `highestTerm` is the highest term among all other voters.
  */
-export async function replaceLostState(
+export async function replaceLostStateFile(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   highestTerm: Term,
 ): Promise<boolean> {
   const { directory, serverId } = files;
@@ -36,13 +36,13 @@ export async function replaceLostState(
   if (copy === null || (await readEndMark(fs, directory, copy.identity.clusterId)) === null) return false;
   const synced = await readSyncedEnd(fs, directory, copy);
   if (synced === null) return false;
-  const ownTerm = Math.max(copy.hardState.currentTerm, synced.term) + SKIPPED_TERMS;
+  const ownTerm = Math.max(copy.hardState.currentTerm, synced.term) + LOST_STATE_TERM_BUMP;
   const hardState = hardStateAfterLostVotes(copy.hardState, Math.max(ownTerm, highestTerm), serverId);
   for await (const found of recoveryCandidates(fs, directory, copy)) {
-    const next = logFileName(found.last.index + 1);
+    const next = logFileName(found.lastPosition.index + 1);
     const lacksFile = copy.log.some((name) => name >= next && !found.state.log.includes(name));
     if (
-      isLessUpToDate(found.last, synced) ||
+      isLessUpToDate(found.lastPosition, synced) ||
       found.hasHoleInLog ||
       found.firstKnownMissingIndex < Infinity ||
       lacksFile
@@ -53,7 +53,7 @@ export async function replaceLostState(
   }
   // The log or the checkpoint is damaged too. Restore only the state file. Leave the recorded end of the log
   // (end-mark.ts) unchanged, because the next repair needs it.
-  if (!synced.isExact || !(await hasDamagedStateFile(fs, files))) return false;
+  if (!synced.coversAllAcks || !(await hasDamagedStateFile(fs, files))) return false;
   await replaceFile(fs, files.stateFile, encodeStateFile({ ...copy, hardState }));
   return true;
 }

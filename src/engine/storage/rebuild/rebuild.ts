@@ -12,24 +12,24 @@
  * The member then has every entry that it has acknowledged, and can vote at once. A crash before step 4 loses nothing,
  * because step 3 replaces a file only with one that has all its content.
  */
-import { FIRST_VERSION } from "../../kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../../kv/store/value-segment.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
 import { LogRecordEncoder } from "../log/log-record.ts";
-import { versionRaisesAfter, withVersionRaise } from "../raised-format.ts";
+import { versionRaisesAfterAppend, withVersionRaise } from "../raised-format.ts";
 import {
   isSegmentFile,
   logFileName,
-  receivedSnapshotName,
+  incomingSnapshotName,
   snapshotIndexOf,
   snapshotName,
-  valueFileName,
-  type ServerFiles,
+  segmentFileName,
+  type ServerPaths,
   RETIRED_MARKER_FILE,
   STATE_COPY_FILE,
 } from "../server-files.ts";
@@ -37,7 +37,7 @@ import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, encodeStateFile, type ServerState } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
-import { localSource, readAvailableBytes, STATE_FILE, type FileSource } from "./file-source.ts";
+import { localSource, readAvailableBytes, STATE_FILE_ALIAS, type FileSource } from "./file-source.ts";
 import {
   reconstructLogSuffix,
   readFragment,
@@ -53,7 +53,7 @@ import { beginSetAside, setAside } from "./set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { removeFile, renameOver } from "../fs/removal.ts";
 import { EndMark } from "../log/end-mark.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
+import { nullIfRaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../identity.ts";
 
 /** A member whose files can supply data for the rebuild. Its state file, or the copy of its state file, must be readable. */
@@ -64,7 +64,7 @@ interface Donor {
 
 interface RebuildContext {
   readonly fs: FileSystem;
-  readonly files: ServerFiles;
+  readonly files: ServerPaths;
   readonly localMember: Donor;
   /** The members whose files can be read, beginning with this one. */
   readonly donors: readonly Donor[];
@@ -78,18 +78,18 @@ interface RebuildContext {
  */
 export async function rebuildFiles(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   recoverable: RecoverableState,
   others: readonly FileSource[],
 ): Promise<boolean> {
-  const { state, log, snapshotPosition, syncedLogEnd } = recoverable;
+  const { state, logFragments, snapshotPosition, syncedLogEnd } = recoverable;
   if (state === null) return false;
   const own = { source: localSource(fs, files), state };
   const found = await Promise.all(
     others.map((source) =>
-      openDonor(source, STATE_FILE, state)
+      openDonor(source, STATE_FILE_ALIAS, state)
         .catch(() => openDonor(source, STATE_COPY_FILE, state))
-        .catch(nullIfExpected),
+        .catch(nullIfRaftKvError),
     ),
   );
   const donors = [own, ...found.filter((donor) => donor !== null)];
@@ -100,9 +100,13 @@ export async function rebuildFiles(
   if (lastIndex === null) return false;
   const anchors = [
     ...positionAsFragment(snapshotPosition),
-    ...positionAsFragment(syncedLogEnd?.isExact === true ? syncedLogEnd : null),
+    ...positionAsFragment(syncedLogEnd?.coversAllAcks === true ? syncedLogEnd : null),
   ];
-  const suffix = reconstructLogSuffix(lastIndex, [...withoutMisplacedEntries(log), ...anchors], fragments);
+  const suffix = reconstructLogSuffix(
+    lastIndex,
+    [...withoutMisplacedEntries(logFragments), ...anchors],
+    fragments,
+  );
   // If the member stopped because of a damaged value, keeping that value would stop it again. In that case, first try
   // to rebuild with intact values only.
   const rebuild = { fs, files, localMember: own, donors, allowsDamagedValues: !isMarkedDamaged(fs, files) };
@@ -118,11 +122,11 @@ export async function rebuildFiles(
 /** Sets a member's files aside, and writes the empty state with which it rejoins its cluster. */
 export async function resetFilesForRejoin(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   identity: ServerIdentity,
   hardState: HardState,
 ): Promise<void> {
-  const raisedAt = withVersionRaise(identity.firstVersion ?? FIRST_VERSION, 0);
+  const raisedAt = withVersionRaise(identity.firstVersion ?? FIRST_CLUSTER_VERSION, 0);
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
   await removeFile(fs, `${files.directory}/${RETIRED_MARKER_FILE}`, "noData");
   await beginSetAside(fs, files, state);
@@ -158,7 +162,7 @@ async function readLogFragments({ source, state }: Donor): Promise<readonly LogF
  * Wraps a position as a log fragment without entries. The log's reconstruction can then use a term that is known only
  * from the snapshot or from the recorded end of the log.
  */
-function positionAsFragment(position: SnapshotPosition | null): readonly KnownEntries[] {
+function positionAsFragment(position: LogPosition | null): readonly KnownEntries[] {
   if (position === null) return [];
   const terms = new Map([[position.index, position.term]]);
   return [{ entries: new Map(), terms }];
@@ -176,7 +180,7 @@ async function readDonorSnapshot({ source, state }: Donor): Promise<Buffer | nul
 async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogSuffix): Promise<boolean> {
   for (const donor of rebuild.donors) {
     const bytes = await readDonorSnapshot(donor);
-    if (bytes === null || (await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfExpected)) !== null)
+    if (bytes === null || (await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfRaftKvError)) !== null)
       continue;
     const alike = rebuild.donors.filter(
       (each) => each !== donor && donorSnapshotIndex(each) === donorSnapshotIndex(donor),
@@ -202,12 +206,13 @@ async function rebuildFrom(
 ): Promise<boolean> {
   const { fs, files, localMember } = rebuild;
   const { identity } = localMember.state;
-  const content = bytes === null ? null : await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfExpected);
+  const content =
+    bytes === null ? null : await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfRaftKvError);
   if (bytes !== null && content?.clusterId !== identity.clusterId) return false;
   const position = content?.info.position ?? LOG_ORIGIN;
   const entries = entriesAfter(position, suffix);
   if (entries === null) return false;
-  const segments = content?.segmentList ? await gatherSegments(rebuild, donor, content) : undefined;
+  const segments = content?.segmentList ? await fetchNeededSegments(rebuild, donor, content) : undefined;
   if (segments === null) return false;
   let { snapshot } = localMember.state;
   if (donor !== localMember) {
@@ -215,8 +220,8 @@ async function rebuildFrom(
     if (bytes !== null && snapshot !== null) await writeAtomically(rebuild, snapshot, bytes);
   }
   const log = await writeLog(rebuild, position, entries);
-  const version = content?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
-  const raisedAt = versionRaisesAfter(withVersionRaise(version, position.index), entries);
+  const version = content?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
+  const raisedAt = versionRaisesAfterAppend(withVersionRaise(version, position.index), entries);
   // Adopt the term of the member that supplied the snapshot, if it is higher. The current term must not be below the
   // snapshot's term.
   const { currentTerm } = donor.state.hardState;
@@ -234,7 +239,7 @@ async function rebuildFrom(
  * Returns the entries to keep after a snapshot at this position. Returns null if they cannot be shown to follow the
  * snapshot without a gap.
  */
-function entriesAfter({ index, term }: SnapshotPosition, suffix: LogSuffix): readonly Entry[] | null {
+function entriesAfter({ index, term }: LogPosition, suffix: LogSuffix): readonly Entry[] | null {
   const { baseIndex, baseTerm, entries } = suffix;
   if (index < baseIndex) return null;
   const later = entries.slice(index - baseIndex);
@@ -248,7 +253,7 @@ function entriesAfter({ index, term }: SnapshotPosition, suffix: LogSuffix): rea
  * Fetches the missing or damaged segment files of a checkpoint. Resolves to all its segment numbers, or to null if no
  * member can supply one of the files.
  */
-async function gatherSegments(
+async function fetchNeededSegments(
   rebuild: RebuildContext,
   donor: Donor,
   { segmentList }: SnapshotContent,
@@ -272,7 +277,7 @@ async function gatherSegments(
       // synced.
       for (const part of number < firstNew ? SEGMENT_PARTS : [])
         if (!damaged.includes(part) && info[part].size > 0)
-          await fs.syncFile(`${files.directory}/${valueFileName(number, part)}`);
+          await fs.syncFile(`${files.directory}/${segmentFileName(number, part)}`);
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.donors.map((each) => () => readSegmentFile(each, at, info, part));
         const bytes = await findOrMergeIntactCopy(info[part], readers);
@@ -281,7 +286,7 @@ async function gatherSegments(
         if (bytes === null && donor === localMember && part === "values" && rebuild.allowsDamagedValues)
           continue;
         if (bytes === null) return null;
-        await writeAtomically(rebuild, valueFileName(number, part), bytes);
+        await writeAtomically(rebuild, segmentFileName(number, part), bytes);
       }
     }
     isComplete = true;
@@ -289,7 +294,7 @@ async function gatherSegments(
   } finally {
     for (const number of isComplete ? [] : numbers.filter((each) => each >= firstNew))
       for (const part of SEGMENT_PARTS)
-        await removeFile(fs, `${files.directory}/${valueFileName(number, part)}`, "neverUsed");
+        await removeFile(fs, `${files.directory}/${segmentFileName(number, part)}`, "neverUsed");
   }
 }
 
@@ -306,21 +311,21 @@ async function readSegmentFile(
   const number = state.segments?.[at];
   return number === undefined
     ? Buffer.alloc(0)
-    : readAvailableBytes(source, valueFileName(number, part), info[part].size);
+    : readAvailableBytes(source, segmentFileName(number, part), info[part].size);
 }
 
 /** Writes the entries to one new log file. Resolves to the file names for the state file. */
 async function writeLog(
   rebuild: RebuildContext,
-  { index, term }: SnapshotPosition,
+  { index, term }: LogPosition,
   entries: readonly Entry[],
 ): Promise<readonly string[]> {
   if (entries.length === 0) return [];
   const firstIndex: LogIndex = index + 1;
   const records = new LogRecordEncoder();
-  // The whole file is synced before it is used. `followsSync` keeps recovery from mistaking later damage for a torn
+  // The whole file is synced before it is used. `wasWrittenAfterSync` keeps recovery from mistaking later damage for a torn
   // write.
-  for (const entry of entries) records.add({ entry, followsSync: true });
+  for (const entry of entries) records.add({ entry, wasWrittenAfterSync: true });
   const header = encodeLogFileHeader(rebuild.localMember.state.identity, firstIndex, term);
   await writeAtomically(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));
   return [logFileName(firstIndex)];
@@ -332,7 +337,7 @@ async function writeAtomically(
   name: string,
   bytes: Buffer,
 ): Promise<void> {
-  const temporary = `${directory}/${receivedSnapshotName(1)}`;
+  const temporary = `${directory}/${incomingSnapshotName(1)}`;
   await makeDirectoryDurably(fs, directory);
   await removeFile(fs, temporary, "noData");
   try {

@@ -1,8 +1,8 @@
 /** Reads what can still be recovered from a member's damaged files, without changing them. */
-import { isCorruptionError, nullIfExpected } from "../../../base/errors.ts";
+import { isCorruptionError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
@@ -12,9 +12,14 @@ import {
   isLogFile,
   snapshotIndexOf,
   snapshotNamesNewestFirst,
-  type ServerFiles,
+  type ServerPaths,
 } from "../server-files.ts";
-import { decodeStateFileOrNull, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
+import {
+  decodeStateFileOrNull,
+  type ServerState,
+  isStateOlderThanItsCopy,
+  readStateCopy,
+} from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
 import { localSource, readAvailableBytes, type FileSource } from "./file-source.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
@@ -32,24 +37,24 @@ export interface RecoverableState {
   /** The latest readable membership; empty if there is none. */
   readonly configuration: Configuration;
   /** The readable part of each log file, in order. */
-  readonly log: readonly LogFragment[];
+  readonly logFragments: readonly LogFragment[];
   /** Whether the snapshot is readable, and has authentication enabled. */
-  readonly snapshotHasUsers: boolean;
+  readonly isAuthEnabledInSnapshot: boolean;
   /** How far the log was synced; null if unknown. */
   readonly syncedLogEnd: SyncedLogEnd | null;
   /** The snapshot's last entry; null unless its header is intact. */
-  readonly snapshotPosition: SnapshotPosition | null;
+  readonly snapshotPosition: LogPosition | null;
 }
 
 /** The first line of a log file, a snapshot or the commit hint. */
-interface Header {
+interface PartialFileHeader {
   readonly clusterId?: string;
   readonly serverId?: MemberId;
-  readonly position?: SnapshotPosition;
+  readonly position?: LogPosition;
   readonly configuration?: Configuration;
 }
 
-interface FoundSnapshot extends Header {
+interface FoundSnapshot extends PartialFileHeader {
   /** The snapshot's file name; null if there is no snapshot. */
   readonly name: string | null;
 }
@@ -60,7 +65,7 @@ interface FoundSnapshot extends Header {
  */
 export async function readRecoverableState(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   id: MemberId,
 ): Promise<RecoverableState> {
   const source = localSource(fs, files);
@@ -106,7 +111,7 @@ export async function readRecoverableState(
   const isLatest =
     state !== null &&
     (snapshot.position?.term ?? 0) <= state.hardState.currentTerm &&
-    !isOlderThanCopy(state, copy) &&
+    !isStateOlderThanItsCopy(state, copy) &&
     !isStateFileOutdated(state, names, fragments);
   if (state !== null && !isLatest) snapshot = await findNewest();
   const log = (isLatest ? state.log : [...fragments.keys()]).flatMap((name) => fragments.get(name) ?? []);
@@ -116,15 +121,15 @@ export async function readRecoverableState(
     .filter(({ index }) => index > (snapshotPosition?.index ?? identity?.membersFrom ?? 0))
     .flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : []));
   const content = snapshot.name
-    ? await readSnapshotFile(fs, `${files.directory}/${snapshot.name}`).catch(nullIfExpected)
+    ? await readSnapshotFile(fs, `${files.directory}/${snapshot.name}`).catch(nullIfRaftKvError)
     : null;
   return {
-    snapshotHasUsers: content?.state.auth.isEnabled === true,
+    isAuthEnabledInSnapshot: content?.state.auth.isEnabled === true,
     state: isLatest ? state : null,
     clusterId: clusterId ?? parseHeader(hint).clusterId ?? null,
     configuration: changes.at(-1) ?? snapshot.configuration ?? identity?.members ?? [],
     syncedLogEnd: synced,
-    log,
+    logFragments: log,
     snapshotPosition,
   };
 }
@@ -144,11 +149,15 @@ function logFilesFromIndex(index: LogIndex, names: readonly string[]): readonly 
 }
 
 /** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
-export function lastIndexBeforeDamage({ state, log, syncedLogEnd }: RecoverableState): LogIndex | null {
+export function lastIndexBeforeDamage({
+  state,
+  logFragments,
+  syncedLogEnd,
+}: RecoverableState): LogIndex | null {
   if (state === null) return null;
-  const [last, snapshotIndex] = [log.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
-  const lastIndex = Math.max(snapshotIndex, ...log.map((fragment) => fragment.lastIndex));
-  if (syncedLogEnd?.isExact === true && syncedLogEnd.index >= lastIndex) return syncedLogEnd.index;
+  const [last, snapshotIndex] = [logFragments.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
+  const lastIndex = Math.max(snapshotIndex, ...logFragments.map((fragment) => fragment.lastIndex));
+  if (syncedLogEnd?.coversAllAcks === true && syncedLogEnd.index >= lastIndex) return syncedLogEnd.index;
   if (syncedLogEnd !== null && syncedLogEnd.index > lastIndex) return null;
   return last === undefined || (hasIntactEnd(last) && last.lastIndex === lastIndex) ? lastIndex : null;
 }
@@ -204,13 +213,13 @@ function isStateFileOutdated(
  */
 function sizeWithoutTornWrite(path: string, bytes: Buffer, clusterId: string, serverId: MemberId): number {
   try {
-    return readLogFile(path, bytes, { clusterId, serverId }).end;
+    return readLogFile(path, bytes, { clusterId, serverId }).entriesEndOffset;
   } catch (error) {
     if (isCorruptionError(error)) return bytes.length;
     throw error;
   }
 }
 
-function parseHeader(bytes: Buffer): Header {
+function parseHeader(bytes: Buffer): PartialFileHeader {
   return JSON.parse(decodeTextRecord(bytes, 0, bytes.indexOf("\n")) ?? "{}");
 }

@@ -17,11 +17,11 @@ import { moveFile, removeFile, type SafeRemovalReason } from "../fs/removal.ts";
 import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import {
   END_MARK_FILE,
-  serverFiles,
-  setAsideName,
-  setAsideNumber,
+  serverPaths,
+  setAsideDirectoryName,
+  parseSetAsideNumber,
   STATE_COPY_FILE,
-  type ServerFiles,
+  type ServerPaths,
 } from "../server-files.ts";
 import { encodeStateFile, type ServerState } from "../state-file.ts";
 
@@ -29,18 +29,21 @@ const NEXT_STATE_FILE = "next-state";
 const GARBAGE_ONLY_MARKER_FILE = "collected";
 
 /** Resolves to the directories of set-aside files, the oldest first. */
-export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<readonly ServerFiles[]> {
+export async function listSetAsideDirectories(
+  fs: FileSystem,
+  files: ServerPaths,
+): Promise<readonly ServerPaths[]> {
   const numbers = ((await fs.listDirectory(files.directory)) ?? []).flatMap(
-    (name) => setAsideNumber(name) ?? [],
+    (name) => parseSetAsideNumber(name) ?? [],
   );
-  return numbers.toSorted((a, b) => a - b).map((number) => setAsideFilesAt(files, number));
+  return numbers.toSorted((a, b) => a - b).map((number) => pathsOfSetAside(files, number));
 }
 
 /**
  * Creates the set-aside directory, with copies of the current and the next state file. The caller then replaces the
  * state file, and calls `setAside`.
  */
-export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: ServerState): Promise<void> {
+export async function beginSetAside(fs: FileSystem, files: ServerPaths, next: ServerState): Promise<void> {
   const aside = await ensureSetAsideDirectory(fs, files);
   const contents: readonly (readonly [string, Uint8Array | null])[] = [
     [nextStatePath(aside), encodeStateFile(next)],
@@ -62,16 +65,16 @@ export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: Se
  */
 export async function hasUnfinishedSetAside(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   state: ServerState,
 ): Promise<boolean> {
-  const newest = (await listSetAside(fs, files)).at(-1);
+  const newest = (await listSetAsideDirectories(fs, files)).at(-1);
   const next = newest === undefined ? null : await fs.readFile(nextStatePath(newest));
   return next !== null && Buffer.compare(next, encodeStateFile(state)) === 0;
 }
 
 /** Moves the named files to the directory that `beginSetAside` has prepared, or else to a new set-aside directory. */
-export async function setAside(fs: FileSystem, files: ServerFiles, names: readonly string[]): Promise<void> {
+export async function setAside(fs: FileSystem, files: ServerPaths, names: readonly string[]): Promise<void> {
   const aside = await ensureSetAsideDirectory(fs, files, names);
   for (const name of names.filter((each) => fs.exists(`${files.directory}/${each}`)))
     await moveFile(fs, `${files.directory}/${name}`, `${aside.directory}/${name}`);
@@ -87,18 +90,18 @@ export async function setAside(fs: FileSystem, files: ServerFiles, names: readon
  */
 export async function setAsideGarbageFiles(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   names: readonly string[],
 ): Promise<void> {
-  const before = await listSetAside(fs, files);
+  const before = await listSetAsideDirectories(fs, files);
   await setAside(fs, files, names);
-  const created = (await listSetAside(fs, files))[before.length];
+  const created = (await listSetAsideDirectories(fs, files))[before.length];
   if (created !== undefined)
     await fs.writeFile(`${created.directory}/${GARBAGE_ONLY_MARKER_FILE}`, new Uint8Array());
 }
 
 /** Returns whether a set-aside directory holds only garbage-collected files. */
-export function hasOnlyGarbageFiles(fs: FileSystem, aside: ServerFiles): boolean {
+export function hasOnlyGarbageFiles(fs: FileSystem, aside: ServerPaths): boolean {
   return fs.exists(`${aside.directory}/${GARBAGE_ONLY_MARKER_FILE}`);
 }
 
@@ -106,20 +109,20 @@ export function hasOnlyGarbageFiles(fs: FileSystem, aside: ServerFiles): boolean
  * Records that synced log entries were lost and that no member has them. The record is a copy of the end mark, the file
  * that shows how far the log was synced. It is saved in a set-aside directory.
  */
-export async function recordLostLogTail(fs: FileSystem, files: ServerFiles): Promise<void> {
+export async function recordLostLogTail(fs: FileSystem, files: ServerPaths): Promise<void> {
   const mark = (await fs.readFile(`${files.directory}/${END_MARK_FILE}`)) ?? new Uint8Array();
   await replaceFile(fs, `${(await ensureSetAsideDirectory(fs, files)).directory}/${END_MARK_FILE}`, mark);
 }
 
 /** Returns whether a set-aside directory records that the log has lost synced entries. */
-export function hasLostLogTailRecord(fs: FileSystem, aside: ServerFiles): boolean {
+export function hasLostLogTailRecord(fs: FileSystem, aside: ServerPaths): boolean {
   return fs.exists(`${aside.directory}/${END_MARK_FILE}`);
 }
 
-/** Deletes one of the directories of `listSetAside`. */
-export async function discardSetAside(
+/** Deletes one of the directories of `listSetAsideDirectories`. */
+export async function deleteSetAsideDirectory(
   fs: FileSystem,
-  aside: ServerFiles,
+  aside: ServerPaths,
   evidence: SafeRemovalReason,
 ): Promise<void> {
   for (const name of (await fs.listDirectory(aside.directory)) ?? [])
@@ -134,23 +137,23 @@ export async function discardSetAside(
  */
 async function ensureSetAsideDirectory(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   names: readonly string[] = [],
-): Promise<ServerFiles> {
-  const newest = (await listSetAside(fs, files)).at(-1) ?? setAsideFilesAt(files, 0);
+): Promise<ServerPaths> {
+  const newest = (await listSetAsideDirectories(fs, files)).at(-1) ?? pathsOfSetAside(files, 0);
   const isOpen =
     fs.exists(nextStatePath(newest)) && !names.some((name) => fs.exists(`${newest.directory}/${name}`));
   const aside = isOpen
     ? newest
-    : setAsideFilesAt(files, (setAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
+    : pathsOfSetAside(files, (parseSetAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
   await makeDirectoryDurably(fs, aside.directory);
   return aside;
 }
 
-function setAsideFilesAt({ directory, serverId }: ServerFiles, number: number): ServerFiles {
-  return serverFiles(`${directory}/${setAsideName(number)}`, serverId);
+function pathsOfSetAside({ directory, serverId }: ServerPaths, number: number): ServerPaths {
+  return serverPaths(`${directory}/${setAsideDirectoryName(number)}`, serverId);
 }
 
-function nextStatePath({ stateDir }: ServerFiles): string {
+function nextStatePath({ stateDir }: ServerPaths): string {
   return `${stateDir}/${NEXT_STATE_FILE}`;
 }

@@ -5,15 +5,15 @@ const NEWLINE = 0x0a;
 
 /** Yields candidate repairs of `damaged`, the most likely first. `copies` are snapshots at the same entry. */
 export function* snapshotRepairCandidates(damaged: Buffer, copies: readonly Buffer[]): Generator<Buffer> {
-  for (const copy of copies) yield Buffer.concat(intactLines([damaged, copy]));
-  if (copies.length > 1) yield Buffer.concat(intactLines([damaged, ...copies]));
+  for (const copy of copies) yield Buffer.concat(mergeIntactLines([damaged, copy]));
+  if (copies.length > 1) yield Buffer.concat(mergeIntactLines([damaged, ...copies]));
 }
 
 /**
  * Returns the lines of a repaired snapshot. Each is taken from the first file in which it is intact. Stops at a line
  * that is damaged in all files.
  */
-function intactLines(files: readonly Buffer[]): readonly Buffer[] {
+function mergeIntactLines(files: readonly Buffer[]): readonly Buffer[] {
   const lines: Buffer[] = [];
   for (let start = 0; ;) {
     const file = files.find((each) => decodeTextRecord(each, start, each.indexOf(NEWLINE, start)) !== null);

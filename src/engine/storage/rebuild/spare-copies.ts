@@ -5,16 +5,16 @@
  */
 import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
+import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
-import { isIntactCopy, type ValueIdentity, type CopyLookup } from "../../kv/damaged-values.ts";
+import { isIntactCopy, type ValueIdentity, type CopyLookupResult } from "../../kv/damaged-values.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../log/log-record.ts";
-import { isLogFile, isSegmentFile, type ServerFiles } from "../server-files.ts";
+import { isLogFile, isSegmentFile, type ServerPaths } from "../server-files.ts";
 import { readSourceChunks, localSource, type FileSource } from "./file-source.ts";
 import { decodeKeyRecords } from "./key-records.ts";
-import { AnchorSearch } from "./anchor-search.ts";
-import { listSetAside } from "./set-aside.ts";
+import { LostValueSearch } from "./anchor-search.ts";
+import { listSetAsideDirectories } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** Limits for the cache of search results. An evicted value is searched for again. */
@@ -29,17 +29,17 @@ interface KeysFile {
   readonly name: string;
 }
 
-export class SpareCopies {
+export class SpareCopyFinder {
   readonly #fs: FileSystem;
-  readonly #files: ServerFiles;
-  readonly #readsOwnSegments: boolean;
+  readonly #paths: ServerPaths;
+  readonly #searchesCurrentSegments: boolean;
   readonly #foundCopies = new Map<string, Uint8Array>();
   #cachedMisses = new Set<string>();
   /**
    * For each values file, the anchors (neighbours of a wanted value) that were searched for in vain. A repeated search
    * skips them.
    */
-  readonly #failedAnchors = new Map<string, Set<string>>();
+  readonly #anchorsNotFoundByFile = new Map<string, Set<string>>();
   readonly #queuedLookups = new Map<string, ValueIdentity>();
   #isSearching = false;
 
@@ -47,29 +47,29 @@ export class SpareCopies {
    * With `readsOwnSegments`, the member's current segments are searched too. Use it while the member awaits a rebuild
    * and has no open store.
    */
-  constructor(fs: FileSystem, files: ServerFiles, readsOwnSegments: boolean) {
+  constructor(fs: FileSystem, files: ServerPaths, readsOwnSegments: boolean) {
     this.#fs = fs;
-    this.#files = files;
-    this.#readsOwnSegments = readsOwnSegments;
+    this.#paths = files;
+    this.#searchesCurrentSegments = readsOwnSegments;
   }
 
   /**
    * Returns the cached search result: a copy of the value, or "none". If nothing is cached, starts a background search
    * and returns "unknown".
    */
-  lookUp(name: ValueIdentity): CopyLookup {
+  getCachedOrStartSearch(name: ValueIdentity): CopyLookupResult {
     const id = cacheKey(name);
     const known = this.#cachedResult(id);
     if (known !== null) return known;
     this.#queuedLookups.set(id, name);
-    if (!this.#isSearching) void this.#searchQueued();
+    if (!this.#isSearching) void this.#runQueuedLookups();
     return "unknown";
   }
 
-  /** Like `lookUp`, but waits for the search. "unknown" then means that a file cannot be read. */
-  async find(name: ValueIdentity): Promise<CopyLookup> {
+  /** Like `getCachedOrStartSearch`, but waits for the search. "unknown" then means that a file cannot be read. */
+  async find(name: ValueIdentity): Promise<CopyLookupResult> {
     this.#queuedLookups.set(cacheKey(name), name);
-    if (this.#cachedResult(cacheKey(name)) === null) await this.#searchQueued();
+    if (this.#cachedResult(cacheKey(name)) === null) await this.#runQueuedLookups();
     return this.#cachedResult(cacheKey(name)) ?? "unknown";
   }
 
@@ -79,16 +79,16 @@ export class SpareCopies {
    */
   clearCachedMisses(): void {
     this.#cachedMisses = new Set();
-    this.#failedAnchors.clear();
+    this.#anchorsNotFoundByFile.clear();
   }
 
-  #cachedResult(id: string): CopyLookup | null {
+  #cachedResult(id: string): CopyLookupResult | null {
     return this.#foundCopies.get(id) ?? (this.#cachedMisses.has(id) ? "none" : null);
   }
 
-  async #searchQueued(): Promise<void> {
+  async #runQueuedLookups(): Promise<void> {
     this.#isSearching = true;
-    const aside = await listSetAside(this.#fs, this.#files).catch(nullIfExpected);
+    const aside = await listSetAsideDirectories(this.#fs, this.#paths).catch(nullIfRaftKvError);
     const names = [...this.#queuedLookups]
       .filter(([id]) => !this.#foundCopies.has(id) && !this.#cachedMisses.has(id))
       .map(([, name]) => name);
@@ -106,18 +106,18 @@ export class SpareCopies {
         Map.groupBy(names, ({ key }) => key),
       ));
     for (const id of hasReadAll ? names.map(cacheKey) : []) if (!this.#foundCopies.has(id)) absent.add(id);
-    if (hasReadAll) this.#failedAnchors.clear();
+    if (hasReadAll) this.#anchorsNotFoundByFile.clear();
     this.#isSearching = false;
   }
 
   /** Searches the log and the set-aside files for the wanted values. Resolves to whether every file was readable. */
-  async #search(aside: readonly ServerFiles[], wanted: WantedValues): Promise<boolean> {
-    const places = [this.#files, ...aside];
-    const withSegments = this.#readsOwnSegments ? places : aside;
+  async #search(aside: readonly ServerPaths[], wanted: WantedValues): Promise<boolean> {
+    const places = [this.#paths, ...aside];
+    const withSegments = this.#searchesCurrentSegments ? places : aside;
     let hasReadAll = true;
     const failed = (error: unknown): null => {
       hasReadAll = false;
-      return nullIfExpected(error);
+      return nullIfRaftKvError(error);
     };
     const keysFiles: KeysFile[] = [];
     /** The paths of the values files whose keys file is missing, damaged or incomplete. */
@@ -163,7 +163,7 @@ export class SpareCopies {
             ...(byWrite.get(revisionAndChecksumKey(record)) ?? []),
           ])
             if (
-              mayDescribeValue(record, name) &&
+              nearlyMatchesValue(record, name) &&
               record.offset <= file.size &&
               !this.#foundCopies.has(cacheKey(name))
             )
@@ -184,14 +184,14 @@ export class SpareCopies {
   ): Promise<void> {
     const missing = this.#valuesNotYetFound(wanted);
     if (missing.length === 0 || valuesPaths.length === 0) return;
-    const search = new AnchorSearch(missing);
+    const search = new LostValueSearch(missing);
     for (const { source, name } of keysFiles)
       await search.collectAnchors(readSourceChunks(source, name)).catch(failed);
     for (const path of valuesPaths) {
       const file = await this.#fs.openRead(path).catch(failed);
       if (file !== null)
         await search
-          .searchValues(file, this.#failedAnchors.getOrInsert(`${file.size} ${path}`, new Set()))
+          .searchValues(file, this.#anchorsNotFoundByFile.getOrInsert(`${file.size} ${path}`, new Set()))
           .finally(() => file.close())
           .catch(failed);
     }
@@ -240,7 +240,7 @@ function revisionAndChecksumKey({ modRevision, valueChecksum }: ValueIdentity): 
 }
 
 /** Returns whether the record matches the wanted value in at least two of three fields. One field may be damaged. */
-function mayDescribeValue(record: ValueIdentity, name: ValueIdentity): boolean {
+function nearlyMatchesValue(record: ValueIdentity, name: ValueIdentity): boolean {
   const fields = ["key", "valueChecksum", "modRevision"] as const;
   return fields.filter((field) => record[field] === name[field]).length >= 2;
 }

@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { CORRUPT_MARKER_FILE, DIVERGED_MARKER_FILE, type ServerFiles } from "../server-files.ts";
+import { CORRUPT_MARKER_FILE, DIVERGED_MARKER_FILE, type ServerPaths } from "../server-files.ts";
 
 export class CorruptStateError extends RaftKvError {
   constructor(id: MemberId) {
@@ -17,7 +17,7 @@ export class CorruptStateError extends RaftKvError {
  * The server has applied different log entries than the majority. Its files are intact, so CLI commands and
  * --force-new-cluster may still use them.
  */
-export class OtherHistoryError extends RaftKvError {
+export class DivergedHistoryError extends RaftKvError {
   constructor(id: MemberId) {
     super(
       "corruption",
@@ -29,14 +29,14 @@ export class OtherHistoryError extends RaftKvError {
 
 export async function markCorrupt(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   failure?: RaftKvError,
 ): Promise<void> {
-  const mark = failure instanceof OtherHistoryError ? DIVERGED_MARKER_FILE : CORRUPT_MARKER_FILE;
+  const mark = failure instanceof DivergedHistoryError ? DIVERGED_MARKER_FILE : CORRUPT_MARKER_FILE;
   await fs.writeFile(`${directory}/${mark}`, new Uint8Array());
   await fs.syncDirectory(directory);
 }
 
-export function throwIfMarkedCorrupt(fs: FileSystem, { directory }: ServerFiles, id: MemberId): void {
+export function throwIfMarkedCorrupt(fs: FileSystem, { directory }: ServerPaths, id: MemberId): void {
   if (fs.exists(`${directory}/${CORRUPT_MARKER_FILE}`)) throw new CorruptStateError(id);
 }

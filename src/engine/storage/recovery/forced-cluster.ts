@@ -11,22 +11,22 @@
  * messages.
  */
 import { ClusterInfo, type Alarm } from "../../kv/cluster-info.ts";
-import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import { memberOf, type Configuration } from "../../raft/configuration.ts";
 import type { Member, MemberId } from "../../raft/entry.ts";
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { migrateFormat1 } from "../legacy/format1-migration.ts";
 import { unusableFileError } from "../refusal.ts";
 import { MAX_BUMPED_REVISION, withDerivedTokenKey } from "./restored-state.ts";
 import {
-  serverFiles,
+  serverPaths,
   snapshotName,
-  type ServerFiles,
+  type ServerPaths,
   DIVERGED_MARKER_FILE,
   RETIRED_MARKER_FILE,
   STATE_COPY_FILE,
@@ -45,7 +45,7 @@ import { idsAfterForcedCluster } from "../member-ids.ts";
 import { withVersionRaise } from "../raised-format.ts";
 import { repairStateFileBitFlip } from "../rebuild/damage.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
-import { clearLeftOvers, unreferencedFiles } from "./left-overs.ts";
+import { clearLeftoverFiles, unreferencedFiles } from "./left-overs.ts";
 import { removeFile } from "../fs/removal.ts";
 import { LineageRecorder } from "../../kv/state/lineage.ts";
 
@@ -55,32 +55,32 @@ export interface FormerCluster {
   /** The members other than this server. */
   readonly otherMembers: Configuration;
   /** The end of this server's log. */
-  readonly lastEntry: SnapshotPosition;
+  readonly lastEntry: LogPosition;
 }
 
-export interface ForceOptions {
+export interface ForceNewClusterOptions {
   readonly clusterId: string;
   /** The amount added to the revision (--bump-revision). Unless it is 0, all earlier revisions are compacted. */
-  readonly bump: number;
+  readonly revisionBump: number;
   /** The server's address in the new cluster. By default it keeps its former address. */
   readonly address?: string;
   /** Called before any file is changed. It rejects to abort the operation. */
-  readonly check: (former: FormerCluster) => Promise<void>;
+  readonly checkBeforeRewrite: (former: FormerCluster) => Promise<void>;
 }
 
-export interface ForcedCluster {
-  readonly former: FormerCluster;
+export interface ForceNewClusterResult {
+  readonly formerCluster: FormerCluster;
   /** The last entry of the former cluster that the server had. */
-  readonly last: SnapshotPosition;
+  readonly lastPosition: LogPosition;
   /** Describes the entries that are missing from the end of the log, or null if none are. */
-  readonly lostEnd: string | null;
+  readonly lostLogTailMessage: string | null;
   /** Why the state file was not used; null if it was. */
-  readonly stateDamage: string | null;
+  readonly stateFileDamage: string | null;
   /** One message for each transaction that was skipped during log replay, because it depends on a value that is lost. */
   readonly skippedTransactions: readonly string[];
   /** Whether the server was still catching up after it had started with an empty disk. */
   readonly wasCatchingUp: boolean;
-  readonly keys: number;
+  readonly keyCount: number;
   readonly revision: number;
   /** The alarms of the former cluster, which the new one does not inherit. */
   readonly endedAlarms: readonly Alarm[];
@@ -95,9 +95,9 @@ export async function forceNewClusterOnDisk(
   fs: FileSystem,
   stateDir: string,
   id: MemberId,
-  forcing: ForceOptions,
-): Promise<ForcedCluster> {
-  const files = serverFiles(stateDir, id);
+  forcing: ForceNewClusterOptions,
+): Promise<ForceNewClusterResult> {
+  const files = serverPaths(stateDir, id);
   const hasCopy = fs.exists(`${files.directory}/${STATE_COPY_FILE}`);
   if (!hasCopy) await requireServerFilesExist(fs, files, id);
   const lock = await takeLock(fs, files, id);
@@ -118,9 +118,9 @@ async function rewriteAsNewCluster(
   fs: FileSystem,
   server: StoppedServer,
   valueFiles: ValueFiles,
-  { clusterId, bump, address, check }: ForceOptions,
-): Promise<ForcedCluster> {
-  const { files, last, lostEnd, stateDamage, configurations } = server;
+  { clusterId, revisionBump, address, checkBeforeRewrite }: ForceNewClusterOptions,
+): Promise<ForceNewClusterResult> {
+  const { files, lastPosition, lostLogTailMessage, stateFileDamage, configurations } = server;
   const { serverId, formerClusters = [] } = server.identity;
   const own = ownMember(server);
   const members = [{ id: serverId, address: address ?? own.address, voter: true }];
@@ -129,11 +129,11 @@ async function rewriteAsNewCluster(
     clusterId: server.identity.clusterId,
     localMember: own,
     otherMembers: others,
-    lastEntry: last,
+    lastEntry: lastPosition,
   };
-  await check(former);
+  await checkBeforeRewrite(former);
   // Clear leftover files first, because the new segments may need the same file names.
-  await clearLeftOvers(fs, files, server.leftOvers);
+  await clearLeftoverFiles(fs, files, server.leftOvers);
   for (const mark of [
     RETIRED_MARKER_FILE,
     DIVERGED_MARKER_FILE,
@@ -144,7 +144,7 @@ async function rewriteAsNewCluster(
   const { state: old, skippedTransactions } = await applyWholeLog(fs, server, (segments) =>
     valueFiles.spill(segments),
   );
-  const state = stateForNewCluster(old, serverId, clusterId, bump);
+  const state = stateForNewCluster(old, serverId, clusterId, revisionBump);
   // The checkpoint's index is one past the end of the log, as if a new leader had appended a no-op. Its file name
   // therefore differs from the old checkpoint's even if the log is empty.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
@@ -166,26 +166,27 @@ async function rewriteAsNewCluster(
     log: [],
     raisedAt: withVersionRaise(version, position.index),
   };
-  const areCovered = lostEnd === null && server.segments.every(({ segment }) => segment.damage === null);
+  const areCovered =
+    lostLogTailMessage === null && server.segments.every(({ segment }) => segment.damage === null);
   if (!areCovered) await beginSetAside(fs, files, content);
   await replaceFile(fs, files.stateFile, encodeStateFile(content));
   if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
   await writeStateCopy(fs, files.directory, content);
-  await clearLeftOvers(fs, files, {
+  await clearLeftoverFiles(fs, files, {
     names: await unreferencedFiles(fs, files, content),
     areSafeToDelete: areCovered,
   });
   await fs.syncDirectory(files.directory);
-  const { size: keys, revision } = state.store;
+  const { keyCount: keys, revision } = state.store;
   const wasCatchingUp = server.hardState.abstainsUntil !== null;
   return {
-    former,
-    last,
-    lostEnd,
-    stateDamage,
+    formerCluster: former,
+    lastPosition,
+    lostLogTailMessage,
+    stateFileDamage,
     skippedTransactions,
     wasCatchingUp,
-    keys,
+    keyCount: keys,
     revision,
     endedAlarms: old.clusterInfo.alarms,
   };
@@ -228,7 +229,7 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump:
     clusterInfo: new ClusterInfo(
       members,
       [],
-      Math.max(SEGMENTS_VERSION, old.clusterInfo.version),
+      Math.max(MIN_VERSION_FOR_SEGMENTS, old.clusterInfo.version),
       old.clusterInfo.limits,
       old.clusterInfo.archives,
       old.clusterInfo.standby,
@@ -239,7 +240,7 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump:
 /** Writes a durable checkpoint. Resolves to its name and segment numbers, for the state file. */
 async function writeCheckpoint(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   valueFiles: ValueFiles,
   header: SnapshotHeader,
   state: KvState,

@@ -2,8 +2,8 @@
  * Compares lineages (rule K5) to find out whether unused files have writes that the running cluster lacks. Reads no
  * keys or values.
  */
-import { nullIfExpected } from "../../../base/errors.ts";
-import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
+import { nullIfRaftKvError } from "../../../base/errors.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../../kv/cluster-version.ts";
 import type { StateReader } from "../../kv/state-reader.ts";
 import { LineageRecorder, sampleChecksumAt, type LineageSample } from "../../kv/state/lineage.ts";
 import type { LogIndex } from "../../raft/entry.ts";
@@ -11,8 +11,8 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { readCommitHint } from "../log/commit-files.ts";
 import { clusterVersionAt } from "../raised-format.ts";
 import { localSource, readLatestState } from "../rebuild/file-source.ts";
-import { isServerData, DIVERGED_MARKER_FILE, type ServerFiles } from "../server-files.ts";
-import { readWithoutSegments } from "./server-recovery.ts";
+import { isServerDataFile, DIVERGED_MARKER_FILE, type ServerPaths } from "../server-files.ts";
+import { readServerWithoutSegments } from "./server-recovery.ts";
 import { hasNewerUnlistedSnapshot } from "./surviving-files.ts";
 
 export interface FormerHistory {
@@ -27,7 +27,7 @@ export interface FormerHistory {
    * `requiresLineageMatch` it is the last command in the log, because the leader may have acknowledged that write
    * before this member learned of its commit.
    */
-  readonly index: LogIndex;
+  readonly compareThroughIndex: LogIndex;
   readonly lineageSamples: readonly LineageSample[];
 }
 
@@ -38,17 +38,17 @@ export interface FormerHistory {
  */
 export async function readFormerHistory(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   clusterId: string | null,
 ): Promise<FormerHistory> {
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const owner = (await readLatestState(localSource(fs, files)))?.identity.clusterId ?? clusterId;
   const needsProof = clusterId === null || owner !== clusterId || names.includes(DIVERGED_MARKER_FILE);
-  const content = await readWithoutSegments(fs, files).catch(nullIfExpected);
+  const content = await readServerWithoutSegments(fs, files).catch(nullIfRaftKvError);
   if (content === null || hasNewerUnlistedSnapshot(content))
     return {
       requiresLineageMatch: needsProof,
-      index: names.some(isServerData) ? Infinity : 0,
+      compareThroughIndex: names.some(isServerDataFile) ? Infinity : 0,
       lineageSamples: [],
     };
   const { state, snapshot, log } = content;
@@ -57,7 +57,7 @@ export async function readFormerHistory(
   const recorder = new LineageRecorder(snapshot?.state.lineage);
   for (const entry of entries) {
     const version = Math.max(state.identity.firstVersion ?? 0, clusterVersionAt(state.raisedAt, entry.index));
-    if (version >= LINEAGE_VERSION) recorder.add(entry);
+    if (version >= MIN_VERSION_FOR_LINEAGE) recorder.add(entry);
   }
   const hint = await readCommitHint(fs, files.directory, state.identity.clusterId);
   const last = entries.findLast(({ index, term, payload }) =>
@@ -65,7 +65,7 @@ export async function readFormerHistory(
   );
   return {
     requiresLineageMatch: needsProof,
-    index: last?.index ?? base,
+    compareThroughIndex: last?.index ?? base,
     lineageSamples: recorder.current.samples,
   };
 }
@@ -75,13 +75,13 @@ export async function readFormerHistory(
  * discards them.
  */
 export function mayHaveWritesClusterLacks(
-  { requiresLineageMatch, index, lineageSamples }: FormerHistory,
+  { requiresLineageMatch, compareThroughIndex, lineageSamples }: FormerHistory,
   { appliedIndex, lineage }: Pick<StateReader, "appliedIndex" | "lineage">,
 ): boolean {
-  if (index === 0) return false;
-  const common = Math.min(index, appliedIndex);
+  if (compareThroughIndex === 0) return false;
+  const common = Math.min(compareThroughIndex, appliedIndex);
   const former = sampleChecksumAt(lineageSamples, common);
   const present = sampleChecksumAt(lineage.samples, common);
   if (former === 0 || present === 0) return requiresLineageMatch;
-  return former !== present || (requiresLineageMatch && index > appliedIndex);
+  return former !== present || (requiresLineageMatch && compareThroughIndex > appliedIndex);
 }

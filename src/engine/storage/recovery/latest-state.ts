@@ -2,9 +2,9 @@
  * Chooses the snapshot and log files from which the most entries of a stopped server can be recovered. The state file
  * and its copy are only hints, because either may be outdated or list lost files.
  */
-import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
-import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { recoveryCandidates } from "../copies/recovery-candidate.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
@@ -12,10 +12,10 @@ import { withoutAdvice } from "../refusal.ts";
 import { logFileName, snapshotIndexOf, snapshotNamesNewestFirst } from "../server-files.ts";
 import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
-import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.ts";
+import { isStateOlderThanItsCopy, readStateCopy, type ServerState } from "../state-file.ts";
 import { readRequiredFile } from "./log-recovery.ts";
 
-export interface LatestState {
+export interface LatestReadableState {
   /**
    * The state file's content, changed to list the chosen files. Later log files stay listed even if they are
    * unreadable, so that loading the log reports the lost entries.
@@ -28,9 +28,9 @@ export interface LatestState {
   readonly snapshotDamage: string | null;
 }
 
-interface Candidate {
+interface ReadableFileSet {
   readonly state: ServerState;
-  readonly last: SnapshotPosition;
+  readonly lastPosition: LogPosition;
 }
 
 /**
@@ -41,19 +41,21 @@ export async function chooseLatestReadableFiles(
   fs: FileSystem,
   directory: string,
   saved: ServerState,
-): Promise<LatestState> {
+): Promise<LatestReadableState> {
   const stateFiles = stateFilesNewestFirst(saved, await readStateCopy(fs, directory));
   const [named = saved] = stateFiles;
-  let best: Candidate | null = null;
+  let best: ReadableFileSet | null = null;
   for await (const each of readableFileSets(fs, directory, named, stateFiles))
-    if (isLessUpToDate(best?.last ?? LOG_ORIGIN, each.last)) best = each;
+    if (isLessUpToDate(best?.lastPosition ?? LOG_ORIGIN, each.lastPosition)) best = each;
   if (best === null) return { state: named, snapshotDamage: null };
-  const { state, last } = best;
-  const later = named.log.filter((name) => name > logFileName(last.index));
+  const { state, lastPosition } = best;
+  const later = named.log.filter((name) => name > logFileName(lastPosition.index));
   return {
     state: { ...state, log: [...new Set([...state.log, ...later])] },
     snapshotDamage:
-      snapshotIndexIn(named) > last.index ? await describeUnloadableSnapshot(fs, directory, named) : null,
+      snapshotIndexIn(named) > lastPosition.index
+        ? await describeUnloadableSnapshot(fs, directory, named)
+        : null,
   };
 }
 
@@ -62,13 +64,14 @@ async function describeUnloadableSnapshot(
   directory: string,
   state: ServerState,
 ): Promise<string> {
-  const outcome = await verifiedSnapshotPosition(fs, directory, state).catch(expectedError);
+  const outcome = await verifiedSnapshotPosition(fs, directory, state).catch(raftKvErrorOrRethrow);
   const cause = outcome instanceof RaftKvError ? ` (${withoutAdvice(outcome.message)})` : "";
   return `${directory}/${state.snapshot}: it cannot be loaded${cause}`;
 }
 
 function stateFilesNewestFirst(saved: ServerState, copy: ServerState | null): readonly ServerState[] {
-  if (copy?.identity.serverId !== saved.identity.serverId || isOlderThanCopy(copy, saved)) return [saved];
+  if (copy?.identity.serverId !== saved.identity.serverId || isStateOlderThanItsCopy(copy, saved))
+    return [saved];
   const lead = snapshotIndexIn(copy) - snapshotIndexIn(saved);
   const isLater = lead === 0 ? (copy.log.at(-1) ?? "") > (saved.log.at(-1) ?? "") : lead > 0;
   // Prefer the state file's copy only if it is newer and has the same cluster id. After --force-new-cluster the ids may
@@ -81,10 +84,10 @@ async function* readableFileSets(
   directory: string,
   named: ServerState,
   stateFiles: readonly ServerState[],
-): AsyncGenerator<Candidate> {
+): AsyncGenerator<ReadableFileSet> {
   for (const state of stateFiles) {
-    const base = await verifiedSnapshotPosition(fs, directory, state).catch(nullIfExpected);
-    if (base !== null) yield { state, last: await lastReadableEntry(fs, directory, state, base) };
+    const base = await verifiedSnapshotPosition(fs, directory, state).catch(nullIfRaftKvError);
+    if (base !== null) yield { state, lastPosition: await lastReadableEntry(fs, directory, state, base) };
   }
   try {
     const [newest] = snapshotNamesNewestFirst((await fs.listDirectory(directory)) ?? []);
@@ -95,7 +98,7 @@ async function* readableFileSets(
     }
   } catch (error) {
     // End the search at a file that is unreadable or belongs to another member or cluster.
-    nullIfExpected(error);
+    nullIfRaftKvError(error);
   }
 }
 
@@ -104,7 +107,7 @@ async function verifiedSnapshotPosition(
   fs: FileSystem,
   directory: string,
   { snapshot, segments = [] }: ServerState,
-): Promise<SnapshotPosition> {
+): Promise<LogPosition> {
   if (snapshot === null) return LOG_ORIGIN;
   const content = await readSnapshotFile(fs, `${directory}/${snapshot}`);
   await closeSegments(await loadCheckpoint(fs, directory, content, segments, -1));
@@ -115,10 +118,10 @@ async function lastReadableEntry(
   fs: FileSystem,
   directory: string,
   state: ServerState,
-  base: SnapshotPosition,
-): Promise<SnapshotPosition> {
+  base: LogPosition,
+): Promise<LogPosition> {
   let last = base;
-  await scanLog(fs, directory, state, base.index, (entry) => (last = entry)).catch(nullIfExpected);
+  await scanLog(fs, directory, state, base.index, (entry) => (last = entry)).catch(nullIfRaftKvError);
   return last;
 }
 

@@ -13,12 +13,12 @@ import { nullIfUnreadable } from "../read-outcome.ts";
 import { corruptFileError, unusableFileError } from "../refusal.ts";
 import {
   isLogFile,
-  isServerData,
+  isServerDataFile,
   isSegmentFile,
   logFileName,
   snapshotIndexOf,
-  valueFileName,
-  type ServerFiles,
+  segmentFileName,
+  type ServerPaths,
 } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
@@ -47,43 +47,45 @@ export interface LeftoverFiles {
 /** Resolves to the data files in the directory that `state` does not list. */
 export async function unreferencedFiles(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   { snapshot, log, segments = [] }: ServerState,
 ): Promise<readonly string[]> {
-  const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
+  const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => segmentFileName(number, part)));
   const named = new Set([snapshot, ...log, ...values, CLEAN_STOP_FILE]);
-  return ((await fs.listDirectory(directory)) ?? []).filter((name) => isServerData(name) && !named.has(name));
+  return ((await fs.listDirectory(directory)) ?? []).filter(
+    (name) => isServerDataFile(name) && !named.has(name),
+  );
 }
 
 /**
  * Classifies the files that `state` does not list. Rejects with RaftKvError "corruption" if they show that the state
  * file is outdated, and with "failedPrecondition" if a file belongs to another member or cluster.
  */
-export async function findLeftOvers(
+export async function findLeftoverFiles(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   state: ServerState,
-  { base, last, lostEnd }: RecoveredLog,
+  { base, lastPosition, lostTail }: RecoveredLog,
 ): Promise<LeftoverFiles> {
   const names = await unreferencedFiles(fs, files, state);
   if (await hasUnfinishedSetAside(fs, files, state)) return { names, areSafeToDelete: false };
   // Delete nothing if entries are missing from the end of the log. Leftover segments that were started after the
   // checkpoint may have the values of those entries.
-  let areCovered = lostEnd === null && state.hardState.hasLostEnd !== true;
+  let areCovered = lostTail === null && state.hardState.hasLostEnd !== true;
   for (const name of names.filter(isLogFile)) {
     // Only the header of an old log file is read: such files can total gigabytes, and startup does not need them.
     const isOld = name <= logFileName(base.index);
     const reading = isOfThisCluster(fs, `${files.directory}/${name}`, state);
     if ((await (isOld ? reading.catch(nullIfUnreadable) : reading)) !== true) areCovered = false;
-    else if (!isOld) await throwIfLogContinues(fs, files, state, name, last.index);
+    else if (!isOld) await throwIfUnlistedFileExtendsLog(fs, files, state, name, lastPosition.index);
   }
   // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index.
-  const forcedIndex = Math.max(last.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;
+  const forcedIndex = Math.max(lastPosition.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;
   for (const name of names.filter((each) => (snapshotIndexOf(each) ?? forcedIndex) !== forcedIndex))
     if (!(await isOfThisCluster(fs, `${files.directory}/${name}`, state))) areCovered = false;
-  if (names.some((name) => (snapshotIndexOf(name) ?? 0) > last.index)) areCovered = false;
+  if (names.some((name) => (snapshotIndexOf(name) ?? 0) > lastPosition.index)) areCovered = false;
   const newest = (state.segments ?? []).reduce((a, b) => Math.max(a, b), 0);
-  const collected = names.filter((name) => isSegmentFile(name) && name < valueFileName(newest, "keys"));
+  const collected = names.filter((name) => isSegmentFile(name) && name < segmentFileName(newest, "keys"));
   const snapshotIndex = snapshotIndexOf(state.snapshot ?? "") ?? 0;
   const replaced = names.filter((name) =>
     isLogFile(name) ? name <= logFileName(base.index) : (snapshotIndexOf(name) ?? Infinity) <= snapshotIndex,
@@ -95,17 +97,17 @@ export async function findLeftOvers(
  * Returns `leftOvers`, changed so that obsolete log files are set aside instead of deleted. Used when a segment is
  * damaged, because those files may have the last intact copies of its values.
  */
-export function withOldLogFilesKept(leftOvers: LeftoverFiles): LeftoverFiles {
+export function withOldLogFilesSetAside(leftOvers: LeftoverFiles): LeftoverFiles {
   const { collected = [], replaced = [] } = leftOvers;
   return { ...leftOvers, collected: [...collected, ...replaced.filter(isLogFile)] };
 }
 
 /**
- * Returns a log message for each file that `clearLeftOvers` deletes or sets aside. Routine leftovers of a stop or crash
+ * Returns a log message for each file that `clearLeftoverFiles` deletes or sets aside. Routine leftovers of a stop or crash
  * get none.
  */
-export function describeLeftOvers(
-  { directory }: ServerFiles,
+export function describeLeftoverFiles(
+  { directory }: ServerPaths,
   { names, areSafeToDelete, collected = [], replaced = [] }: LeftoverFiles,
 ): string[] {
   const isKept = (name: string): boolean => !areSafeToDelete || collected.includes(name);
@@ -118,9 +120,9 @@ export function describeLeftOvers(
 }
 
 /** Deletes the files, or sets them aside. The caller holds the lock. */
-export async function clearLeftOvers(
+export async function clearLeftoverFiles(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   { names, areSafeToDelete, collected = [] }: LeftoverFiles,
 ): Promise<void> {
   // The previous process may have been killed between replacing the state file and making its name durable.
@@ -155,9 +157,9 @@ async function isOfThisCluster(fs: FileSystem, path: string, { identity }: Serve
  * must then be outdated. An interrupted truncation also leaves unlisted files, but their entries always have an earlier
  * term.
  */
-async function throwIfLogContinues(
+async function throwIfUnlistedFileExtendsLog(
   fs: FileSystem,
-  { stateFile, directory }: ServerFiles,
+  { stateFile, directory }: ServerPaths,
   { hardState }: ServerState,
   name: string,
   lastIndex: LogIndex,

@@ -4,8 +4,8 @@
  */
 import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
-import { isCaughtUpToVote } from "../../raft/hard-state.ts";
-import { isLessUpToDate, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { mayStopAbstaining } from "../../raft/hard-state.ts";
+import { isLessUpToDate, type LogPosition } from "../../raft/snapshot-position.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readCommitHint } from "../log/commit-files.ts";
@@ -22,7 +22,7 @@ import {
   withoutAdvice,
   LOST_LOG_TAIL_ADVICE,
 } from "../refusal.ts";
-import { logFileName, type ServerFiles } from "../server-files.ts";
+import { logFileName, type ServerPaths } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 
 /** Damage that begins after the last readable entry of a log. */
@@ -31,7 +31,7 @@ export interface LostLogTail {
   /** A message that names the file and the missing entries. */
   readonly description: string;
   /** The last entry that the member may have acknowledged; null if that is not known. */
-  readonly lastAcknowledged: SnapshotPosition | null;
+  readonly lastAcknowledged: LogPosition | null;
   /** Whether truncating the last log file after its last readable entry leaves a log that the member can start with. */
   readonly canBeTruncated: boolean;
 }
@@ -41,8 +41,8 @@ export interface RecoveredLog extends LogContent {
   readonly entries: readonly Entry[];
   readonly terms: TermRuns;
   /** The last readable entry. */
-  readonly last: SnapshotPosition;
-  readonly lostEnd: LostLogTail | null;
+  readonly lastPosition: LogPosition;
+  readonly lostTail: LostLogTail | null;
 }
 
 /** What is readable of the last log file. */
@@ -70,9 +70,9 @@ export const ALL_ENTRIES: EntryFilter = () => true;
  */
 export async function recoverLog(
   fs: FileSystem,
-  { directory, stateFile }: ServerFiles,
+  { directory, stateFile }: ServerPaths,
   state: ServerState,
-  snapshot: SnapshotPosition,
+  snapshot: LogPosition,
   keeps: EntryFilter,
 ): Promise<RecoveredLog> {
   // Read the synced position before the log. `raftkv inspect` also reads running members, and in the other order a
@@ -91,25 +91,26 @@ export async function recoverLog(
   const log = joinLogFiles(directory, state, contents, snapshot, keeps);
 
   const isShort =
-    synced !== null && isLessUpToDate(log.last, synced) && isCaughtUpToVote(state.hardState, synced);
-  const beforeSnapshot = checkSnapshotEntry(path, log, snapshot);
+    synced !== null && isLessUpToDate(log.lastPosition, synced) && mayStopAbstaining(state.hardState, synced);
+  const beforeSnapshot = checkLogReachesSnapshot(path, log, snapshot);
   const damage = tail?.damage ?? beforeSnapshot;
-  if (damage === null && !isShort) return { ...log, lostEnd: null };
-  const error = damage ?? corruptFileError(path, log.end, "the log has lost its end");
+  if (damage === null && !isShort) return { ...log, lostTail: null };
+  const error = damage ?? corruptFileError(path, log.entriesEndOffset, "the log has lost its end");
   if (tail?.hasEntriesAfterDamage === true) throw error;
   const lack = isShort
-    ? `. It is readable up to entry ${log.last.index}, but was synced up to entry ${synced.index}`
+    ? `. It is readable up to entry ${log.lastPosition.index}, but was synced up to entry ${synced.index}`
     : "";
   // Do not trust a synced position that is behind the log's last entry. The later entries may have been acknowledged by
   // an older release, which does not record that position.
-  const acknowledged = synced?.isExact === true && !isLessUpToDate(synced, log.last) ? synced : null;
+  const acknowledged =
+    synced?.coversAllAcks === true && !isLessUpToDate(synced, log.lastPosition) ? synced : null;
   const lostEnd: LostLogTail = {
     path: pathOfFileError(error) ?? path,
     description: `${withoutAdvice(error.message)}${lack}`,
     lastAcknowledged: acknowledged && { index: acknowledged.index, term: acknowledged.term },
-    canBeTruncated: Boolean(tail?.content) && log.last.index >= snapshot.index,
+    canBeTruncated: Boolean(tail?.content) && log.lastPosition.index >= snapshot.index,
   };
-  return { ...log, lostEnd };
+  return { ...log, lostTail: lostEnd };
 }
 
 /**
@@ -123,7 +124,9 @@ export async function readSyncedEnd(
 ): Promise<SyncedLogEnd | null> {
   const hint = await readCommitHint(fs, directory, clusterId);
   const mark = await readEndMark(fs, directory, clusterId);
-  return hint === null || (mark !== null && !isLessUpToDate(mark, hint)) ? mark : { ...hint, isExact: false };
+  return hint === null || (mark !== null && !isLessUpToDate(mark, hint))
+    ? mark
+    : { ...hint, coversAllAcks: false };
 }
 
 async function readLastFile(
@@ -158,9 +161,9 @@ function joinLogFiles(
   directory: string,
   { hardState, log: names }: ServerState,
   contents: readonly LogFileContent[],
-  snapshot: SnapshotPosition,
+  snapshot: LogPosition,
   keeps: EntryFilter,
-): Omit<RecoveredLog, "lostEnd"> {
+): Omit<RecoveredLog, "lostTail"> {
   const logFiles: LogFile[] = [];
   const entries: Entry[] = [];
   const terms = new TermRuns(contents[0]?.terms.base ?? snapshot);
@@ -179,40 +182,55 @@ function joinLogFiles(
     }
     terms.extend(logFile.terms);
     last = { index: terms.lastIndex, term: terms.lastTerm };
-    requireKnownTerm(path, last, hardState.currentTerm);
+    throwIfAboveCurrentTerm(path, last, hardState.currentTerm);
     if (logFile.tornBytes > 0 && name !== names.at(-1))
       throw corruptFileError(
         path,
-        logFile.end,
+        logFile.entriesEndOffset,
         "the file is cut short, but it is not the last one of the log",
       );
-    logFiles.push({ name, firstIndex, terms: logFile.terms, offsets: logFile.offsets, end: logFile.end });
+    logFiles.push({
+      name,
+      firstIndex,
+      terms: logFile.terms,
+      entryOffsets: logFile.entryOffsets,
+      entriesEndOffset: logFile.entriesEndOffset,
+    });
     for (const entry of logFile.entries) if (keeps(entry)) entries.push(entry);
   }
-  const { end = 0, tornBytes = 0, paddingBytes = 0 } = contents.at(-1) ?? {};
-  return { base: terms.base, last, terms, entries, logFiles, end, tornBytes, paddingBytes };
+  const { entriesEndOffset = 0, tornBytes = 0, paddingBytes = 0 } = contents.at(-1) ?? {};
+  return {
+    base: terms.base,
+    lastPosition: last,
+    terms,
+    entries,
+    logFiles,
+    entriesEndOffset,
+    tornBytes,
+    paddingBytes,
+  };
 }
 
 /**
  * Checks that the log has the snapshot's last entry. Returns an error if the log ends earlier, and throws it for any
  * other mismatch.
  */
-function checkSnapshotEntry(
+function checkLogReachesSnapshot(
   path: string,
-  { terms, last, end }: Omit<RecoveredLog, "lostEnd">,
-  { index, term }: SnapshotPosition,
+  { terms, lastPosition, entriesEndOffset }: Omit<RecoveredLog, "lostTail">,
+  { index, term }: LogPosition,
 ): RaftKvError | null {
   if (terms.termAt(index) === term) return null;
   const what = `the log lacks entry ${index} of term ${term}, which the snapshot proves to be durable`;
-  if (last.index < index) return corruptFileError(path, end, what);
-  throw corruptFileError(path, end, what);
+  if (lastPosition.index < index) return corruptFileError(path, entriesEndOffset, what);
+  throw corruptFileError(path, entriesEndOffset, what);
 }
 
 /**
  * Throws if the file at `path` contains a term above the state file's current term, which means that the state file is
  * outdated.
  */
-export function requireKnownTerm(path: string, { term }: SnapshotPosition, currentTerm: Term): void {
+export function throwIfAboveCurrentTerm(path: string, { term }: LogPosition, currentTerm: Term): void {
   if (term <= currentTerm) return;
   throw corruptFileError(
     path,

@@ -5,7 +5,7 @@ import { TermRuns } from "../../raft/term-runs.ts";
 import type { DiskLog } from "../log/disk-log.ts";
 import type { RecoveredLog } from "./log-recovery.ts";
 
-const SLICE_BYTES = 1024 * 1024;
+const READ_SLICE_BYTES = 1024 * 1024;
 
 /**
  * Loads the end of the log into memory for the Raft core at startup. That covers all entries after `commitIndex`, and
@@ -19,12 +19,20 @@ export async function loadRecentEntries(
   commitIndex: LogIndex,
   windowBytes: number,
 ): Promise<SavedLog> {
-  const { base, last } = found;
-  const wanted = Math.min(commitIndex + 1, last.index, log.firstIndexWithin(last.index, windowBytes));
+  const { base, lastPosition } = found;
+  const wanted = Math.min(
+    commitIndex + 1,
+    lastPosition.index,
+    log.firstIndexWithinBytes(lastPosition.index, windowBytes),
+  );
   const start = Math.max(base.index + 1, wanted);
   const entries: Entry[] = [];
-  for (let from = start; from <= last.index; from = start + entries.length) {
-    const read = await log.read(from, { through: last.index, maxEntries: Infinity, maxBytes: SLICE_BYTES });
+  for (let from = start; from <= lastPosition.index; from = start + entries.length) {
+    const read = await log.read(from, {
+      through: lastPosition.index,
+      maxEntries: Infinity,
+      maxBytes: READ_SLICE_BYTES,
+    });
     // The entry was verified a moment ago, so report an I/O error, not damage.
     if (read === null)
       throw new RaftKvError("io", `${directory}: entry ${from} of the log can no longer be read`);

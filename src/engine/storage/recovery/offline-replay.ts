@@ -6,7 +6,7 @@ import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { DamagedValue } from "../../kv/damaged-values.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import type { Entry } from "../../raft/entry.ts";
-import type { SpareCopies } from "../rebuild/spare-copies.ts";
+import type { SpareCopyFinder } from "../rebuild/spare-copies.ts";
 
 /**
  * Applies the next entry as a running member would, but never waits for a peer to repair a value. Normally resolves to
@@ -16,21 +16,21 @@ import type { SpareCopies } from "../rebuild/spare-copies.ts";
 export async function applyOffline(
   machine: KvStateMachine,
   { index, payload }: Entry,
-  spares: SpareCopies,
+  spares: SpareCopyFinder,
   spillValues: () => Promise<void>,
 ): Promise<string | null> {
   if (payload.kind !== "command") {
-    machine.skip(index);
+    machine.skipNonCommandEntry(index);
     return null;
   }
-  const { damaged } = machine.store.segments;
-  damaged.onDamageFound = () => {};
+  const { damagedValues } = machine.store.segments;
+  damagedValues.onDamageFound = () => {};
   try {
-    let result = machine.begin(index, decodeCommand(payload.command));
-    for (; result === null; result = machine.resume()) {
+    let result = machine.beginApply(index, decodeCommand(payload.command));
+    for (; result === null; result = machine.resumeApply()) {
       // On a standby, a single entry can build a whole new store. Write its values to disk along the way, because they
       // may not fit into memory.
-      if (machine.nextStore !== null) await spillValues();
+      if (machine.storeBeingLoaded !== null) await spillValues();
       const { blockingDamagedValue } = machine;
       if (blockingDamagedValue === null) continue;
       if (blockingDamagedValue.isLossAccepted) {
@@ -41,21 +41,21 @@ export async function applyOffline(
     }
     return null;
   } finally {
-    damaged.onDamageFound = null;
+    damagedValues.onDamageFound = null;
   }
 }
 
 async function repairOrMarkLost(
   machine: KvStateMachine,
   damaged: DamagedValue,
-  spares: SpareCopies,
+  spares: SpareCopyFinder,
 ): Promise<void> {
   const { segments } = machine.store;
-  const remains = segments.readUnverified(damaged.id);
-  const spare = await spares.find(damaged.value);
+  const remains = segments.readUnverified(damaged.versionId);
+  const spare = await spares.find(damaged.identity);
   for (const bytes of [remains, spare]) if (bytes instanceof Uint8Array) segments.repairValue(damaged, bytes);
-  if (damaged.isResolved) return;
+  if (damaged.isRepairOver) return;
   if (remains === null || spare === "unknown") throw damaged;
-  damaged.searchState = "lost";
+  damaged.copySearchState = "lost";
   damaged.isLossAccepted = true;
 }

@@ -11,9 +11,9 @@ import {
   NoFilesError,
   unusableFileError,
 } from "../refusal.ts";
-import { isServerData, type ServerFiles } from "../server-files.ts";
+import { isServerDataFile, type ServerPaths } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
-import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
+import { decodeStateFile, type ServerState, isStateOlderThanItsCopy, readStateCopy } from "../state-file.ts";
 import type { SnapshotContent, RecoveredStorage } from "../storage.ts";
 import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
@@ -22,11 +22,16 @@ import {
   lostLogTailError,
   recoverLog,
   readRequiredFile,
-  requireKnownTerm,
+  throwIfAboveCurrentTerm,
   type EntryFilter,
   type RecoveredLog,
 } from "./log-recovery.ts";
-import { findLeftOvers, type LeftoverFiles, describeLeftOvers, withOldLogFilesKept } from "./left-overs.ts";
+import {
+  findLeftoverFiles,
+  type LeftoverFiles,
+  describeLeftoverFiles,
+  withOldLogFilesSetAside,
+} from "./left-overs.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 
 /** Startup verifies only this much of the newest values, so that a large store starts quickly. The scrubber checks the rest. */
@@ -41,30 +46,30 @@ export interface ServerContent {
   readonly log: RecoveredLog;
   readonly leftOvers: LeftoverFiles;
   /** Log messages that describe the changes which startup makes to the files. */
-  readonly repairs: readonly string[];
+  readonly repairMessages: readonly string[];
 }
 
 /**
  * Reads the state file, and every file that it names. Rejects with RaftKvError "corruption" or "failedPrecondition" if
  * the server must not start with them; the table in server-storage.ts lists the reasons.
  */
-export async function readServer(
+export async function readServerContent(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   serverId: MemberId,
   verifiedBytes: number = MAX_STARTUP_VERIFY_BYTES,
   repairsValues = false,
   keeps: EntryFilter = ALL_ENTRIES,
 ): Promise<ServerContent> {
-  const content = await readWithoutSegments(fs, { ...files, serverId }, undefined, keeps);
-  if (content.log.lostEnd !== null) throw lostLogTailError(content.log.lostEnd);
+  const content = await readServerWithoutSegments(fs, { ...files, serverId }, undefined, keeps);
+  if (content.log.lostTail !== null) throw lostLogTailError(content.log.lostTail);
   return loadServerSegments(fs, files, content, verifiedBytes, repairsValues);
 }
 
-/** Loads the segments, and adds them to the result of `readWithoutSegments`. Rejects with RaftKvError "corruption" or "io". */
+/** Loads the segments, and adds them to the result of `readServerWithoutSegments`. Rejects with RaftKvError "corruption" or "io". */
 export async function loadServerSegments(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   content: Omit<ServerContent, "segments">,
   verifiedBytes: number = MAX_STARTUP_VERIFY_BYTES,
   repairsValues: boolean = false,
@@ -75,18 +80,18 @@ export async function loadServerSegments(
   const { directory } = files;
   const segments = await loadCheckpoint(fs, directory, snapshot, numbers, verifiedBytes, repairsValues, true);
   if (segments.every(({ segment }) => segment.damage === null)) return { ...content, segments };
-  const leftOvers = withOldLogFilesKept(content.leftOvers);
-  const repairs = [...new Set([...content.repairs, ...describeLeftOvers(files, leftOvers)])];
-  return { ...content, segments, leftOvers, repairs };
+  const leftOvers = withOldLogFilesSetAside(content.leftOvers);
+  const repairs = [...new Set([...content.repairMessages, ...describeLeftoverFiles(files, leftOvers)])];
+  return { ...content, segments, leftOvers, repairMessages: repairs };
 }
 
 /**
- * Reads all of a server's files except the segments. Rejects like `readServer`, but tolerates missing entries at the
+ * Reads all of a server's files except the segments. Rejects like `readServerContent`, but tolerates missing entries at the
  * end of the log. `revise` can change the state file's list of files before they are read.
  */
-export async function readWithoutSegments(
+export async function readServerWithoutSegments(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   revise?: (state: ServerState) => Promise<ServerState>,
   keeps: EntryFilter = ALL_ENTRIES,
 ): Promise<Omit<ServerContent, "segments">> {
@@ -98,15 +103,15 @@ export async function readWithoutSegments(
   const state = revise === undefined ? saved : await revise(saved);
   const snapshot = await readSnapshot(fs, files, state);
   const log = await recoverLog(fs, files, state, snapshot?.info.position ?? LOG_ORIGIN, keeps);
-  const leftOvers = await findLeftOvers(fs, files, state, log);
-  if (isOlderThanCopy(state, copy))
+  const leftOvers = await findLeftoverFiles(fs, files, state, log);
+  if (isStateOlderThanItsCopy(state, copy))
     throw corruptFileError(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
-  const repairs = describeLeftOvers(files, leftOvers);
+  const repairs = describeLeftoverFiles(files, leftOvers);
   if (log.tornBytes > 0) {
     const path = `${files.directory}/${state.log.at(-1)}`;
-    repairs.push(`${path}: byte ${log.end}: cut off a torn write of ${log.tornBytes} bytes`);
+    repairs.push(`${path}: byte ${log.entriesEndOffset}: cut off a torn write of ${log.tornBytes} bytes`);
   }
-  return { state, snapshot, log, leftOvers, repairs };
+  return { state, snapshot, log, leftOvers, repairMessages: repairs };
 }
 
 /** Returns the latest membership: from the log, or else the snapshot, or else the identity. */
@@ -125,7 +130,7 @@ export function latestConfiguration({
 /** Rejects with RaftKvError "failedPrecondition" unless the server's state file and its directory exist. */
 export async function requireServerFilesExist(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   serverId: MemberId,
 ): Promise<void> {
   const names = await fs.listDirectory(files.directory);
@@ -136,7 +141,7 @@ export async function requireServerFilesExist(
       `the directory is missing, but the state file exists. ${RESTORE_COPY_ADVICE}`,
     );
   }
-  if (names?.some(isServerData) === true) {
+  if (names?.some(isServerDataFile) === true) {
     throw unusableFileError(
       files.stateFile,
       `the state file is missing, but the server has other data files. ${RESTORE_COPY_ADVICE}`,
@@ -145,7 +150,7 @@ export async function requireServerFilesExist(
   throw new NoFilesError(`${files.stateFile}: server ${serverId} has no files here`);
 }
 
-async function readState(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<ServerState> {
+async function readState(fs: FileSystem, files: ServerPaths, serverId: MemberId): Promise<ServerState> {
   const state = decodeStateFile(files.stateFile, await readRequiredFile(fs, files.stateFile));
   const found = state.identity.serverId;
   if (found === serverId) return state;
@@ -154,7 +159,7 @@ async function readState(fs: FileSystem, files: ServerFiles, serverId: MemberId)
 
 async function readSnapshot(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  { directory }: ServerPaths,
   { identity, hardState, snapshot }: ServerState,
 ): Promise<SnapshotContent | null> {
   if (snapshot === null) return null;
@@ -164,6 +169,6 @@ async function readSnapshot(
   if (content.clusterId !== identity.clusterId) {
     throw unusableFileError(path, `belongs to cluster ${content.clusterId}, not to ${identity.clusterId}`);
   }
-  requireKnownTerm(path, content.info.position, hardState.currentTerm);
+  throwIfAboveCurrentTerm(path, content.info.position, hardState.currentTerm);
   return content;
 }

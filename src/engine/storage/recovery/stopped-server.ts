@@ -15,25 +15,25 @@ import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, MemberId } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readFormat1Server } from "../legacy/format1-server.ts";
 import { unusableFileError } from "../refusal.ts";
-import { listServers, serverFiles, serverIdOfStateFile, type ServerFiles } from "../server-files.ts";
+import { listServers, serverPaths, serverIdOfStateFile, type ServerPaths } from "../server-files.ts";
 import { readSurvivingFiles } from "./surviving-files.ts";
 import { applyOffline } from "./offline-replay.ts";
-import { SpareCopies } from "../rebuild/spare-copies.ts";
+import { SpareCopyFinder } from "../rebuild/spare-copies.ts";
 import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";
-import { latestUsers } from "../users-file.ts";
+import { loadLatestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import type { LeftoverFiles } from "./left-overs.ts";
 import type { ServerIdentity } from "../identity.ts";
-import { type SurvivorRanking, rankSurvivors } from "./survivor-ranking.ts";
+import { type SurvivorRankCriteria, rankSurvivors } from "./survivor-ranking.ts";
 
 export interface StoppedServer {
-  readonly files: ServerFiles;
+  readonly files: ServerPaths;
   readonly identity: ServerIdentity;
   readonly hardState: HardState;
   readonly snapshot: SnapshotContent | null;
@@ -42,11 +42,11 @@ export interface StoppedServer {
   /** The log entries after the snapshot. */
   readonly entries: readonly Entry[];
   /** The end of the log. */
-  readonly last: SnapshotPosition;
+  readonly lastPosition: LogPosition;
   /** Describes the entries that the log has lost after `last`; null if it has lost none. */
-  readonly lostEnd: string | null;
+  readonly lostLogTailMessage: string | null;
   /** Why the state file was not used; null if it was. */
-  readonly stateDamage: string | null;
+  readonly stateFileDamage: string | null;
   readonly leftOvers: LeftoverFiles;
   /** Every membership in the server's files, latest first. */
   readonly configurations: readonly Configuration[];
@@ -62,7 +62,7 @@ export async function readStoppedServer(
   id: MemberId,
   repairsValues: boolean = false,
 ): Promise<StoppedServer> {
-  const files = serverFiles(stateDir, id);
+  const files = serverPaths(stateDir, id);
   const content =
     (await readFormat1Server(fs, files, id)) ?? (await readSurvivingFiles(fs, files, repairsValues));
   const { state, snapshot } = content;
@@ -82,10 +82,10 @@ export async function readStoppedServer(
     snapshot,
     segments,
     entries,
-    last: { index, term },
+    lastPosition: { index, term },
     leftOvers: "log" in content ? content.leftOvers : { names: [], areSafeToDelete: true },
-    lostEnd: "log" in content ? (content.log.lostEnd?.description ?? null) : null,
-    stateDamage: "log" in content ? content.stateDamage : null,
+    lostLogTailMessage: "log" in content ? (content.log.lostTail?.description ?? null) : null,
+    stateFileDamage: "log" in content ? content.stateFileDamage : null,
     configurations: configurations.filter(({ length }) => length > 0).toReversed(),
   };
 }
@@ -94,12 +94,21 @@ export async function readStoppedServer(
  * Returns the facts by which the best surviving member is chosen after a loss of quorum. A damaged segment counts as
  * one damaged value.
  */
-export function rankingFromFiles({ last, segments, lostEnd, hardState }: StoppedServer): SurvivorRanking {
+export function rankCriteriaFromFiles({
+  lastPosition,
+  segments,
+  lostLogTailMessage,
+  hardState,
+}: StoppedServer): SurvivorRankCriteria {
   const damagedValues = segments.filter(({ segment }) => segment.damage !== null).length;
-  return { last, damagedValues, mayVote: lostEnd === null && hardState.abstainsUntil === null };
+  return {
+    last: lastPosition,
+    damagedValues,
+    mayVote: lostLogTailMessage === null && hardState.abstainsUntil === null,
+  };
 }
 
-export interface AppliedLog {
+export interface LogReplayResult {
   readonly state: KvState;
   /** One message for each transaction that was skipped because it needed a lost value. */
   readonly skippedTransactions: readonly string[];
@@ -113,14 +122,14 @@ export async function applyWholeLog(
   fs: FileSystem,
   { files, identity, snapshot, entries }: StoppedServer,
   spill: (segments: SegmentSet) => Promise<void> = async () => {},
-): Promise<AppliedLog> {
+): Promise<LogReplayResult> {
   const machine = new KvStateMachine();
   machine.restore(snapshot?.state ?? emptyState(identity));
   const spillValues = async (): Promise<void> => {
-    const { segments } = machine.nextStore ?? machine.store;
+    const { segments } = machine.storeBeingLoaded ?? machine.store;
     if (segments.hasPendingIo) await spill(segments);
   };
-  const spares = new SpareCopies(fs, files, false);
+  const spares = new SpareCopyFinder(fs, files, false);
   const leftOut: string[] = [];
   for (const entry of entries) {
     const loss = await applyOffline(machine, entry, spares, spillValues);
@@ -132,7 +141,7 @@ export async function applyWholeLog(
   }
   // Users and roles are also saved in a separate file, which may be ahead of this server's log. Use whichever has the
   // higher auth revision, or the log's if the file is damaged.
-  const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
+  const saved = await loadLatestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
   return { state: { ...machine.state, auth }, skippedTransactions: leftOut };
 }
@@ -141,21 +150,21 @@ function emptyState({ firstVersion }: ServerIdentity): KvState {
   return {
     appliedIndex: 0,
     store: new RevisionStore(),
-    retries: new RetryWindow(RETRY_WINDOW_CAPACITY),
+    retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY),
     auth: new AuthState(),
     clusterInfo: new ClusterInfo(new Map(), [], firstVersion),
   };
 }
 
 /** Returns the servers that have a state file in the directory. */
-export async function serversIn(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
+export async function serversWithStateFile(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
   return ((await fs.listDirectory(stateDir)) ?? []).flatMap((name) => serverIdOfStateFile(name) ?? []);
 }
 
-export interface Survivor {
+export interface ChosenSurvivor {
   readonly id: MemberId;
   /** Why the files of other servers could not be used, one line for each. */
-  readonly unreadable: readonly string[];
+  readonly unreadableServerReasons: readonly string[];
 }
 
 /**
@@ -165,26 +174,26 @@ export interface Survivor {
  * Rejects with RaftKvError "failedPrecondition" if there is no server, or if the servers belong to different clusters.
  * Rejects with "corruption" if there are several servers and none is readable.
  */
-export async function findSurvivor(
+export async function findBestSurvivor(
   fs: FileSystem,
   stateDir: string,
   acceptsDamagedValues: boolean = false,
-): Promise<Survivor> {
+): Promise<ChosenSurvivor> {
   const ids: MemberId[] = [];
   for (const id of await listServers(fs, stateDir)) {
-    const files = serverFiles(stateDir, id);
+    const files = serverPaths(stateDir, id);
     if (fs.exists(files.stateFile) || (await hasDamagedStateFile(fs, files))) ids.push(id);
   }
   if (ids[0] === undefined)
     throw unusableFileError(stateDir, "no server has its files here: there is no server_N.json");
-  if (ids.length === 1) return { id: ids[0], unreadable: [] };
-  const found: (SurvivorRanking & Pick<StoppedServer, "identity">)[] = [];
+  if (ids.length === 1) return { id: ids[0], unreadableServerReasons: [] };
+  const found: (SurvivorRankCriteria & Pick<StoppedServer, "identity">)[] = [];
   const unreadable: string[] = [];
   for (const id of ids) {
     try {
       const server = await readStoppedServer(fs, stateDir, id, acceptsDamagedValues);
       await closeSegments(server.segments);
-      found.push({ ...rankingFromFiles(server), identity: server.identity });
+      found.push({ ...rankCriteriaFromFiles(server), identity: server.identity });
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       unreadable.push(error.message);
@@ -192,7 +201,7 @@ export async function findSurvivor(
   }
   const former = new Set(found.flatMap(({ identity }) => identity.formerClusters ?? []));
   const [best, ...others] = rankSurvivors(found.filter(({ identity }) => !former.has(identity.clusterId)));
-  if (best === undefined && !acceptsDamagedValues) return findSurvivor(fs, stateDir, true);
+  if (best === undefined && !acceptsDamagedValues) return findBestSurvivor(fs, stateDir, true);
   if (best === undefined)
     throw new RaftKvError("corruption", `no server has intact files: ${unreadable.join(" ")}`);
   if (others.some(({ identity }) => identity.clusterId !== best.identity.clusterId)) {
@@ -201,5 +210,5 @@ export async function findSurvivor(
       "its servers belong to different clusters: move the files of the other clusters away",
     );
   }
-  return { id: best.identity.serverId, unreadable };
+  return { id: best.identity.serverId, unreadableServerReasons: unreadable };
 }

@@ -3,37 +3,42 @@
  * the server was writing. The result may lack the server's latest vote, which neither a new cluster nor a backup needs.
  * Nothing is written, so the server cannot start from this result and vote twice.
  */
-import { expectedError, isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import {
+  raftKvErrorOrRethrow,
+  isCorruptionError,
+  nullIfRaftKvError,
+  RaftKvError,
+} from "../../../base/errors.ts";
 import { termsOf } from "../../raft/persistent-state.ts";
-import { isLessUpToDate, LOG_ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { findCompleteCandidate, type RecoveryCandidate } from "../copies/recovery-candidate.ts";
 import { findCandidateInCopy, detectCopiedFiles } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import { withoutAdvice } from "../refusal.ts";
-import { snapshotIndexOf, STATE_COPY_FILE, type ServerFiles } from "../server-files.ts";
+import { snapshotIndexOf, STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { readStateCopy } from "../state-file.ts";
 import { throwIfMarkedCorrupt } from "./corrupt-mark.ts";
 import { chooseLatestReadableFiles } from "./latest-state.ts";
 import { unreferencedFiles } from "./left-overs.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
-import { readWithoutSegments, loadServerSegments, type ServerContent } from "./server-recovery.ts";
+import { readServerWithoutSegments, loadServerSegments, type ServerContent } from "./server-recovery.ts";
 
 type ContentWithoutSegments = Omit<ServerContent, "segments">;
 
 export interface SurvivingFiles extends ServerContent {
   /** Why the state file was not used; null if it was. */
-  readonly stateDamage: string | null;
+  readonly stateFileDamage: string | null;
 }
 
 /**
  * Reads the most complete set of files, and accepts a log that has lost its end. If no set is consistent, rejects like
- * `readServer`.
+ * `readServerContent`.
  */
 export async function readSurvivingFiles(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   repairsValues: boolean,
 ): Promise<SurvivingFiles> {
   const load = async (
@@ -41,26 +46,26 @@ export async function readSurvivingFiles(
     stateDamage: string | null,
   ): Promise<SurvivingFiles> => ({
     ...(await loadServerSegments(fs, files, content, undefined, repairsValues)),
-    stateDamage,
+    stateFileDamage: stateDamage,
   });
   throwIfMarkedCorrupt(fs, files, files.serverId);
-  const found = await readWithoutSegments(fs, files)
+  const found = await readServerWithoutSegments(fs, files)
     .then((content) => load(content, null))
-    .catch(expectedError);
+    .catch(raftKvErrorOrRethrow);
   if (!(found instanceof RaftKvError)) {
-    const { lostEnd } = found.log;
-    if (lostEnd === null && !hasNewerUnlistedSnapshot(found)) return found;
+    const { lostTail } = found.log;
+    if (lostTail === null && !hasNewerUnlistedSnapshot(found)) return found;
     const longer =
-      (await readFromCandidate(fs, files).catch(nullIfExpected)) ??
+      (await readFromCandidate(fs, files).catch(nullIfRaftKvError)) ??
       (await readNewestReadableFiles(fs, files));
     if (longer === null || !isLessUpToDate(lastPosition(found), lastPosition(longer))) return found;
     await closeSegments(found.segments);
-    return load(longer, lostEnd?.description ?? `${files.stateFile}: it does not name the latest snapshot`);
+    return load(longer, lostTail?.description ?? `${files.stateFile}: it does not name the latest snapshot`);
   }
   if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
   const other =
     (await readFromCandidate(fs, files)) ??
-    (await readByStateCopy(fs, files)) ??
+    (await readUsingStateFileCopy(fs, files)) ??
     (await readNewestReadableFiles(fs, files));
   if (other === null) throw found;
   const leftOvers = { names: other.leftOvers.names, areSafeToDelete: other.leftOvers.names.length === 0 };
@@ -73,7 +78,7 @@ export async function readSurvivingFiles(
   });
 }
 
-async function findRecoveryCandidate(fs: FileSystem, files: ServerFiles): Promise<RecoveryCandidate | null> {
+async function findRecoveryCandidate(fs: FileSystem, files: ServerPaths): Promise<RecoveryCandidate | null> {
   const copy = await detectCopiedFiles(fs, files);
   if (copy !== null) return findCandidateInCopy(fs, files, copy);
   const state = (await hasDamagedStateFile(fs, files)) ? await readStateCopy(fs, files.directory) : null;
@@ -81,11 +86,11 @@ async function findRecoveryCandidate(fs: FileSystem, files: ServerFiles): Promis
   return findCompleteCandidate(fs, files.directory, state);
 }
 
-async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<ContentWithoutSegments | null> {
+async function readFromCandidate(fs: FileSystem, files: ServerPaths): Promise<ContentWithoutSegments | null> {
   const candidate = await findRecoveryCandidate(fs, files);
   if (candidate === null) return null;
   const { directory } = files;
-  const { state, snapshot, last, logEndOffset, entries } = candidate;
+  const { state, snapshot, lastPosition: last, logEndOffset, entries } = candidate;
   const synced = (await readSyncedEnd(fs, directory, state)) ?? LOG_ORIGIN;
   const what = `${directory}: the log is readable up to entry ${last.index}, but was synced up to entry ${synced.index}`;
   const lostEnd = isLessUpToDate(last, synced)
@@ -98,17 +103,17 @@ async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<Co
     snapshot,
     log: {
       base,
-      last,
+      lastPosition: last,
       terms: termsOf({ base, entries }),
       entries,
-      end: logEndOffset,
-      lostEnd,
+      entriesEndOffset: logEndOffset,
+      lostTail: lostEnd,
       logFiles: [],
       tornBytes: 0,
       paddingBytes: 0,
     },
     leftOvers: { names: await unreferencedFiles(fs, files, state), areSafeToDelete: false },
-    repairs: [],
+    repairMessages: [],
   };
 }
 
@@ -116,9 +121,12 @@ async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<Co
  * Reads the server's files using the copy of the state file. Unlike `readFromCandidate`, tolerates damage at the end of
  * the log, and truncated values files.
  */
-async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<ContentWithoutSegments | null> {
+async function readUsingStateFileCopy(
+  fs: FileSystem,
+  files: ServerPaths,
+): Promise<ContentWithoutSegments | null> {
   const stateFile = `${files.directory}/${STATE_COPY_FILE}`;
-  const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
+  const content = await readServerWithoutSegments(fs, { ...files, stateFile }).catch(nullIfRaftKvError);
   // Reject an outdated copy of the state file. It lists log files that were deleted since, which would look like lost
   // entries.
   return content === null || hasNewerUnlistedSnapshot(content) ? null : content;
@@ -126,13 +134,13 @@ async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Cont
 
 async function readNewestReadableFiles(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
 ): Promise<ContentWithoutSegments | null> {
-  const reading = readWithoutSegments(fs, files, async (saved) => {
+  const reading = readServerWithoutSegments(fs, files, async (saved) => {
     const { state, snapshotDamage } = await chooseLatestReadableFiles(fs, files.directory, saved);
     return snapshotDamage === null ? state : saved;
   });
-  const content = await reading.catch(nullIfExpected);
+  const content = await reading.catch(nullIfRaftKvError);
   return content && { ...content, leftOvers: { ...content.leftOvers, areSafeToDelete: false } };
 }
 
@@ -147,7 +155,7 @@ export function hasNewerUnlistedSnapshot(content: ContentWithoutSegments): boole
 }
 
 /** Returns the later of the log's end and the snapshot, because a damaged log may end before its snapshot. */
-function lastPosition({ snapshot, log }: ContentWithoutSegments): SnapshotPosition {
+function lastPosition({ snapshot, log }: ContentWithoutSegments): LogPosition {
   const base = snapshot?.info.position ?? LOG_ORIGIN;
-  return isLessUpToDate(log.last, base) ? base : log.last;
+  return isLessUpToDate(log.lastPosition, base) ? base : log.lastPosition;
 }

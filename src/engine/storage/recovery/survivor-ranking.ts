@@ -6,7 +6,7 @@ export interface LogEnd {
   readonly term: number | undefined;
 }
 
-export interface SurvivorRanking {
+export interface SurvivorRankCriteria {
   /** The last entry that can be read. Entries that a log has lost do not count. */
   readonly last: LogEnd;
   readonly damagedValues: number;
@@ -27,7 +27,7 @@ export function isLessComplete(a: LogEnd, b: LogEnd): boolean {
  * Sorts the members of one cluster so that the most up-to-date log comes first. Ties go to the member with fewer
  * damaged values, and then to one that may vote. The sort is stable.
  */
-export function rankSurvivors<T extends SurvivorRanking>(members: readonly T[]): readonly T[] {
+export function rankSurvivors<T extends SurvivorRankCriteria>(members: readonly T[]): readonly T[] {
   const hasTerms = members.every(({ last }) => last.term !== undefined);
   const endOf = ({ last }: T): LogEnd => (hasTerms ? last : { index: last.index, term: undefined });
   return members.toSorted((a, b) => {
@@ -38,12 +38,12 @@ export function rankSurvivors<T extends SurvivorRanking>(members: readonly T[]):
 }
 
 /** Extracts the fields that `rankSurvivors` compares from a running member's status. */
-export function rankingFromStatus(status: {
+export function rankCriteriaFromStatus(status: {
   readonly lastLogIndex: number;
   readonly lastLogTerm?: number | undefined;
   readonly damagedValues?: number | undefined;
   readonly abstains: boolean;
-}): SurvivorRanking {
+}): SurvivorRankCriteria {
   return {
     last: { index: status.lastLogIndex, term: status.lastLogTerm },
     damagedValues: status.damagedValues ?? 0,

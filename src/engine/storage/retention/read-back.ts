@@ -13,22 +13,24 @@ const EMPTY_FILE_CHECKSUM: SizeAndChecksum = { size: 0, checksum: 0 };
  */
 export class ReadBackVerifier {
   readonly #fs: FileSystem;
-  readonly #onError: (path: string, error: unknown) => boolean;
+  readonly #tryHandleError: (path: string, error: unknown) => boolean;
   /** The verified prefix of each file, by path. It stays valid because segments are append-only. */
   #verifiedPrefixes = new Map<string, SizeAndChecksum>();
 
   /** `onError` returns whether it has marked the file as damaged. */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
     this.#fs = fs;
-    this.#onError = onError;
+    this.#tryHandleError = onError;
   }
 
   /**
    * Verifies the next chunk. Resolves to true once every file is verified or marked as damaged. Rejects with file
    * system errors.
    */
-  async step(files: readonly StreamedFile[]): Promise<boolean> {
-    const next = files.find(({ path, sum }) => this.#verifiedPrefixOf(path).size < sum.size);
+  async verifyStep(files: readonly StreamedFile[]): Promise<boolean> {
+    const next = files.find(
+      ({ path, sizeAndChecksum }) => this.#verifiedPrefixOf(path).size < sizeAndChecksum.size,
+    );
     if (next === undefined) {
       this.#verifiedPrefixes = new Map(files.map(({ path }) => [path, this.#verifiedPrefixOf(path)]));
       return true;
@@ -36,8 +38,8 @@ export class ReadBackVerifier {
     try {
       this.#verifiedPrefixes.set(next.path, await this.#verifyNextChunk(next));
     } catch (error) {
-      if (!this.#onError(next.path, error)) throw error;
-      this.#verifiedPrefixes.set(next.path, next.sum);
+      if (!this.#tryHandleError(next.path, error)) throw error;
+      this.#verifiedPrefixes.set(next.path, next.sizeAndChecksum);
     }
     return false;
   }
@@ -46,13 +48,13 @@ export class ReadBackVerifier {
     return this.#verifiedPrefixes.get(path) ?? EMPTY_FILE_CHECKSUM;
   }
 
-  async #verifyNextChunk({ path, sum }: StreamedFile): Promise<SizeAndChecksum> {
+  async #verifyNextChunk({ path, sizeAndChecksum }: StreamedFile): Promise<SizeAndChecksum> {
     const before = this.#verifiedPrefixOf(path);
-    const size = Math.min(sum.size, before.size + SEGMENT_CHUNK_BYTES);
-    const { file } = await openFilePart(this.#fs, path, sum.size);
+    const size = Math.min(sizeAndChecksum.size, before.size + SEGMENT_CHUNK_BYTES);
+    const { file } = await openFilePart(this.#fs, path, sizeAndChecksum.size);
     const bytes = await file.read(before.size, size - before.size).finally(() => file.close());
     const checksum = crc32(bytes, before.checksum);
-    if (size === sum.size && checksum !== sum.checksum)
+    if (size === sizeAndChecksum.size && checksum !== sizeAndChecksum.checksum)
       throw corruptFileError(path, null, "the checksum does not match");
     return { size, checksum };
   }

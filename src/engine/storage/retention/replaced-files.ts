@@ -3,10 +3,10 @@
  * does not list them, so startup does not replay them, and damage to them never stops a member. Earlier releases delete
  * them at startup.
  */
-import { isDiskFull, nullIfExpected } from "../../../base/errors.ts";
+import { isDiskFull, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { LogFile, LogOwner } from "../log/log-file.ts";
@@ -19,10 +19,10 @@ import { totalFileBytes, type ReplacedFile } from "./retention-rule.ts";
 export interface RetentionPolicy {
   nowMs(): number;
   /** Returns the files that may be deleted now. */
-  toDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[];
+  selectFilesToDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[];
 }
 
-const KEEP_NOTHING: RetentionPolicy = { nowMs: () => 0, toDelete: (files) => files };
+const KEEP_NOTHING: RetentionPolicy = { nowMs: () => 0, selectFilesToDelete: (files) => files };
 
 interface OldLogFile extends ReplacedFile {
   readonly name: string;
@@ -43,7 +43,7 @@ export class ReplacedFiles {
   readonly #owner: LogOwner;
   /** The held files, oldest first. */
   #files: readonly (ReplacedFile | OldLogFile)[] = [];
-  #pendingSweep = Promise.resolve();
+  #pendingDeletions = Promise.resolve();
 
   constructor(fs: FileSystem, directory: string, owner: LogOwner) {
     this.#fs = fs;
@@ -68,10 +68,11 @@ export class ReplacedFiles {
    * that they belong to this log (Log Matching, Raft §5.3). A crash during a snapshot's installation can leave other
    * log files, whose entries may never have been committed.
    */
-  async adopt(replaced: readonly string[], base: SnapshotPosition): Promise<readonly string[]> {
+  async adoptOldLogFiles(replaced: readonly string[], base: LogPosition): Promise<readonly string[]> {
     const names = replaced.filter(isLogFile);
     const newest = names.at(-1);
-    if (newest === undefined || (await this.#scan(newest))?.terms.termAt(base.index) !== base.term) return [];
+    if (newest === undefined || (await this.#scanLogFile(newest))?.terms.termAt(base.index) !== base.term)
+      return [];
     const files: OldLogFile[] = [];
     for (const [at, name] of names.entries()) {
       const next = names[at + 1];
@@ -89,13 +90,15 @@ export class ReplacedFiles {
    */
   async addLogFiles(logFiles: readonly LogFile[]): Promise<void> {
     const nowMs = this.policy.nowMs();
-    const filled = logFiles.filter(({ offsets }) => offsets.length > 0);
+    const filled = logFiles.filter(({ entryOffsets }) => entryOffsets.length > 0);
     await this.#trackOrDelete(
-      filled.map(({ name, terms, end }) => this.#oldLogFile(name, terms.lastIndex, end, nowMs)),
+      filled.map(({ name, terms, entriesEndOffset }) =>
+        this.#oldLogFile(name, terms.lastIndex, entriesEndOffset, nowMs),
+      ),
     );
     // Delete empty log files at once, because the next log file reuses the name.
-    for (const { name, offsets } of logFiles)
-      if (offsets.length === 0) await removeFile(this.#fs, this.#pathOf(name), "covered");
+    for (const { name, entryOffsets } of logFiles)
+      if (entryOffsets.length === 0) await removeFile(this.#fs, this.#pathOf(name), "covered");
   }
 
   /** Takes over a replaced segment or checkpoint file, whose name is never reused. Rejects with file system errors. */
@@ -107,14 +110,15 @@ export class ReplacedFiles {
    * Deletes the replaced files that the retention policy no longer keeps. A file that cannot be deleted is left
    * to the next start.
    */
-  sweep(): Promise<void> {
+  deleteUnneeded(): Promise<void> {
     const unheld = this.#takeDeletableFiles(this.#files);
-    if (unheld.length > 0) this.#pendingSweep = this.#pendingSweep.then(() => this.#deleteAll(unheld));
-    return this.#pendingSweep;
+    if (unheld.length > 0)
+      this.#pendingDeletions = this.#pendingDeletions.then(() => this.#deleteAll(unheld));
+    return this.#pendingDeletions;
   }
 
   /** Implements Storage.readLog for entries that were compacted out of the log, but are still in held files. */
-  async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
+  async readLogEntries(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
     const file = this.#files.find(({ lastIndex }) => lastIndex >= from);
     if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;
     file.scanned ??= this.#scanAndReportDamage(file);
@@ -125,7 +129,7 @@ export class ReplacedFiles {
   }
 
   async #scanAndReportDamage(file: OldLogFile): Promise<LogFile | null> {
-    const logFile = await this.#scan(file.name).catch((error: unknown) => {
+    const logFile = await this.#scanLogFile(file.name).catch((error: unknown) => {
       file.scanned = undefined;
       throw error;
     });
@@ -134,7 +138,7 @@ export class ReplacedFiles {
   }
 
   async close(): Promise<void> {
-    await this.#pendingSweep;
+    await this.#pendingDeletions;
   }
 
   /**
@@ -147,27 +151,29 @@ export class ReplacedFiles {
   }
 
   #takeDeletableFiles(among: readonly ReplacedFile[]): readonly ReplacedFile[] {
-    const unheld = this.policy.toDelete(this.#files).filter((file) => among.includes(file));
+    const unheld = this.policy.selectFilesToDelete(this.#files).filter((file) => among.includes(file));
     this.#files = this.#files.filter((file) => !unheld.includes(file));
     return unheld;
   }
 
   async #deleteAll(files: readonly ReplacedFile[]): Promise<void> {
-    for (const { path } of files) await removeFile(this.#fs, path, "covered").catch(nullIfExpected);
+    for (const { path } of files) await removeFile(this.#fs, path, "covered").catch(nullIfRaftKvError);
   }
 
-  async #scan(name: string): Promise<LogFile | null> {
+  async #scanLogFile(name: string): Promise<LogFile | null> {
     const path = this.#pathOf(name);
     const found = await tryRead(() => scanIntactFile(this.#fs, path, this.#owner, () => false));
     if (found.kind !== "intact" && isDiskFull(found.error)) throw found.error;
     if (found.kind !== "intact" || found.value === null) return null;
-    const { header, terms, offsets, end } = found.value;
+    const { header, terms, entryOffsets, entriesEndOffset } = found.value;
     const { firstIndex } = header;
-    return firstIndex === firstIndexOfLogFile(name) ? { name, firstIndex, terms, offsets, end } : null;
+    return firstIndex === firstIndexOfLogFile(name)
+      ? { name, firstIndex, terms, entryOffsets, entriesEndOffset }
+      : null;
   }
 
   async #sizeOf(path: string): Promise<number | null> {
-    const file = await this.#fs.openRead(path).catch(nullIfExpected);
+    const file = await this.#fs.openRead(path).catch(nullIfRaftKvError);
     await file?.close();
     return file?.size ?? null;
   }

@@ -26,7 +26,7 @@ export interface RetentionRequest {
    * used for a consumer that may not exist, such as an rsync that might be copying the directory.
    */
   readonly consumerName: string | null;
-  readonly kinds: readonly ReplacedFile["kind"][];
+  readonly fileKinds: readonly ReplacedFile["kind"][];
   /** Selects the needed files: those with entries from `fromIndex` on, or those replaced after `afterMs`. */
   readonly neededFiles: { readonly fromIndex: LogIndex } | { readonly afterMs: number };
   /** The most bytes of files to keep for this consumer. The disk budget that all consumers share applies too. */
@@ -61,10 +61,10 @@ export function applyRetentionRule(
 
 function isNeeded(
   { kind, lastIndex, replacedAtMs }: ReplacedFile,
-  { kinds, neededFiles }: RetentionRequest,
+  { fileKinds, neededFiles }: RetentionRequest,
 ): boolean {
   return (
-    kinds.includes(kind) &&
+    fileKinds.includes(kind) &&
     ("fromIndex" in neededFiles ? lastIndex >= neededFiles.fromIndex : replacedAtMs > neededFiles.afterMs)
   );
 }

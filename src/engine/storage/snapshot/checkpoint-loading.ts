@@ -4,14 +4,14 @@ import type { SizeAndChecksum, SegmentInfo, ValueSegment } from "../../kv/store/
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corruptFileError } from "../refusal.ts";
 import {
-  BlockingReader,
+  BlockingSegmentReader,
   type FilePart,
   loadSegment,
   openFilePart,
   spoolFileOf,
   verifyPart,
 } from "../values/segment-reading.ts";
-import { valueFileName } from "../server-files.ts";
+import { segmentFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import type { MovableFile, OpenSegment } from "../values/value-files.ts";
 import { isDamagedOrUnreadable } from "../read-outcome.ts";
@@ -37,30 +37,32 @@ const MISSING_FILE_STUB: ReadFile = {
  */
 interface SegmentSource {
   /** Whether the keys files are closed after loading. Otherwise the store keeps reading them. */
-  readonly closesKeysFiles: boolean;
-  keys(info: SegmentInfo, at: number): Promise<FilePart>;
+  readonly closesKeysFilesAfterLoad: boolean;
+  openKeysFile(info: SegmentInfo, at: number): Promise<FilePart>;
   /** Opens a segment's values. The source may verify them now, or leave that to later reads. */
-  values(info: SegmentInfo, at: number, segment: ValueSegment): Promise<MovableFile>;
+  openValuesFile(info: SegmentInfo, at: number, segment: ValueSegment): Promise<MovableFile>;
 }
 
 /** Loads a snapshot's segments into its store. Rejects with the errors of `source`, or with RaftKvError "corruption" or "io". */
 export async function loadSegments(
   { state: { store }, segmentList }: SnapshotContent,
   source: SegmentSource,
-  reader: BlockingReader | null = null,
+  reader: BlockingSegmentReader | null = null,
 ): Promise<void> {
   const { segments = [], historyStart = 0 } = segmentList ?? {};
-  const records = segments.reduce((sum, info) => sum + info.records, 0);
+  const records = segments.reduce((sum, info) => sum + info.recordCount, 0);
   const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
   const unsorted = reader === null ? null : new KeyIndexBuilder(store.keys, records, seed);
   const load = async (info: SegmentInfo, keys: FilePart): Promise<ValueSegment> =>
     reader?.load(new SegmentLoader(store, info, historyStart, unsorted), keys, info.keys) ??
     loadSegment(store, info, historyStart, keys);
   for (const [at, info] of segments.entries()) {
-    const keys = await source.keys(info, at);
-    const segment = await load(info, keys).finally(() => (source.closesKeysFiles ? keys.file.close() : null));
-    if (!source.closesKeysFiles) segment.keys.file = spoolFileOf(keys);
-    segment.values.file = await source.values(info, at, segment);
+    const keys = await source.openKeysFile(info, at);
+    const segment = await load(info, keys).finally(() =>
+      source.closesKeysFilesAfterLoad ? keys.file.close() : null,
+    );
+    if (!source.closesKeysFilesAfterLoad) segment.keys.file = spoolFileOf(keys);
+    segment.values.file = await source.openValuesFile(info, at, segment);
   }
   unsorted?.sortInto(store.index);
   store.restoreRevisions(store.revision, store.compactedRevision);
@@ -91,18 +93,18 @@ export async function loadCheckpoint(
       "the state file and its checkpoint name different numbers of segments",
     );
   }
-  const reader = mayBlock ? new BlockingReader() : null;
+  const reader = mayBlock ? new BlockingSegmentReader() : null;
   const verify = async (part: FilePart, sum: SizeAndChecksum): Promise<void> =>
     reader === null ? verifyPart(part, sum) : reader.verify(part, sum);
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
   const source: SegmentSource = {
-    closesKeysFiles: true,
-    keys: (info, at) =>
-      openFilePart(fs, `${directory}/${valueFileName(numbers[at] ?? 0, "keys")}`, info.keys.size),
-    async values(info, at, segment) {
+    closesKeysFilesAfterLoad: true,
+    openKeysFile: (info, at) =>
+      openFilePart(fs, `${directory}/${segmentFileName(numbers[at] ?? 0, "keys")}`, info.keys.size),
+    async openValuesFile(info, at, segment) {
       const number = numbers[at] ?? 0;
-      const valuesPath = `${directory}/${valueFileName(number, "values")}`;
+      const valuesPath = `${directory}/${segmentFileName(number, "values")}`;
       const mark = (error: unknown): void => {
         if (!repairsValues || !isDamagedOrUnreadable(error)) throw error;
         segment.markDamaged(error.message);
@@ -115,7 +117,7 @@ export async function loadCheckpoint(
           return { path: valuesPath, file: rest ?? MISSING_FILE_STUB, start: 0 };
         },
       );
-      opened.push({ number, segment, values });
+      opened.push({ fileNumber: number, segment, valuesFile: values });
       if (laterBytes <= verifiedBytes) await verify(values, info.values).catch(mark);
       laterBytes -= info.values.size;
       return spoolFileOf(values);
@@ -131,5 +133,5 @@ export async function loadCheckpoint(
 }
 
 export async function closeSegments(segments: readonly OpenSegment[]): Promise<void> {
-  for (const { values } of segments) await values.file.close();
+  for (const { valuesFile } of segments) await valuesFile.file.close();
 }

@@ -7,23 +7,23 @@ import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import type { FrozenSegment } from "../../kv/store/frozen-store.ts";
 import { SEGMENT_PARTS, type SegmentPart } from "../../kv/store/value-segment.ts";
 import type { MemberId } from "../../raft/entry.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "./checkpoint-loading.ts";
 import { closeOnError, type FileSystem, type FileLock } from "../fs/file-system.ts";
 import { unusableFileError } from "../refusal.ts";
 import { verifiedChunks, openFilePart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
-import { serverFiles, valueFileName } from "../server-files.ts";
+import { serverPaths, segmentFileName } from "../server-files.ts";
 import { encodeSnapshotTrailer, encodeSection, encodeSnapshotHeader } from "./snapshot-file.ts";
 import { applyWholeLog, readStoppedServer, type StoppedServer } from "../recovery/stopped-server.ts";
 
 export interface DirectoryBackup extends AsyncDisposable {
   readonly clusterId: string;
-  readonly position: SnapshotPosition;
-  readonly keys: number;
+  readonly position: LogPosition;
+  readonly keyCount: number;
   /** Describes the entries that are missing from the end of the log, or null if none are. */
-  readonly lostEnd: string | null;
+  readonly lostLogTailMessage: string | null;
   /** Why the state file was not used; null if it was. */
-  readonly stateDamage: string | null;
+  readonly stateFileDamage: string | null;
   /** Yields the bytes of the backup. Throws RaftKvError "corruption" at a damaged segment. */
   chunks(): AsyncGenerator<Uint8Array>;
 }
@@ -43,18 +43,18 @@ export async function openDirectoryBackup(
   );
   const close = (): Promise<void> => closeSegments(server.segments).finally(() => lock.release());
   return closeOnError({ close }, async () => {
-    if (server.last.index === 0)
+    if (server.lastPosition.index === 0)
       throw unusableFileError(server.files.stateFile, `server ${id} has no data yet`);
     const { state } = await applyWholeLog(fs, server);
     // A backup must be complete. Only --force-new-cluster accepts a lost value.
-    const [lost] = state.store.segments.damaged.unrepaired.values();
+    const [lost] = state.store.segments.damagedValues.unrepaired.values();
     if (lost !== undefined) throw lost;
     return {
       clusterId: server.identity.clusterId,
-      position: server.last,
-      keys: state.store.size,
-      lostEnd: server.lostEnd,
-      stateDamage: server.stateDamage,
+      position: server.lastPosition,
+      keyCount: state.store.keyCount,
+      lostLogTailMessage: server.lostLogTailMessage,
+      stateFileDamage: server.stateFileDamage,
       chunks: () => encodeBackupChunks(fs, server, state),
       [Symbol.asyncDispose]: close,
     };
@@ -63,9 +63,9 @@ export async function openDirectoryBackup(
 
 /** Takes the server's lock, unless the lock file is missing or read-only, as in a copy. No server runs in such a directory. */
 async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): Promise<FileLock> {
-  const files = serverFiles(stateDir, id);
+  const files = serverPaths(stateDir, id);
   const none: FileLock = { release: async () => {} };
-  const lock = fs.exists(files.lock) ? await fs.lock(files.lock).catch(() => none) : none;
+  const lock = fs.exists(files.lockFile) ? await fs.lock(files.lockFile).catch(() => none) : none;
   if (lock !== null) return lock;
   throw unusableFileError(
     files.directory,
@@ -81,7 +81,7 @@ async function* encodeBackupChunks(
   const { clusterId, serverId: id } = server.identity;
   const header = encodeSnapshotHeader({
     clusterId,
-    position: server.last,
+    position: server.lastPosition,
     // The fallback membership is arbitrary, because a restore replaces it.
     configuration: server.configurations[0] ?? [{ id, address: "", voter: true }],
     version: state.clusterInfo.version,
@@ -117,7 +117,11 @@ async function* segmentChunks(
   const { size } = info[part];
   const filed = segments.find((each) => each.segment === segment);
   if (filed !== undefined) {
-    const source = await openFilePart(fs, `${files.directory}/${valueFileName(filed.number, part)}`, size);
+    const source = await openFilePart(
+      fs,
+      `${files.directory}/${segmentFileName(filed.fileNumber, part)}`,
+      size,
+    );
     try {
       return yield* verifiedChunks(source, info[part], SEGMENT_CHUNK_BYTES);
     } finally {

@@ -32,7 +32,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly info: SnapshotInfo;
   /** The local file numbers of the segments, in checkpoint order. */
   readonly segmentNumbers: number[] = [];
-  readonly release: () => Promise<void>;
+  readonly releaseSegments: () => Promise<void>;
   readonly #destination: SnapshotDestination;
   readonly #file: DraftFile;
   readonly #endDetector = new SnapshotEndDetector();
@@ -47,7 +47,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     this.info = info;
     this.#destination = to;
     this.#file = file;
-    this.release = to.valueFiles.retainSegments(this.segmentNumbers);
+    this.releaseSegments = to.valueFiles.retainSegments(this.segmentNumbers);
   }
 
   /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
@@ -68,20 +68,20 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   }
 
   /** The cluster version of the finished snapshot. */
-  get version(): number {
+  get clusterVersion(): number {
     return this.content.state.clusterInfo.version;
   }
 
-  get size(): number {
+  get nextOffset(): number {
     if (this.#content === null) return this.#file.size;
     const next = this.#remainingFiles.at(-1);
     return next === undefined
       ? this.info.totalBytes
-      : next.streamOffset + (this.#currentFile?.check.size ?? 0);
+      : next.streamOffset + (this.#currentFile?.check.consumedBytes ?? 0);
   }
 
   async append(data: Uint8Array): Promise<void> {
-    const start = this.size;
+    const start = this.nextOffset;
     if (start + data.length > this.info.totalBytes)
       throw corruptFileError(this.path, null, "it is longer than announced");
     if (this.#content === null) {
@@ -90,11 +90,11 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
       await this.#loadSnapshotFile();
     }
     for (let next = this.#remainingFiles.at(-1); next !== undefined; next = this.#remainingFiles.at(-1)) {
-      const from = this.size - start;
-      if (from >= data.length && next.sum.size > 0) return;
+      const from = this.nextOffset - start;
+      if (from >= data.length && next.sizeAndChecksum.size > 0) return;
       const { file, check } = (this.#currentFile ??= {
         file: await DraftFile.create(this.#destination.fs, next.path),
-        check: new ChecksumVerifier(next.path, next.sum),
+        check: new ChecksumVerifier(next.path, next.sizeAndChecksum),
       });
       const bytes = data.subarray(from, from + check.remainingBytes);
       check.add(bytes);
@@ -118,7 +118,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     await this.#currentFile?.file.abandon();
     await this.#file.abandon();
     await this.#destination.valueFiles.discard(this.#loadedSegments.map(({ segment }) => segment));
-    await this.release();
+    await this.releaseSegments();
   }
 
   async #loadSnapshotFile(): Promise<void> {
@@ -146,7 +146,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
         if (found === null)
           this.#remainingFiles.push({
             path: valueFiles.pathOf(number, part),
-            sum: info[part],
+            sizeAndChecksum: info[part],
             streamOffset: start,
           });
         start += info[part].size;

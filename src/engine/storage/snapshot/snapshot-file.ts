@@ -15,23 +15,23 @@ import { crc32 } from "node:zlib";
 
 import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { defined } from "../../../base/assert.ts";
-import { FIRST_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import type { Configuration } from "../../raft/configuration.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { checksumText, decodeTextRecord, encodeTextRecord } from "../text-record.ts";
 import { corruptFileError, unusableFileError, wrongFormatError } from "../refusal.ts";
-import { BASE_FILE_FORMAT } from "../server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { snapshotInfoOf } from "./snapshot-stream.ts";
-import { fileFormatForVersion, NEWEST_FORMAT } from "../raised-format.ts";
+import { fileFormatForVersion, NEWEST_FILE_FORMAT } from "../raised-format.ts";
 import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
 
 export interface SnapshotHeader {
   readonly clusterId: string;
   /** The last entry that the snapshot covers. */
-  readonly position: SnapshotPosition;
+  readonly position: LogPosition;
   /** The members at that position. */
   readonly configuration: Configuration;
   /** The state's cluster version, used only when writing. Default: the first version. */
@@ -76,7 +76,7 @@ export function encodeSnapshotHeader({
   clusterId,
   position,
   configuration,
-  version = FIRST_VERSION,
+  version = FIRST_CLUSTER_VERSION,
 }: SnapshotHeader): Buffer {
   const format = fileFormatForVersion(version);
   return encodeTextRecord(JSON.stringify({ format, clusterId, position, configuration }));
@@ -149,7 +149,7 @@ export async function loadSnapshot(
   if (unsupported !== null) throw unusableFileError(path, unsupported.message);
   const [file, segmentList] = [{ size: totalBytes, checksum }, loader?.segmentList ?? null];
   const info = snapshotInfoOf(position, file, segmentList?.segments ?? []);
-  return { clusterId, info, configuration, state, segmentList, file };
+  return { clusterId, info, configuration, state, segmentList, fileSizeAndChecksum: file };
 }
 
 /** Finds the end of the snapshot file in a stream that continues with segments. */
@@ -220,9 +220,9 @@ export async function* decodeSnapshot(
 /** Parses and fully validates the header, because any client that knows the protocol can send a snapshot. */
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = jsonOrNull(json);
-  const format = formatShape().safeParse(value).data?.format ?? BASE_FILE_FORMAT;
-  if (format < BASE_FILE_FORMAT || format > NEWEST_FORMAT)
-    throw wrongFormatError(path, format, NEWEST_FORMAT);
+  const format = formatShape().safeParse(value).data?.format ?? CLUSTER_V1_FILE_FORMAT;
+  if (format < CLUSTER_V1_FILE_FORMAT || format > NEWEST_FILE_FORMAT)
+    throw wrongFormatError(path, format, NEWEST_FILE_FORMAT);
   const header = headerShape().safeParse(value);
   if (!header.success) throw corruptFileError(path, 0, "this is not the header of a snapshot");
   return header.data;

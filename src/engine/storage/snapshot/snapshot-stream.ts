@@ -6,14 +6,14 @@ import { defined } from "../../../base/assert.ts";
 import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../../kv/store/value-segment.ts";
-import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { openFilePart, ChecksumVerifier, type FilePart } from "../values/segment-reading.ts";
 import { checksumText } from "../text-record.ts";
 
 /** Identifies a snapshot, including its segments. Two snapshots with equal info have the same content. */
 export interface SnapshotInfo {
-  readonly position: SnapshotPosition;
+  readonly position: LogPosition;
   readonly totalBytes: number;
   /** CRC-32 of all bytes, 8 lowercase hex digits. */
   readonly checksum: string;
@@ -29,11 +29,11 @@ export interface SnapshotSource {
 
 export interface StreamedFile {
   readonly path: string;
-  readonly sum: SizeAndChecksum;
+  readonly sizeAndChecksum: SizeAndChecksum;
 }
 
 export function snapshotInfoOf(
-  position: SnapshotPosition,
+  position: LogPosition,
   file: SizeAndChecksum,
   segments: readonly SegmentInfo[],
 ): SnapshotInfo {
@@ -53,8 +53,8 @@ export class SnapshotStream implements SnapshotSource {
   readonly info: SnapshotInfo;
   readonly #fs: FileSystem;
   readonly #snapshotFile: FilePart;
-  readonly #files: readonly StreamedFile[];
-  readonly #release: () => Promise<void>;
+  readonly #filesInStreamOrder: readonly StreamedFile[];
+  readonly #releaseSegments: () => Promise<void>;
   readonly #onDamage: (path: string, error: unknown) => void;
   readonly #onSnapshotFileDamaged: () => Promise<void>;
   readonly #snapshotFileVerifier: ChecksumVerifier;
@@ -63,7 +63,7 @@ export class SnapshotStream implements SnapshotSource {
     readonly part: FilePart;
     readonly check: ChecksumVerifier;
   } | null = null;
-  #lastRead: Promise<unknown> = Promise.resolve();
+  #readQueueTail: Promise<unknown> = Promise.resolve();
 
   /**
    * `first` is the snapshot file. The caller opens it in advance, because a newer snapshot may replace it at any time.
@@ -81,44 +81,44 @@ export class SnapshotStream implements SnapshotSource {
     this.info = info;
     this.#fs = fs;
     this.#snapshotFile = first;
-    this.#files = files;
-    this.#release = release;
+    this.#filesInStreamOrder = files;
+    this.#releaseSegments = release;
     this.#onDamage = onDamage;
     this.#onSnapshotFileDamaged = onFirstDamaged;
     this.#snapshotFileVerifier = new ChecksumVerifier(
       first.path,
-      defined(files[0], "a snapshot has a file").sum,
+      defined(files[0], "a snapshot has a file").sizeAndChecksum,
     );
   }
 
   read(offset: number, maxBytes: number): Promise<Uint8Array> {
-    const read = this.#lastRead.then(() => this.#read(offset, maxBytes));
-    this.#lastRead = read.catch(() => null);
+    const read = this.#readQueueTail.then(() => this.#read(offset, maxBytes));
+    this.#readQueueTail = read.catch(() => null);
     return read;
   }
 
   async close(): Promise<void> {
-    await this.#lastRead;
+    await this.#readQueueTail;
     await this.#closeCurrentFile();
     await this.#snapshotFile.file.close();
-    await this.#release();
+    await this.#releaseSegments();
   }
 
   async #read(offset: number, maxBytes: number): Promise<Uint8Array> {
     const chunks: Uint8Array[] = [];
     let start = 0;
-    for (const [number, file] of this.#files.entries()) {
+    for (const [number, file] of this.#filesInStreamOrder.entries()) {
       const from = Math.max(offset, start) - start;
-      const length = Math.min(offset + maxBytes - start, file.sum.size) - from;
+      const length = Math.min(offset + maxBytes - start, file.sizeAndChecksum.size) - from;
       if (length > 0) chunks.push(await this.#readFile(number, file, from, length));
-      start += file.sum.size;
+      start += file.sizeAndChecksum.size;
     }
     return chunks.length === 1 && chunks[0] !== undefined ? chunks[0] : Buffer.concat(chunks);
   }
 
   async #readFile(
     number: number,
-    { path, sum }: StreamedFile,
+    { path, sizeAndChecksum }: StreamedFile,
     from: number,
     length: number,
   ): Promise<Uint8Array> {
@@ -128,13 +128,13 @@ export class SnapshotStream implements SnapshotSource {
         await this.#closeCurrentFile();
         this.#currentFile = {
           number,
-          part: await openFilePart(this.#fs, path, sum.size),
-          check: new ChecksumVerifier(path, sum),
+          part: await openFilePart(this.#fs, path, sizeAndChecksum.size),
+          check: new ChecksumVerifier(path, sizeAndChecksum),
         };
       }
       const { part, check } = this.#currentFile;
       const bytes = await part.file.read(from, length);
-      if (check.size === from) check.add(bytes);
+      if (check.consumedBytes === from) check.add(bytes);
       return bytes;
     } catch (error) {
       this.#onDamage(path, error);
@@ -145,7 +145,7 @@ export class SnapshotStream implements SnapshotSource {
   async #readSnapshotFile(from: number, length: number): Promise<Uint8Array> {
     try {
       const bytes = await this.#snapshotFile.file.read(from, length);
-      if (this.#snapshotFileVerifier.size === from) this.#snapshotFileVerifier.add(bytes);
+      if (this.#snapshotFileVerifier.consumedBytes === from) this.#snapshotFileVerifier.add(bytes);
       return bytes;
     } catch (error) {
       if (error instanceof RaftKvError && error.code !== "diskFull") await this.#onSnapshotFileDamaged();

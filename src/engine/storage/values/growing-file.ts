@@ -4,7 +4,7 @@ import { VanishedFileError, type AppendData, type AppendFile } from "../fs/file-
 export class GrowingFile {
   readonly #file: AppendFile;
   /** The latest sync. It stays rejected after a failure, because the kernel reports a lost write only once. */
-  #lastSync: Promise<void> = Promise.resolve();
+  #syncQueueTail: Promise<void> = Promise.resolve();
   #sizeAtLastSync = 0;
   #isClosed = false;
 
@@ -27,7 +27,7 @@ export class GrowingFile {
 
   /** Makes the appended data durable. Also rejects if an earlier sync or write-back has failed. */
   sync(): Promise<void> {
-    return this.#afterLastSync(() => this.#file.sync());
+    return this.#enqueueSync(() => this.#file.sync());
   }
 
   /**
@@ -35,22 +35,22 @@ export class GrowingFile {
    * repaired before that `sync`.
    */
   writeBack(): Promise<void> {
-    return this.#afterLastSync(() => this.#file.sync().catch(ignoreVanished));
+    return this.#enqueueSync(() => this.#file.sync().catch(ignoreVanishedFileError));
   }
 
   async close(): Promise<void> {
     this.#isClosed = true;
-    await this.#lastSync.catch(() => {});
+    await this.#syncQueueTail.catch(() => {});
     await this.#file.close();
   }
 
-  #afterLastSync(sync: () => Promise<void>): Promise<void> {
+  #enqueueSync(sync: () => Promise<void>): Promise<void> {
     this.#sizeAtLastSync = this.size;
-    this.#lastSync = this.#lastSync.then(sync);
-    return this.#lastSync;
+    this.#syncQueueTail = this.#syncQueueTail.then(sync);
+    return this.#syncQueueTail;
   }
 }
 
-function ignoreVanished(error: unknown): void {
+function ignoreVanishedFileError(error: unknown): void {
   if (!(error instanceof VanishedFileError)) throw error;
 }

@@ -5,14 +5,14 @@ import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
 /** Reads the files of all segments a chunk at a time, to find damage in data that no client reads. */
 export class Scrubber {
   readonly #fs: FileSystem;
-  readonly #onError: (path: string, error: unknown) => boolean;
+  readonly #tryHandleDamage: (path: string, error: unknown) => boolean;
   /** The files left in this pass, as a stack with the next one at the end. */
   #remainingFiles: StreamedFile[] = [];
   #verifier: ChecksumVerifier | null = null;
 
   /** If `onError` returns true, the error counts as handled, and scrubbing continues with the next file. */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
-    this.#onError = onError;
+    this.#tryHandleDamage = onError;
     this.#fs = fs;
   }
 
@@ -20,22 +20,22 @@ export class Scrubber {
    * Verifies the next chunk of the segment files in `named`, which the caller must protect from deletion meanwhile.
    * Resolves to whether all files have been scanned. Rejects with file system errors.
    */
-  async step(named: readonly StreamedFile[]): Promise<boolean> {
+  async verifyNextChunk(named: readonly StreamedFile[]): Promise<boolean> {
     if (this.#remainingFiles.length === 0) this.#remainingFiles = named.toReversed();
     for (let left = SEGMENT_CHUNK_BYTES; left > 0;) {
       const next = this.#remainingFiles.at(-1);
       if (next === undefined) break;
-      const check = (this.#verifier ??= new ChecksumVerifier(next.path, next.sum));
+      const check = (this.#verifier ??= new ChecksumVerifier(next.path, next.sizeAndChecksum));
       try {
         if (named.some(({ path }) => path === next.path)) {
-          const { file } = await openFilePart(this.#fs, next.path, next.sum.size);
+          const { file } = await openFilePart(this.#fs, next.path, next.sizeAndChecksum.size);
           const length = Math.min(left, check.remainingBytes);
           left -= length;
-          check.add(await file.read(check.size, length).finally(() => file.close()));
+          check.add(await file.read(check.consumedBytes, length).finally(() => file.close()));
           if (check.remainingBytes > 0) break;
         }
       } catch (error) {
-        if (!this.#onError(next.path, error)) throw error;
+        if (!this.#tryHandleDamage(next.path, error)) throw error;
       }
       this.#remainingFiles.pop();
       this.#verifier = null;

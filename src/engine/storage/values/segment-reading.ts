@@ -8,7 +8,7 @@ import type { SizeAndChecksum, SegmentInfo, ValueSegment } from "../../kv/store/
 import type { Revision } from "../../kv/key-version.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corruptFileError, missingFileError } from "../refusal.ts";
-import { UnreadableError } from "../../kv/damaged-values.ts";
+import { UnreadableValueError } from "../../kv/damaged-values.ts";
 
 /** Keys files are loaded in chunks of this size, which take a few milliseconds each. */
 const KEYS_CHUNK_BYTES = 128 * 1024;
@@ -41,30 +41,30 @@ export async function openFilePart(
 /** Verifies a file's size and checksum incrementally. */
 export class ChecksumVerifier {
   readonly #path: string;
-  readonly #expectedFile: SizeAndChecksum;
-  #size = 0;
+  readonly #expectedSizeAndChecksum: SizeAndChecksum;
+  #consumedBytes = 0;
   #checksum = 0;
 
   constructor(path: string, sum: SizeAndChecksum) {
     this.#path = path;
-    this.#expectedFile = sum;
+    this.#expectedSizeAndChecksum = sum;
   }
 
-  get size(): number {
-    return this.#size;
+  get consumedBytes(): number {
+    return this.#consumedBytes;
   }
 
   get remainingBytes(): number {
-    return this.#expectedFile.size - this.#size;
+    return this.#expectedSizeAndChecksum.size - this.#consumedBytes;
   }
 
   /** Adds the next chunk. Throws RaftKvError "corruption" if the file ends early, or if the final checksum is wrong. */
   add(bytes: Uint8Array): void {
     if (bytes.length === 0 && this.remainingBytes > 0)
       throw corruptFileError(this.#path, null, "the file is cut short");
-    this.#size += bytes.length;
+    this.#consumedBytes += bytes.length;
     this.#checksum = crc32(bytes, this.#checksum);
-    if (this.remainingBytes === 0 && this.#checksum !== this.#expectedFile.checksum) {
+    if (this.remainingBytes === 0 && this.#checksum !== this.#expectedSizeAndChecksum.checksum) {
       throw corruptFileError(this.#path, null, "the checksum does not match");
     }
   }
@@ -77,7 +77,7 @@ export async function* verifiedChunks(
   maxBytes: number,
 ): AsyncGenerator<Buffer> {
   for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
-    const chunk = await file.read(start + check.size, Math.min(maxBytes, check.remainingBytes));
+    const chunk = await file.read(start + check.consumedBytes, Math.min(maxBytes, check.remainingBytes));
     check.add(chunk);
     yield Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length);
   }
@@ -102,7 +102,7 @@ export async function loadSegment(
   let rest: Buffer = Buffer.alloc(0);
   for await (const chunk of verifiedChunks(keys, info.keys, KEYS_CHUNK_BYTES)) {
     const bytes = rest.length === 0 ? chunk : Buffer.concat([rest, chunk]);
-    rest = bytes.subarray(addRecords(loader, bytes, keys));
+    rest = bytes.subarray(loadCompleteRecords(loader, bytes, keys));
   }
   return finishSegmentLoad(loader, rest.length, keys);
 }
@@ -111,7 +111,7 @@ export async function loadSegment(
  * Reads segments synchronously, for a process that is not serving yet. Reuses one buffer, to avoid page faults and
  * garbage collection.
  */
-export class BlockingReader {
+export class BlockingSegmentReader {
   #buffer = Buffer.allocUnsafe(KEYS_CHUNK_BYTES);
 
   /** Loads a segment's keys: the synchronous form of `loadSegment`. */
@@ -119,11 +119,11 @@ export class BlockingReader {
     let restBytes = 0;
     for (const check = new ChecksumVerifier(keys.path, sum); check.remainingBytes > 0;) {
       if (restBytes === this.#buffer.length) this.#buffer = Buffer.concat([this.#buffer], 2 * restBytes);
-      const end = this.#read(keys, check, restBytes);
+      const end = this.#fillBuffer(keys, check, restBytes);
       restBytes = this.#buffer.copy(
         this.#buffer,
         0,
-        addRecords(loader, this.#buffer.subarray(0, end), keys),
+        loadCompleteRecords(loader, this.#buffer.subarray(0, end), keys),
         end,
       );
     }
@@ -133,22 +133,28 @@ export class BlockingReader {
   /** Verifies a checksum: the synchronous form of `verifyPart`. */
   verify(part: FilePart, sum: SizeAndChecksum): void {
     for (const check = new ChecksumVerifier(part.path, sum); check.remainingBytes > 0;)
-      this.#read(part, check, 0);
+      this.#fillBuffer(part, check, 0);
   }
 
   /** Reads the next bytes into the buffer from `at` on. Returns where they end. */
-  #read({ file, start }: FilePart, check: ChecksumVerifier, at: number): number {
+  #fillBuffer({ file, start }: FilePart, check: ChecksumVerifier, at: number): number {
     const buffer = this.#buffer;
     const end =
-      at + file.readInto(buffer, at, Math.min(buffer.length - at, check.remainingBytes), start + check.size);
+      at +
+      file.readInto(
+        buffer,
+        at,
+        Math.min(buffer.length - at, check.remainingBytes),
+        start + check.consumedBytes,
+      );
     check.add(buffer.subarray(at, end));
     return end;
   }
 }
 
 /** Loads the complete records in `bytes`. Returns how many bytes they take. */
-function addRecords(loader: SegmentLoader, bytes: Buffer, keys: FilePart): number {
-  const used = loader.add(bytes);
+function loadCompleteRecords(loader: SegmentLoader, bytes: Buffer, keys: FilePart): number {
+  const used = loader.loadRecords(bytes);
   if (used === null) throw segmentMismatchError(keys);
   return used;
 }
@@ -170,7 +176,7 @@ export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {
         count = file.readInto(target, at, length, start + offset);
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        throw new UnreadableError(`${path}: byte ${start + offset}: ${error.message}`);
+        throw new UnreadableValueError(`${path}: byte ${start + offset}: ${error.message}`);
       }
       if (count < length) throw corruptFileError(path, start + offset + count, "the file is cut short");
     },

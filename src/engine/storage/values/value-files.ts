@@ -26,21 +26,21 @@ import {
   type FilePart,
   verifyPart,
 } from "./segment-reading.ts";
-import { valueFileName } from "../server-files.ts";
+import { segmentFileName } from "../server-files.ts";
 import { isDamagedOrUnreadable, tryRead } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 /** A segment that was loaded from a server's directory. */
 export interface OpenSegment {
-  readonly number: number;
+  readonly fileNumber: number;
   readonly segment: ValueSegment;
-  readonly values: FilePart;
+  readonly valuesFile: FilePart;
 }
 
 interface SegmentFiles {
-  readonly number: number;
-  values: FilePart | null;
+  readonly fileNumber: number;
+  valuesFile: FilePart | null;
   /**
    * The files stay open until the segment is sealed and synced, because fsync reliably reports a write error only on
    * the descriptor that did the write.
@@ -55,7 +55,7 @@ export class ValueFiles {
   readonly #segmentFiles = new Map<ValueSegment, SegmentFiles>();
   readonly #replacedFiles: ReplacedFiles | undefined;
   readonly #segmentNumbersOnDisk: Set<number>;
-  readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
+  readonly #setFilesAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /**
    * The file numbers of segments from which garbage collection could not copy a damaged value. Their files are set
    * aside, not deleted.
@@ -81,10 +81,10 @@ export class ValueFiles {
     replaced?: ReplacedFiles,
   ) {
     this.#replacedFiles = replaced;
-    this.#setAside = setAside;
+    this.#setFilesAside = setAside;
     this.#fs = fs;
     this.#directory = directory;
-    this.#segmentsInStateFile = named.map(({ number }) => number);
+    this.#segmentsInStateFile = named.map(({ fileNumber }) => fileNumber);
     this.#segmentNumbersOnDisk = new Set(this.#segmentsInStateFile);
     this.#nextSegmentNumber =
       this.#segmentsInStateFile.reduce((highest, number) => Math.max(highest, number), 0) + 1;
@@ -92,23 +92,23 @@ export class ValueFiles {
   }
 
   pathOf(number: number, part: SegmentPart): string {
-    return `${this.#directory}/${valueFileName(number, part)}`;
+    return `${this.#directory}/${segmentFileName(number, part)}`;
   }
 
   /** Takes over segments whose files are complete and durable. */
   adopt(segments: readonly OpenSegment[]): void {
-    for (const { number, segment, values } of segments) {
+    for (const { fileNumber, segment, valuesFile } of segments) {
       const syncedBytes = { keys: segment.keys.size, values: segment.values.size };
-      this.#segmentFiles.set(segment, { number, values, appenders: {}, syncedBytes });
-      segment.values.file = spoolFileOf(values);
+      this.#segmentFiles.set(segment, { fileNumber, valuesFile, appenders: {}, syncedBytes });
+      segment.values.file = spoolFileOf(valuesFile);
     }
   }
 
   /** If `error` shows that the file is damaged or unreadable, marks its segment for repair and returns true. */
-  reportDamage(path: string, error: unknown): boolean {
+  tryHandleDamage(path: string, error: unknown): boolean {
     if (!isDamagedOrUnreadable(error)) return false;
-    for (const [segment, { number }] of this.#segmentFiles) {
-      const part = SEGMENT_PARTS.find((each) => this.pathOf(number, each) === path);
+    for (const [segment, { fileNumber }] of this.#segmentFiles) {
+      const part = SEGMENT_PARTS.find((each) => this.pathOf(fileNumber, each) === path);
       if (part !== undefined) segment.markDamaged(error.message, part);
     }
     return true;
@@ -141,14 +141,14 @@ export class ValueFiles {
 
   /** Returns the file number of a durable local segment with the content that `info` describes, or null if there is none. */
   findIdenticalSegment(info: SegmentInfo): number | null {
-    for (const [segment, { number, syncedBytes }] of this.#segmentFiles) {
+    for (const [segment, { fileNumber, syncedBytes }] of this.#segmentFiles) {
       const isSame = (part: SegmentPart): boolean =>
         segment[part].size === info[part].size &&
         syncedBytes[part] === info[part].size &&
         segment[part].checksum === info[part].checksum;
       if (segment.damage !== null) continue;
-      if (segment.isSealed && this.#segmentsInStateFile.includes(number) && SEGMENT_PARTS.every(isSame))
-        return number;
+      if (segment.isSealed && this.#segmentsInStateFile.includes(fileNumber) && SEGMENT_PARTS.every(isSame))
+        return fileNumber;
     }
     return null;
   }
@@ -161,9 +161,9 @@ export class ValueFiles {
     return this.#enqueue(async () => {
       await this.#closeSegments(segments.takeUnused());
       try {
-        for (const segment of segments.takeUnwritten()) await this.#write(segment, null);
+        for (const segment of segments.takeUnwritten()) await this.#writeSegmentBuffers(segment, null);
       } catch (error) {
-        segments.writeFailed();
+        segments.recordWriteFailure();
         throw error;
       }
     });
@@ -188,9 +188,10 @@ export class ValueFiles {
     const release = keepSegmentsOpen(frozen);
     return this.#enqueue(async () => {
       for (const { segment, info } of frozen) {
-        const segmentFiles = await this.#write(segment, info);
-        numbers.push(segmentFiles.number);
-        for (const part of SEGMENT_PARTS) await this.#sync(segment, segmentFiles, part, info[part].size);
+        const segmentFiles = await this.#writeSegmentBuffers(segment, info);
+        numbers.push(segmentFiles.fileNumber);
+        for (const part of SEGMENT_PARTS)
+          await this.#syncSegmentFile(segment, segmentFiles, part, info[part].size);
       }
       if (this.#needsDirectorySync) await this.#fs.syncDirectory(this.#directory);
       this.#needsDirectorySync = false;
@@ -225,7 +226,7 @@ export class ValueFiles {
   }
 
   /** Writes a segment's full buffers to its files. With `info`, also writes partly filled buffers, up to the sizes in `info`. */
-  async #write(segment: ValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
+  async #writeSegmentBuffers(segment: ValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
     let segmentFiles = this.#segmentFiles.get(segment);
     if (segmentFiles === undefined) {
       assert(
@@ -233,21 +234,26 @@ export class ValueFiles {
         "a closed segment is not written",
       );
       segmentFiles = {
-        number: this.allocateSegmentNumber(),
-        values: null,
+        fileNumber: this.allocateSegmentNumber(),
+        valuesFile: null,
         appenders: {},
         syncedBytes: { keys: 0, values: 0 },
       };
       this.#segmentFiles.set(segment, segmentFiles);
     }
-    if (segmentFiles.values === null) {
+    if (segmentFiles.valuesFile === null) {
       this.#needsDirectorySync = true;
       for (const part of SEGMENT_PARTS)
         segmentFiles.appenders[part] ??= new GrowingFile(
-          await this.#fs.openAppend(this.pathOf(segmentFiles.number, part)),
+          await this.#fs.openAppend(this.pathOf(segmentFiles.fileNumber, part)),
         );
-      segmentFiles.values = await openFilePart(this.#fs, this.pathOf(segmentFiles.number, "values"), 0, true);
-      segment.values.file = spoolFileOf(segmentFiles.values);
+      segmentFiles.valuesFile = await openFilePart(
+        this.#fs,
+        this.pathOf(segmentFiles.fileNumber, "values"),
+        0,
+        true,
+      );
+      segment.values.file = spoolFileOf(segmentFiles.valuesFile);
     }
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], segmentFiles.appenders[part], info?.[part].size ?? 0];
@@ -259,7 +265,7 @@ export class ValueFiles {
     return segmentFiles;
   }
 
-  async #sync(
+  async #syncSegmentFile(
     segment: ValueSegment,
     segmentFiles: SegmentFiles,
     part: SegmentPart,
@@ -281,20 +287,20 @@ export class ValueFiles {
     for (const segment of segments) {
       const segmentFiles = this.#segmentFiles.get(segment);
       if (
-        segmentFiles?.values &&
+        segmentFiles?.valuesFile &&
         segment.hasLostValues &&
-        !(await isValuesFileIntact(segment, segmentFiles.values))
+        !(await isValuesFileIntact(segment, segmentFiles.valuesFile))
       )
-        this.#segmentsWithLostValues.add(segmentFiles.number);
+        this.#segmentsWithLostValues.add(segmentFiles.fileNumber);
       if (segmentFiles !== undefined && segment.damage !== null)
-        this.#damagedSegmentNumbers.add(segmentFiles.number);
+        this.#damagedSegmentNumbers.add(segmentFiles.fileNumber);
       if (segmentFiles !== undefined)
-        this.#closedSegmentSizes.set(segmentFiles.number, {
+        this.#closedSegmentSizes.set(segmentFiles.fileNumber, {
           keys: segment.keys.size,
           values: segment.values.size,
         });
       this.#segmentFiles.delete(segment);
-      for (const file of [segmentFiles?.values?.file, ...Object.values(segmentFiles?.appenders ?? {})])
+      for (const file of [segmentFiles?.valuesFile?.file, ...Object.values(segmentFiles?.appenders ?? {})])
         await file?.close();
     }
     if (segments.length > 0) await this.#removeUnusedFiles();
@@ -304,7 +310,7 @@ export class ValueFiles {
    * Passes a segment's file to `ReplacedFiles`, which decides when to delete it. A file that no store has used is
    * deleted at once.
    */
-  #remove(number: number, part: SegmentPart): Promise<void> {
+  #discardSegmentFile(number: number, part: SegmentPart): Promise<void> {
     const path = this.pathOf(number, part);
     const bytes = this.#closedSegmentSizes.get(number)?.[part];
     if (this.#replacedFiles === undefined || bytes === undefined)
@@ -317,12 +323,12 @@ export class ValueFiles {
     const used = new Set([
       ...this.#segmentsInStateFile,
       ...held,
-      ...[...this.#segmentFiles.values()].map(({ number }) => number),
+      ...[...this.#segmentFiles.values()].map(({ fileNumber }) => fileNumber),
     ]);
     for (const number of [...this.#segmentNumbersOnDisk].filter((each) => !used.has(each))) {
       if (this.#segmentsWithLostValues.has(number))
-        await this.#setAside?.(SEGMENT_PARTS.map((part) => valueFileName(number, part)));
-      else for (const part of SEGMENT_PARTS) await this.#remove(number, part);
+        await this.#setFilesAside?.(SEGMENT_PARTS.map((part) => segmentFileName(number, part)));
+      else for (const part of SEGMENT_PARTS) await this.#discardSegmentFile(number, part);
       this.#segmentNumbersOnDisk.delete(number);
       this.#closedSegmentSizes.delete(number);
     }
@@ -355,7 +361,7 @@ export async function copySegments(
   const chunk = Buffer.allocUnsafe(SEGMENT_CHUNK_BYTES);
   for (const [at, { segment, info }] of frozen.entries()) {
     for (const part of SEGMENT_PARTS) {
-      const path = `${directory}/${valueFileName(at + 1, part)}`;
+      const path = `${directory}/${segmentFileName(at + 1, part)}`;
       const source: MovableFile | null = segment[part].file;
       if ((await source?.moveTo?.(path)) === true) continue;
       const file = await DraftFile.create(fs, path);

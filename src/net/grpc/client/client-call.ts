@@ -3,7 +3,7 @@ import type { ByteChain } from "../../../base/byte-chain.ts";
 import { MAX_TIMER_MS } from "../../../base/time.ts";
 import type { Http2Connection } from "../http2/connection.ts";
 import { ERROR } from "../http2/frame.ts";
-import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import type { Pacer } from "../http2/pacer.ts";
 import { headerValue } from "../http2/request-head.ts";
@@ -44,9 +44,9 @@ export type UnaryCallback = (answer: Buffer | null, end: CallEnd) => void;
 
 export interface ResponseHandler extends MessageReceiver {
   /** Called exactly once, when the call has ended. No other callback follows. */
-  ended(end: CallEnd): void;
+  onCallEnded(end: CallEnd): void;
   /** Called when the call's send queue has become empty. */
-  drained(): void;
+  onDrained(): void;
   /** Called when the response headers arrive. */
   began?(headers: readonly HeaderField[]): void;
   /** If defined, replaces `message`: receives the raw bytes as they arrive, including length prefixes, and may keep them. */
@@ -55,13 +55,13 @@ export interface ResponseHandler extends MessageReceiver {
 
 export class ClientCall implements StreamListener {
   /** The size of the last message that was sent. */
-  lastMessageBytes = 0;
+  lastSentMessageBytes = 0;
   readonly #handler: ResponseHandler;
   readonly #options: GrpcCallOptions;
   readonly #maxMessageBytes: number;
   readonly #onTimeout: (call: ClientCall) => void;
   readonly #deadlineMs: number;
-  #timer: ReturnType<typeof setTimeout> | null;
+  #deadlineTimer: ReturnType<typeof setTimeout> | null;
   /**
    * The connection's pacer, which limits unacknowledged bytes. The call's deadline is extended while the pacer sees the
    * server read data. Null if there is no pacer, or once the server has read the whole request.
@@ -71,7 +71,7 @@ export class ClientCall implements StreamListener {
    * The pacer's count of sent bytes after this request left the queue. Once that many bytes are acknowledged, the
    * server has read the whole request.
    */
-  #requestEndOffset = Infinity;
+  #pacerOffsetAtRequestEnd = Infinity;
   #stream: Stream | null = null;
   #sentAtMs = Infinity;
   #headers: readonly HeaderField[] = [];
@@ -94,7 +94,7 @@ export class ClientCall implements StreamListener {
     this.#maxMessageBytes = maxMessageBytes;
     this.#onTimeout = onTimeout;
     this.#deadlineMs = performance.now() + options.timeoutMs;
-    this.#timer =
+    this.#deadlineTimer =
       options.timeoutMs > MAX_TIMER_MS ? null : setTimeout(() => this.#expire(), options.timeoutMs);
   }
 
@@ -109,7 +109,7 @@ export class ClientCall implements StreamListener {
 
   /** Whether the call's send queue is empty. */
   get isDrained(): boolean {
-    return this.#stream === null ? this.#unsentMessages.length === 0 : this.#stream.queue.length === 0;
+    return this.#stream === null ? this.#unsentMessages.length === 0 : this.#stream.sendQueue.length === 0;
   }
 
   /** The metadata in the response headers. */
@@ -125,18 +125,18 @@ export class ClientCall implements StreamListener {
   /** Sends a framed message (message.ts). */
   send(content: OutgoingContent, isLast = false): void {
     if (this.#isOver) return;
-    this.lastMessageBytes = content.length;
+    this.lastSentMessageBytes = content.length;
     if (this.#stream === null) this.#unsentMessages.push({ content, isLast });
     else this.#stream.sendData(content, isLast);
   }
 
   /** Sends a framed gRPC message, given as `head` and `rest`, without queueing it. Returns false if it cannot be sent now. */
-  sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
-    return this.#stream?.sendAtOnce(head, rest) === true;
+  trySendUnqueued(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
+    return this.#stream?.trySendUnqueued(head, rest) === true;
   }
 
   /** Tells the server that no more messages will come. */
-  finish(): void {
+  halfClose(): void {
     this.send(NO_CONTENT, true);
   }
 
@@ -145,7 +145,7 @@ export class ClientCall implements StreamListener {
    * unary response.
    */
   dropDeadline(): void {
-    if (this.#timer !== null) clearTimeout(this.#timer);
+    if (this.#deadlineTimer !== null) clearTimeout(this.#deadlineTimer);
   }
 
   /** Ends the call with status CANCELLED. */
@@ -157,8 +157,8 @@ export class ClientCall implements StreamListener {
    * Opens a stream on `connection`, and sends the headers and any queued messages. The connection must have a free
    * stream slot.
    */
-  start(connection: Http2Connection, fixed: FixedFields): void {
-    const stream = connection.open(this);
+  start(connection: Http2Connection, fixed: CacheableHeaders): void {
+    const stream = connection.openStream(this);
     this.#stream = stream;
     this.#pacer = connection.outbox.pacer;
     this.#sentAtMs = performance.now();
@@ -196,20 +196,20 @@ export class ClientCall implements StreamListener {
     if (!this.#isOver) this.#reader?.openWindowForMessage();
   }
 
-  headers(fields: readonly HeaderField[], isLast: boolean): void {
+  onHeaders(fields: readonly HeaderField[], isLast: boolean): void {
     if (this.#isOver || this.#stream === null) return;
     if (isLast) return this.#handleTrailers(fields);
     const httpStatus = headerValue(fields, ":status") ?? "missing";
     // Ignore informational (1xx) responses. The final headers follow.
     if (httpStatus.startsWith("1")) return;
     const isGrpc = headerValue(fields, "content-type")?.startsWith("application/grpc") === true;
-    if (httpStatus !== "200" || !isGrpc) return this.fail(fromHttpStatus(httpStatus));
+    if (httpStatus !== "200" || !isGrpc) return this.fail(errorFromHttpStatus(httpStatus));
     this.#headers = fields;
     this.#reader = new MessageReader(this.#stream, this.#maxMessageBytes, this.#handler);
     this.#handler.began?.(fields);
   }
 
-  data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
+  onData(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
     try {
       if (this.#reader === null) throw new GrpcError(STATUS.internal, "data before headers");
@@ -222,11 +222,11 @@ export class ClientCall implements StreamListener {
     }
   }
 
-  drained(): void {
-    if (!this.#isOver) this.#handler.drained();
+  onDrained(): void {
+    if (!this.#isOver) this.#handler.onDrained();
   }
 
-  closed(end: StreamEnd): void {
+  onClosed(end: StreamEnd): void {
     if (end.kind === "complete" || this.#isOver) return;
     // If response headers have arrived, the server may have processed the call, even if it later refuses the stream.
     const isUnprocessed = end.kind === "refused" && this.#reader === null;
@@ -256,10 +256,10 @@ export class ClientCall implements StreamListener {
     const remainingMs = pacer.nextAckDueAtMs + this.#options.timeoutMs - performance.now();
     if (remainingMs <= 0) return false;
     if (this.isDrained) {
-      this.#requestEndOffset = Math.min(this.#requestEndOffset, pacer.sentBytes);
-      if (pacer.isAcked(this.#requestEndOffset)) this.#pacer = null;
+      this.#pacerOffsetAtRequestEnd = Math.min(this.#pacerOffsetAtRequestEnd, pacer.sentBytes);
+      if (pacer.isAcked(this.#pacerOffsetAtRequestEnd)) this.#pacer = null;
     }
-    this.#timer = setTimeout(() => this.#expire(), remainingMs);
+    this.#deadlineTimer = setTimeout(() => this.#expire(), remainingMs);
     return true;
   }
 
@@ -272,8 +272,8 @@ export class ClientCall implements StreamListener {
   #end(end: CallEnd): void {
     if (this.#isOver) return;
     this.#isOver = true;
-    if (this.#timer !== null) clearTimeout(this.#timer);
-    this.#handler.ended(end);
+    if (this.#deadlineTimer !== null) clearTimeout(this.#deadlineTimer);
+    this.#handler.onCallEnded(end);
   }
 }
 
@@ -284,7 +284,7 @@ const TRUNCATED_RESPONSE = new GrpcError(STATUS.internal, "the answer ended with
 function errorFromTrailers(trailers: readonly HeaderField[]): GrpcError | null {
   const status = headerValue(trailers, "grpc-status");
   if (status === "0") return null;
-  if (status === null) return fromHttpStatus(headerValue(trailers, ":status") ?? "missing");
+  if (status === null) return errorFromHttpStatus(headerValue(trailers, ":status") ?? "missing");
   const message = decodeStatusMessage(headerValue(trailers, "grpc-message") ?? "");
   const kept = trailers.filter(({ name }) => name === DATA_LOSS_TRAILER);
   return new GrpcError(parseStatus(status), message, kept, headerValue(trailers, REASON_TRAILER) ?? "");
@@ -295,7 +295,7 @@ function parseStatus(text: string): number {
 }
 
 /** Maps an HTTP status to a gRPC error: https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md */
-function fromHttpStatus(httpStatus: string): GrpcError {
+function errorFromHttpStatus(httpStatus: string): GrpcError {
   const message = `no gRPC answer, but HTTP status ${httpStatus}`;
   switch (httpStatus) {
     case "400":

@@ -36,7 +36,7 @@ export function monitorIdleConnection(
     memory: new MemoryBudget(Infinity),
     streamWindowBytes: STREAM_WINDOW_BYTES,
     maxStreams: 0,
-    handshakeMs: HANDSHAKE_TIMEOUT_MS,
+    handshakeTimeoutMs: HANDSHAKE_TIMEOUT_MS,
     silenceMs: KEEPALIVE_INTERVAL_MS,
     onReady: () => (end = "closed"),
     onClose: () => {

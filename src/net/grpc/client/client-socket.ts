@@ -3,7 +3,7 @@ import { isIP } from "node:net";
 import { checkServerIdentity, type DetailedPeerCertificate } from "node:tls";
 import type { SocketHandler, TLSOptions } from "bun";
 import { describeSocketError, TlsError } from "../socket-problem.ts";
-import { connectTcp, isSocketPath, raise, type ByteStream, type TcpSocket } from "../tcp-socket.ts";
+import { connectTcp, isSocketPath, throwError, type ByteStream, type TcpSocket } from "../tcp-socket.ts";
 import {
   isForHost,
   allowedNamesViolation,
@@ -37,7 +37,7 @@ export interface ClientTls {
 const ALPN_PROTOCOLS = Buffer.from("\x02h2", "latin1");
 
 /** How long to dial a server in plaintext after it turned out not to speak TLS. */
-const PLAINTEXT_FALLBACK_MS = 1000;
+const PLAINTEXT_FALLBACK_TTL_MS = 1000;
 
 /** For each address, the `performance.now()` time until which it is dialed in plaintext. */
 const plaintextFallbackUntilMs = new Map<string, number>();
@@ -87,9 +87,9 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   const fail = (connection: TcpSocket, error: Error): void => {
     if (connection.destroyed) return;
     if (tls.allowsPlain && error.message.endsWith(":WRONG_VERSION_NUMBER"))
-      plaintextFallbackUntilMs.set(address, performance.now() + PLAINTEXT_FALLBACK_MS);
+      plaintextFallbackUntilMs.set(address, performance.now() + PLAINTEXT_FALLBACK_TTL_MS);
     else tls.onFailure?.(address, describeSocketError(error));
-    connection.failed(new TlsError(error.message, { cause: error }));
+    connection.onError(new TlsError(error.message, { cause: error }));
   };
   return {
     handshake(socket, isAccepted, error) {
@@ -103,7 +103,7 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
         expectedCertificateHost(address),
         tls,
       );
-      if (refusal === null) socket.data.connected();
+      if (refusal === null) socket.data.onReady();
       else fail(socket.data, new Error(refusal));
     },
     data({ data }, bytes) {
@@ -111,7 +111,7 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
     },
     error(socket, error) {
       if (isTlsProtocolError(error)) fail(socket.data, error);
-      else setImmediate(() => raise(error));
+      else setImmediate(() => throwError(error));
     },
   };
 }

@@ -5,7 +5,7 @@ import { MessageStream } from "../message-stream.ts";
 /** A call with any number of messages in both directions. Iteration throws GrpcError if the call fails. */
 export class ClientStream extends MessageStream implements ResponseHandler {
   readonly call: ClientCall;
-  #end: CallEnd | null = null;
+  #outcome: CallEnd | null = null;
 
   constructor(client: GrpcClient, path: string, options: GrpcCallOptions) {
     super();
@@ -13,12 +13,12 @@ export class ClientStream extends MessageStream implements ResponseHandler {
   }
 
   /** The call's outcome, or null while it is in flight. */
-  get end(): CallEnd | null {
-    return this.#end;
+  get outcome(): CallEnd | null {
+    return this.#outcome;
   }
 
-  ended(end: CallEnd): void {
-    this.#end = end;
-    this.finish(end.error ?? "complete");
+  onCallEnded(end: CallEnd): void {
+    this.#outcome = end;
+    this.endInbound(end.error ?? "complete");
   }
 }

@@ -20,7 +20,7 @@ export interface GrpcClientOptions extends GrpcConnectionSettings {
  * The timeout until the server's first frame. It is short because, after a network outage, a new dial is faster than
  * TCP's retransmissions at 1, 3 and 7 s. It doubles after each failure, to allow for busy servers.
  */
-const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
+const CONNECT_TIMEOUT_BACKOFF: Backoff = { firstMs: 1000, maxMs: 4000 };
 
 /** The delay after a failed dial. It is short, so that a restarted server receives the next heartbeat. */
 const REDIAL_BACKOFF: Backoff = { firstMs: 50, maxMs: 80 };
@@ -35,11 +35,11 @@ export class GrpcClient {
   /** Cancels the connection attempt in progress. Null if there is none. */
   #cancelDial: (() => void) | null = null;
   #lastDialError = "";
-  #failedAttempts = 0;
+  #failedDialCount = 0;
   #backoffEndsAtMs = 0;
   /** Calls that wait for a connection or a free stream, with their method paths. */
   readonly #waitingCalls = new Map<ClientCall, string>();
-  readonly #onTimeout = (call: ClientCall): void => {
+  readonly #onCallTimeout = (call: ClientCall): void => {
     this.#waitingCalls.delete(call);
     this.#replaceSilentConnection(call.sentAtMs);
   };
@@ -60,9 +60,9 @@ export class GrpcClient {
    * During the backoff after a failed dial, it fails with UNAVAILABLE instead.
    */
   call(path: string, options: GrpcCallOptions, handler: ResponseHandler): ClientCall {
-    const call = this.#connector.newCall(handler, options, this.#onTimeout);
-    if (this.#connection?.canOpen === true) {
-      this.#connection.start(call, path);
+    const call = this.#connector.newCall(handler, options, this.#onCallTimeout);
+    if (this.#connection?.canOpenStream === true) {
+      this.#connection.startCall(call, path);
       return call;
     }
     this.#waitingCalls.set(call, path);
@@ -75,8 +75,13 @@ export class GrpcClient {
    * ordinary call instead. That happens if the request is large or cannot be sent at once, or if the server has not
    * accepted a shared stream.
    */
-  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
-    return this.#connection?.multiplex(path, request, timeoutMs, done) ?? false;
+  tryMultiplexedCall(
+    path: string,
+    request: Uint8Array | ByteChain,
+    timeoutMs: number,
+    done: UnaryCallback,
+  ): boolean {
+    return this.#connection?.tryMultiplexedCall(path, request, timeoutMs, done) ?? false;
   }
 
   /** Starts a dial if the client has no connection. */
@@ -103,9 +108,10 @@ export class GrpcClient {
 
   #connect(): void {
     if (this.#cancelDial !== null) return;
-    if (this.#isClosed) return this.#failSoon(CLIENT_CLOSED_MESSAGE);
-    if (this.#connector.nowMs() < this.#backoffEndsAtMs) return this.#failSoon(this.#lastDialError);
-    const timeoutMs = backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1);
+    if (this.#isClosed) return this.#failWaitingCallsSoon(CLIENT_CLOSED_MESSAGE);
+    if (this.#connector.nowMs() < this.#backoffEndsAtMs)
+      return this.#failWaitingCallsSoon(this.#lastDialError);
+    const timeoutMs = backoffMs(CONNECT_TIMEOUT_BACKOFF, this.#failedDialCount + 1);
     this.#cancelDial = this.#connector.connect(timeoutMs, (outcome) => {
       this.#cancelDial = null;
       if (typeof outcome === "string") this.#handleDialFailure(outcome);
@@ -120,16 +126,16 @@ export class GrpcClient {
       metadata: this.#options.metadata?.(connection.address) ?? [],
       onStreamFreed: () => this.#startWaitingCalls(),
       onDraining: () => this.#retireConnection(connection),
-      onTimeout: (sentAtMs) => this.#replaceSilentConnection(sentAtMs),
+      onCallTimeout: (sentAtMs) => this.#replaceSilentConnection(sentAtMs),
     });
-    this.#failedAttempts = 0;
+    this.#failedDialCount = 0;
     former?.drain();
     this.#startWaitingCalls();
   }
 
   #handleDialFailure(reason: string): void {
-    this.#failedAttempts += 1;
-    this.#backoffEndsAtMs = this.#connector.nowMs() + backoffMs(REDIAL_BACKOFF, this.#failedAttempts);
+    this.#failedDialCount += 1;
+    this.#backoffEndsAtMs = this.#connector.nowMs() + backoffMs(REDIAL_BACKOFF, this.#failedDialCount);
     this.#lastDialError = `cannot reach ${this.address}: ${reason}`;
     if (this.#connection === null) this.#failWaitingCalls(this.#lastDialError);
   }
@@ -143,14 +149,14 @@ export class GrpcClient {
 
   #startWaitingCalls(): void {
     for (const [call, path] of this.#waitingCalls) {
-      if (this.#connection?.canOpen !== true) return;
+      if (this.#connection?.canOpenStream !== true) return;
       this.#waitingCalls.delete(call);
-      if (!call.isOver) this.#connection.start(call, path);
+      if (!call.isOver) this.#connection.startCall(call, path);
     }
   }
 
   /** Fails the waiting calls asynchronously, so that a caller that retries at once does not recurse forever. */
-  #failSoon(message: string): void {
+  #failWaitingCallsSoon(message: string): void {
     this.#connector.defer(() => {
       if (this.#connection === null && this.#cancelDial === null) this.#failWaitingCalls(message);
     });
@@ -168,7 +174,7 @@ export class GrpcClient {
    * connection stays in use until the server responds on the new one.
    */
   #replaceSilentConnection(sentAtMs: number): void {
-    if (this.#connection !== null && this.#connection.receivedAtMs < sentAtMs) this.#connect();
+    if (this.#connection !== null && this.#connection.lastReceivedAtMs < sentAtMs) this.#connect();
   }
 }
 

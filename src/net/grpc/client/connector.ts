@@ -13,7 +13,7 @@ export interface ConnectFailure {
 }
 
 /** Called once, asynchronously: with null when the server's first frame has arrived, or else with the failure. */
-export type ConnectDone = (failure: ConnectFailure | null) => void;
+export type ConnectCallback = (failure: ConnectFailure | null) => void;
 
 /** The metadata and callbacks that a GrpcClient registers with its connection. */
 export interface ConnectionOwner {
@@ -24,26 +24,31 @@ export interface ConnectionOwner {
   /** Called when the connection stops accepting new calls. */
   readonly onDraining: () => void;
   /** Called when a multiplexed call times out. */
-  readonly onTimeout: (sentAtMs: number) => void;
+  readonly onCallTimeout: (sentAtMs: number) => void;
 }
 
 export interface ClientConnection {
   /** The "host:port" that was dialed. */
   readonly address: string;
   /** Whether a call can start now. */
-  readonly canOpen: boolean;
+  readonly canOpenStream: boolean;
   readonly isClosed: boolean;
   /** When bytes last arrived. */
-  readonly receivedAtMs: number;
+  readonly lastReceivedAtMs: number;
   /** Whether a call has started since bytes were last received. */
-  readonly awaitsAnswer: boolean;
+  readonly isSilentSinceLastCall: boolean;
   /** Whether a request in flight is so large that a PING may wait behind it for seconds. */
   readonly hasLargeRequest: boolean;
   setOwner(user: ConnectionOwner): void;
-  /** Starts a call on a new stream. `canOpen` must be true. */
-  start(call: ClientCall, path: string): void;
+  /** Starts a call on a new stream. `canOpenStream` must be true. */
+  startCall(call: ClientCall, path: string): void;
   /** Sends a unary call on the method's shared stream. Returns false if the caller must make an ordinary call instead. */
-  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean;
+  tryMultiplexedCall(
+    path: string,
+    request: Uint8Array | ByteChain,
+    timeoutMs: number,
+    done: UnaryCallback,
+  ): boolean;
   /** Sends a PING to check that the connection is alive. */
   ping(): void;
   /** Refuses new calls, and closes when those in flight have ended. */

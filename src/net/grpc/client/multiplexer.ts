@@ -1,12 +1,12 @@
 /** The client's end of a stream of multiplexed calls (../multiplexing.ts). */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
-import { SequenceMap } from "../../../base/sequence-map.ts";
+import { SequentialIdMap } from "../../../base/sequence-map.ts";
 import { MAX_TIMER_MS } from "../../../base/time.ts";
 import type { Http2Connection } from "../http2/connection.ts";
-import type { FixedFields } from "../http2/hpack/header-encoder.ts";
-import { PREFIX_BYTES } from "../message.ts";
-import { decodeError, ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
+import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
+import { LENGTH_PREFIX_BYTES } from "../message.ts";
+import { decodeError, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import {
   ClientCall,
@@ -19,9 +19,9 @@ import {
 const STREAM_CALL_OPTIONS: GrpcCallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED_HEADER, "1"]] };
 const SUCCESS: CallEnd = { error: null, isUnprocessed: false };
 /** Call ids wrap at 30 bits to stay unboxed integers. No call remains in flight long enough for its id to be reused. */
-const ID_MASK = 2 ** 30 - 1;
+const CALL_ID_MASK = 2 ** 30 - 1;
 /** A scratch buffer for the length prefix and the call id, shared by all calls. */
-const HEADER_SCRATCH = Buffer.alloc(PREFIX_BYTES + ID_BYTES);
+const HEADER_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES + CALL_ID_BYTES);
 
 interface PendingCall {
   readonly id: number;
@@ -33,31 +33,31 @@ interface PendingCall {
 export class Multiplexer implements ResponseHandler {
   readonly #connection: Http2Connection;
   readonly #stream: ClientCall;
-  readonly #onTimeout: (sentAtMs: number) => void;
-  readonly #pending = new SequenceMap<PendingCall>();
+  readonly #onCallTimeout: (sentAtMs: number) => void;
+  readonly #pending = new SequentialIdMap<PendingCall>();
   #state: "offered" | "open" | "closing" | "ended" = "offered";
-  #wasAccepted = false;
+  #wasAcceptedByServer = false;
   #isIdle = false;
   #nextId = 0;
   /**
    * The deadline timer that all pending calls share. It fires no later than the earliest deadline, and keeps running
    * when a call completes.
    */
-  #timer: ReturnType<typeof setTimeout> | undefined;
-  #timerAtMs = Infinity;
+  #deadlineTimer: ReturnType<typeof setTimeout> | undefined;
+  #timerFiresAtMs = Infinity;
 
   /**
-   * Opens the stream that the multiplexed calls share, so `connection.canOpen` must be true. When a call times out,
+   * Opens the stream that the multiplexed calls share, so `connection.canOpenStream` must be true. When a call times out,
    * `onTimeout` is called before the call's `done`.
    */
   constructor(
     connection: Http2Connection,
-    fields: FixedFields,
+    fields: CacheableHeaders,
     maxMessageBytes: number,
     onTimeout: (sentAtMs: number) => void,
   ) {
     this.#connection = connection;
-    this.#onTimeout = onTimeout;
+    this.#onCallTimeout = onTimeout;
     this.#stream = new ClientCall(this, STREAM_CALL_OPTIONS, maxMessageBytes, () => {});
     this.#stream.start(connection, fields);
     this.#setIdle(true);
@@ -68,26 +68,26 @@ export class Multiplexer implements ResponseHandler {
    * that the server refused is never reopened.
    */
   get needsReplacement(): boolean {
-    return this.#wasAccepted && this.#state === "ended";
+    return this.#wasAcceptedByServer && this.#state === "ended";
   }
 
   /**
    * Sends a unary call on the shared stream. Returns false, without sending anything, if the request cannot be written
    * at once.
    */
-  call(request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
+  tryCall(request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
     if (this.#state !== "open") return false;
     const id = this.#nextId;
-    this.#connection.beforeRequest();
-    HEADER_SCRATCH.writeUInt32BE(ID_BYTES + request.length, 1);
-    HEADER_SCRATCH.writeUInt32BE(id, PREFIX_BYTES);
-    if (!this.#stream.sendAtOnce(HEADER_SCRATCH, request)) return false;
+    this.#connection.refreshRttIfIdle();
+    HEADER_SCRATCH.writeUInt32BE(CALL_ID_BYTES + request.length, 1);
+    HEADER_SCRATCH.writeUInt32BE(id, LENGTH_PREFIX_BYTES);
+    if (!this.#stream.trySendUnqueued(HEADER_SCRATCH, request)) return false;
     const sentAtMs = performance.now();
     const deadlineMs = sentAtMs + timeoutMs;
-    this.#nextId = (id + 1) & ID_MASK;
+    this.#nextId = (id + 1) & CALL_ID_MASK;
     this.#pending.set(id, { id, sentAtMs, deadlineMs, done });
     this.#setIdle(false);
-    if (deadlineMs < this.#timerAtMs) this.#setTimer(deadlineMs);
+    if (deadlineMs < this.#timerFiresAtMs) this.#setDeadlineTimer(deadlineMs);
     return true;
   }
 
@@ -99,32 +99,32 @@ export class Multiplexer implements ResponseHandler {
   }
 
   began(): void {
-    this.#wasAccepted = true;
+    this.#wasAcceptedByServer = true;
     if (this.#state === "offered") this.#state = "open";
   }
 
-  message(message: Buffer): void {
-    if (message.length <= ID_BYTES) throw new GrpcError(STATUS.internal, "an answer without a status");
+  onMessage(message: Buffer): void {
+    if (message.length <= CALL_ID_BYTES) throw new GrpcError(STATUS.internal, "an answer without a status");
     this.#stream.replenishWindow();
     // A call that has timed out is no longer pending, so its late response is dropped.
     const call = this.#pending.get(message.readUInt32BE(0));
     if (call === undefined) return;
-    const status = message.readUInt8(ID_BYTES);
-    const content = sliceOrCopy(message, ID_BYTES + 1, message.length);
+    const status = message.readUInt8(CALL_ID_BYTES);
+    const content = sliceOrCopy(message, CALL_ID_BYTES + 1, message.length);
     if (status === STATUS.ok) this.#finish(call, content, SUCCESS);
     else this.#finish(call, null, { error: decodeError(status, content), isUnprocessed: false });
   }
 
   /** Fails all pending calls with an unknown outcome: whatever the stream's status, the server may have processed them. */
-  ended(end: CallEnd): void {
+  onCallEnded(end: CallEnd): void {
     this.#state = "ended";
     this.#setIdle(false);
-    clearTimeout(this.#timer);
+    clearTimeout(this.#deadlineTimer);
     const error = new GrpcError(STATUS.unavailable, end.error?.message ?? "the stream has ended");
     for (const call of this.#pending.values()) this.#finish(call, null, { error, isUnprocessed: false });
   }
 
-  drained(): void {}
+  onDrained(): void {}
 
   #finish({ id, done }: PendingCall, answer: Buffer | null, end: CallEnd): void {
     if (this.#pending.get(id) === undefined) return;
@@ -135,28 +135,28 @@ export class Multiplexer implements ResponseHandler {
   }
 
   #setIdle(isIdle: boolean): void {
-    this.#connection.idleStreams += Number(isIdle) - Number(this.#isIdle);
+    this.#connection.idleStreamCount += Number(isIdle) - Number(this.#isIdle);
     this.#isIdle = isIdle;
   }
 
-  #setTimer(atMs: number): void {
-    clearTimeout(this.#timer);
-    this.#timerAtMs = atMs;
+  #setDeadlineTimer(atMs: number): void {
+    clearTimeout(this.#deadlineTimer);
+    this.#timerFiresAtMs = atMs;
     const delayMs = Math.min(MAX_TIMER_MS, Math.ceil(Math.max(0, atMs - performance.now())));
-    this.#timer = setTimeout(() => this.#failExpiredCalls(), delayMs);
+    this.#deadlineTimer = setTimeout(() => this.#failExpiredCalls(), delayMs);
   }
 
   #failExpiredCalls(): void {
-    this.#timerAtMs = Infinity;
+    this.#timerFiresAtMs = Infinity;
     if (this.#pending.size === 0) return;
     const nowMs = performance.now();
     for (const call of this.#pending.values()) {
       if (this.#state === "ended") return;
       if (call.deadlineMs <= nowMs) {
-        this.#onTimeout(call.sentAtMs);
+        this.#onCallTimeout(call.sentAtMs);
         const error = new GrpcError(STATUS.deadlineExceeded, "no answer in time");
         this.#finish(call, null, { error, isUnprocessed: false });
-      } else if (call.deadlineMs < this.#timerAtMs) this.#setTimer(call.deadlineMs);
+      } else if (call.deadlineMs < this.#timerFiresAtMs) this.#setDeadlineTimer(call.deadlineMs);
     }
   }
 }

@@ -1,7 +1,7 @@
 /** Implements ClientConnection with HTTP/2 over a real socket. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import { Http2Connection } from "../http2/connection.ts";
-import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
 import type { PaceListener } from "../http2/pacer.ts";
@@ -11,7 +11,7 @@ import type { ByteStream } from "../tcp-socket.ts";
 import { ClientCall, type UnaryCallback } from "./client-call.ts";
 import type {
   ClientConnection,
-  ConnectDone,
+  ConnectCallback,
   ConnectFailure,
   ConnectionOwner,
   Connector,
@@ -50,13 +50,13 @@ export class SocketConnection implements ClientConnection {
   readonly #maxMessageBytes: number;
   readonly #connection: Http2Connection;
   /** The constant request headers of each method, by path. */
-  readonly #fixedFields = new Map<string, FixedFields>();
+  readonly #requestHeadersByPath = new Map<string, CacheableHeaders>();
   /** The shared stream of each multiplexed method, by path. */
   readonly #multiplexers = new Map<string, Multiplexer>();
   #owner: ConnectionOwner | null = null;
   #isDraining = false;
-  /** The value of `receivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
-  #receivedAtLastCallMs = -Infinity;
+  /** The value of `lastReceivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
+  #lastReceiveMsAtCallStart = -Infinity;
 
   /** `timeoutMs` limits the wait for the server's first frame. */
   constructor(
@@ -64,7 +64,7 @@ export class SocketConnection implements ClientConnection {
     address: string,
     settings: GrpcConnectionSettings,
     timeoutMs: number,
-    done: ConnectDone,
+    done: ConnectCallback,
   ) {
     this.address = address;
     this.#maxMessageBytes = settings.maxMessageBytes;
@@ -77,7 +77,7 @@ export class SocketConnection implements ClientConnection {
       memory: UNLIMITED_MEMORY,
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
       maxStreams: 0,
-      handshakeMs: timeoutMs,
+      handshakeTimeoutMs: timeoutMs,
       silenceMs: settings.silenceMs ?? 60_000,
       onReady: () => {
         state = "ready";
@@ -90,41 +90,46 @@ export class SocketConnection implements ClientConnection {
         if (state !== "ready") done({ cause: state ?? "silent", detail });
       },
     });
-    if (settings.pace !== undefined) this.#connection.outbox.pace(settings.pace);
+    if (settings.pace !== undefined) this.#connection.outbox.enablePacing(settings.pace);
   }
 
-  get canOpen(): boolean {
-    return this.#connection.canOpen;
+  get canOpenStream(): boolean {
+    return this.#connection.canOpenStream;
   }
 
-  get receivedAtMs(): number {
-    return this.#connection.receivedAtMs;
+  get lastReceivedAtMs(): number {
+    return this.#connection.lastReceivedAtMs;
   }
 
-  get awaitsAnswer(): boolean {
-    return this.#receivedAtLastCallMs === this.receivedAtMs;
+  get isSilentSinceLastCall(): boolean {
+    return this.#lastReceiveMsAtCallStart === this.lastReceivedAtMs;
   }
 
   get hasLargeRequest(): boolean {
     return [...this.#connection.streams].some(
-      ({ listener }) => listener instanceof ClientCall && listener.lastMessageBytes > LARGE_REQUEST_BYTES,
+      ({ listener }) => listener instanceof ClientCall && listener.lastSentMessageBytes > LARGE_REQUEST_BYTES,
     );
   }
 
   setOwner(user: ConnectionOwner): void {
     this.#owner = user;
-    this.#fixedFields.clear();
+    this.#requestHeadersByPath.clear();
   }
 
-  start(call: ClientCall, path: string): void {
-    this.#receivedAtLastCallMs = this.receivedAtMs;
+  startCall(call: ClientCall, path: string): void {
+    this.#lastReceiveMsAtCallStart = this.lastReceivedAtMs;
     call.start(this.#connection, this.#requestHeadersFor(path));
   }
 
-  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryCallback): boolean {
-    this.#receivedAtLastCallMs = this.receivedAtMs;
+  tryMultiplexedCall(
+    path: string,
+    request: Uint8Array | ByteChain,
+    timeoutMs: number,
+    done: UnaryCallback,
+  ): boolean {
+    this.#lastReceiveMsAtCallStart = this.lastReceivedAtMs;
     const multiplexer = this.#multiplexers.get(path);
-    if (multiplexer?.needsReplacement === false) return multiplexer.call(request, timeoutMs, done);
+    if (multiplexer?.needsReplacement === false) return multiplexer.tryCall(request, timeoutMs, done);
     this.#offerMultiplexing(path);
     return false;
   }
@@ -144,13 +149,13 @@ export class SocketConnection implements ClientConnection {
   }
 
   #offerMultiplexing(path: string): void {
-    if (!this.canOpen || this.#owner === null) return;
+    if (!this.canOpenStream || this.#owner === null) return;
     const fields = this.#requestHeadersFor(path);
     const multiplexer = new Multiplexer(
       this.#connection,
       fields,
       this.#maxMessageBytes,
-      this.#owner.onTimeout,
+      this.#owner.onCallTimeout,
     );
     // Opening the stream may have used up the last stream id, which makes the connection drain.
     if (this.#isDraining) multiplexer.close();
@@ -164,8 +169,8 @@ export class SocketConnection implements ClientConnection {
     this.#multiplexers.clear();
   }
 
-  #requestHeadersFor(path: string): FixedFields {
-    let fields = this.#fixedFields.get(path);
+  #requestHeadersFor(path: string): CacheableHeaders {
+    let fields = this.#requestHeadersByPath.get(path);
     if (fields === undefined) {
       fields = [
         new HeaderField(":method", "POST"),
@@ -177,7 +182,7 @@ export class SocketConnection implements ClientConnection {
         new HeaderField("grpc-accept-encoding", "identity"),
         ...metadataFields(this.#owner?.metadata ?? []),
       ];
-      this.#fixedFields.set(path, fields);
+      this.#requestHeadersByPath.set(path, fields);
     }
     return fields;
   }

@@ -27,18 +27,18 @@ export class UnaryResponse implements ResponseHandler {
     this.#done = done;
   }
 
-  message(message: Buffer): void {
+  onMessage(message: Buffer): void {
     if (this.#answer !== null) throw new GrpcError(STATUS.internal, "more than one answer");
     this.#answer = message;
   }
 
-  ended(end: CallEnd): void {
+  onCallEnded(end: CallEnd): void {
     if (end.error !== null) this.#done(null, end);
     else if (this.#answer === null) this.#done(null, { ...end, error: MISSING_RESPONSE_ERROR });
     else this.#done(this.#answer, end);
   }
 
-  drained(): void {}
+  onDrained(): void {}
 }
 
 function ignoreHeaders(): void {}

@@ -3,13 +3,13 @@ import { EventEmitter } from "node:events";
 import { CHUNK_OVERHEAD_BYTES } from "./http1-request.ts";
 import { streamResponseBody, type HttpHandler } from "./http1.ts";
 import { ERROR, StreamError } from "../http2/frame.ts";
-import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { checkTrailers, headerValue, type RequestHead } from "../http2/request-head.ts";
 import type { Stream, StreamListener } from "../http2/stream.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
-const NO_FIELDS: FixedFields = [];
+const NO_FIELDS: CacheableHeaders = [];
 
 /** Buffers one plain HTTP/2 request, passes it to the HTTP handler, and sends the response. */
 export class HttpCall extends EventEmitter implements StreamListener {
@@ -40,31 +40,31 @@ export class HttpCall extends EventEmitter implements StreamListener {
     return this.#stream.isClosed;
   }
 
-  headers(fields: readonly HeaderField[], isLast: boolean): void {
+  onHeaders(fields: readonly HeaderField[], isLast: boolean): void {
     checkTrailers(fields, isLast);
-    this.ended();
+    this.onRequestComplete();
   }
 
-  data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
+  onData(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     this.#bodyBytes += end - start;
     if (this.#bodyBytes <= this.#maxBodyBytes) {
       this.#stream.chargeMemory(end - start + CHUNK_OVERHEAD_BYTES);
       this.#body.push(Buffer.from(bytes.subarray(start, end)));
     }
-    if (isLast) this.ended();
+    if (isLast) this.onRequestComplete();
     else this.#stream.replenishWindow();
   }
 
-  drained(): void {
+  onDrained(): void {
     this.emit("drain");
   }
 
-  closed(): void {
+  onClosed(): void {
     this.emit("close");
   }
 
   /** Checks the complete request against its content-length, and serves it. */
-  ended(): void {
+  onRequestComplete(): void {
     const length = headerValue(this.#head.fields, "content-length");
     if (length !== null && Number(length) !== this.#bodyBytes) {
       throw new StreamError(
@@ -77,7 +77,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
 
   async #serveRequest(): Promise<void> {
     const { method, path: target, fields } = this.#head;
-    this.#stream.beginWork();
+    this.#stream.markHandlerRunning();
     const header = (name: string): string | null => {
       return headerValue(fields, name) ?? (name === "host" ? headerValue(fields, ":authority") : null);
     };
@@ -88,7 +88,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       body: Buffer.concat(this.#body),
       connection: this.#connection,
       exchange: this,
-      hold: (bytes: number) => this.#stream.chargeMemory(bytes),
+      chargeMemory: (bytes: number) => this.#stream.chargeMemory(bytes),
     };
     const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;
     const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#httpHandler(request);
@@ -97,7 +97,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       this.#sendHeaders(response, false);
       const isComplete = await streamResponseBody(response, this, (chunk) => {
         this.#stream.sendData(chunk);
-        return this.#stream.queue.length === 0;
+        return this.#stream.sendQueue.length === 0;
       });
       if (isComplete) this.#stream.sendData(NO_BODY, true);
       else this.#stream.reset(ERROR.internal, "the answer has failed");
@@ -106,7 +106,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
       this.#sendHeaders(response, body.length === 0);
       if (body.length > 0) this.#stream.sendData(body, true);
     }
-    this.#stream.finishWork();
+    this.#stream.markHandlerFinished();
   }
 
   #sendHeaders({ status, headers }: Response, isLast: boolean): void {

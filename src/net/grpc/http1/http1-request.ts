@@ -59,7 +59,7 @@ export class RequestReader {
   #chunks: Buffer[] = [];
   #bodyBytes = 0;
   #missingBytes = 0;
-  #lineCount = 0;
+  #chunkFramingLineCount = 0;
   readonly #maxBodyBytes: number;
 
   constructor(maxBodyBytes: number) {
@@ -81,7 +81,7 @@ export class RequestReader {
     let at = 0;
     while (this.#state !== "complete") {
       const isData = this.#state === "body" || this.#state === "chunk";
-      const next = isData ? this.#readData(bytes, at) : this.#readText(bytes, at);
+      const next = isData ? this.#consumeBodyBytes(bytes, at) : this.#consumeHeadOrLine(bytes, at);
       if (next === at) {
         this.#partialLine = Buffer.from(bytes.subarray(at));
         return null;
@@ -92,7 +92,7 @@ export class RequestReader {
     return bytes.subarray(at);
   }
 
-  #readData(bytes: Buffer, at: number): number {
+  #consumeBodyBytes(bytes: Buffer, at: number): number {
     const end = Math.min(bytes.length, at + this.#missingBytes);
     if (end > at) this.#chunks.push(bytes.subarray(at, end));
     this.#missingBytes -= end - at;
@@ -100,14 +100,14 @@ export class RequestReader {
     return end;
   }
 
-  #readText(bytes: Buffer, at: number): number {
+  #consumeHeadOrLine(bytes: Buffer, at: number): number {
     const end = this.#state === "head" ? endOfHead(bytes, at) : bytes.indexOf(LF, at);
     if ((end === -1 ? bytes.length : end) - at > MAX_HEAD_BYTES)
       throw new BadRequest(431, `the headers have more than ${MAX_HEAD_BYTES} bytes`);
     if (end === -1) return at;
     const text = bytes.toString("latin1", at, end);
     if (this.#state === "head") this.#beginBody(parseHead(text));
-    else if (text.endsWith("\r")) this.#readLine(text.slice(0, -1));
+    else if (text.endsWith("\r")) this.#parseChunkFramingLine(text.slice(0, -1));
     else throw new BadRequest(400, "the lines of a chunked body must end with CRLF");
     return end + 1;
   }
@@ -129,11 +129,11 @@ export class RequestReader {
     }
   }
 
-  #readLine(line: string): void {
-    this.#lineCount += 1;
+  #parseChunkFramingLine(line: string): void {
+    this.#chunkFramingLineCount += 1;
     this.heldBytes += CHUNK_OVERHEAD_BYTES;
     if (
-      this.#lineCount > 2 * MAX_CHUNKS ||
+      this.#chunkFramingLineCount > 2 * MAX_CHUNKS ||
       this.heldBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_OVERHEAD_BYTES
     )
       throw new BadRequest(413, `the body has more than ${MAX_CHUNKS} chunks, or too much between them`);

@@ -28,7 +28,7 @@ export interface HttpRequest {
    */
   readonly onHangUp?: (listener: () => void) => void;
   /** Charges `bytes` to this request's memory account, or releases them if negative. */
-  readonly hold: (bytes: number) => void;
+  readonly chargeMemory: (bytes: number) => void;
 }
 
 /**
@@ -51,7 +51,7 @@ export interface Http1Options {
   readonly handle: HttpHandler;
   readonly maxBodyBytes: number;
   /** Schedules the connection to close after `delayMs`, replacing any earlier timeout. Null only cancels the timeout. */
-  readonly closeAfter: (delayMs: number | null) => void;
+  readonly setCloseTimeout: (delayMs: number | null) => void;
 }
 
 /** The state of one HTTP request while it is being served. */
@@ -85,7 +85,7 @@ export class Http1Connection {
     this.#options = options;
     socket.on("data", (bytes: Buffer) => this.receive(bytes));
     socket.on("drain", () => {
-      options.memory.addUnsent(-this.#unsentBytes);
+      options.memory.chargeUnsent(-this.#unsentBytes);
       this.#unsentBytes = 0;
       this.#exchange?.emit("drain");
     });
@@ -99,7 +99,7 @@ export class Http1Connection {
   receive(bytes: Buffer): void {
     if (this.#hasEnded || bytes.length === 0) return;
     if (this.#exchange !== null) return this.#bufferPipelined(bytes);
-    if (this.#reader === null) this.#options.closeAfter(REQUEST_TIMEOUT_MS);
+    if (this.#reader === null) this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
     const reader = (this.#reader ??= new RequestReader(this.#options.maxBodyBytes));
     const { heldBytes, head: earlierHead } = reader;
     let rest: Buffer | null;
@@ -109,14 +109,14 @@ export class Http1Connection {
       if (!(error instanceof BadRequest)) throw error;
       return this.#refuse(error);
     }
-    this.#options.memory.add(reader.heldBytes - heldBytes);
+    this.#options.memory.charge(reader.heldBytes - heldBytes);
     const { head } = reader;
     if (head === null) return;
     if (rest !== null) {
       this.#reader = null;
       if (rest.length > 0) this.#bufferPipelined(rest);
       void this.#serve(head, reader);
-    } else if (earlierHead === null && !head.isHttp10 && hasToken(head, "expect", "100-continue")) {
+    } else if (earlierHead === null && !head.isHttp10 && headerHasToken(head, "expect", "100-continue")) {
       this.#write(Buffer.from("HTTP/1.1 100 Continue\r\n\r\n"));
     }
   }
@@ -136,7 +136,7 @@ export class Http1Connection {
 
   #chargePipelinedBytes(bytes: number): void {
     this.#pipelinedBytes += bytes;
-    this.#options.memory.add(bytes);
+    this.#options.memory.charge(bytes);
     if (this.#isPaused === this.#pipelinedBytes > MAX_PIPELINED_BYTES) return;
     this.#isPaused = !this.#isPaused;
     if (this.#isPaused) this.#socket.pause?.();
@@ -150,28 +150,35 @@ export class Http1Connection {
     // Abort a streamed response: an idle watch writes nothing, so it would never notice that its client is gone.
     else if (this.#exchange.isStreaming) this.#socket.destroy();
     // A half-closed client may still be reading, so allow time for the response.
-    else this.#options.closeAfter(REQUEST_TIMEOUT_MS);
+    else this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
   }
 
   async #serve(head: Http1RequestHead, reader: RequestReader): Promise<void> {
-    const { memory, handle, closeAfter } = this.#options;
+    const { memory, handle, setCloseTimeout } = this.#options;
     const exchange = (this.#exchange = new Exchange());
     const hold = (bytes: number): void => {
       if (exchange.destroyed) return;
       exchange.heldBytes += bytes;
-      memory.add(bytes);
+      memory.charge(bytes);
     };
     exchange.heldBytes = reader.heldBytes;
-    closeAfter(this.#isHalfClosedByClient ? REQUEST_TIMEOUT_MS : null);
+    setCloseTimeout(this.#isHalfClosedByClient ? REQUEST_TIMEOUT_MS : null);
     const onHangUp = (listener: () => void): void =>
       this.#isHalfClosedByClient ? listener() : void exchange.once("hangUp", listener);
-    const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, onHangUp, hold };
+    const request = {
+      ...head,
+      body: reader.takeBody(),
+      connection: this.#socket,
+      exchange,
+      onHangUp,
+      chargeMemory: hold,
+    };
     const keepsAlive = await this.#sendResponse(head, await handle(request), exchange);
     if (!keepsAlive) {
       this.#closeExchange();
       return this.#end();
     }
-    closeAfter(IDLE_TIMEOUT_MS);
+    setCloseTimeout(IDLE_TIMEOUT_MS);
     // Backpressure: serve no further request until the socket has accepted this response.
     if (this.#unsentBytes > 0) await new Promise((sent) => exchange.once("drain", sent).once("close", sent));
     // Serve one pipelined request per turn of the event loop, so that other work is not starved.
@@ -183,7 +190,7 @@ export class Http1Connection {
   #serveNext(): void {
     if (this.#socket.destroyed) return;
     if (this.#isDraining) return this.#end();
-    this.#options.memory.add(-this.#pipelinedBytes);
+    this.#options.memory.charge(-this.#pipelinedBytes);
     this.#pipelinedBytes = 0;
     for (const bytes of this.#pipelinedChunks.splice(0)) this.receive(bytes);
     this.#chargePipelinedBytes(0);
@@ -194,8 +201,8 @@ export class Http1Connection {
   async #sendResponse(head: Http1RequestHead, response: Response, exchange: Exchange): Promise<boolean> {
     const isOpenEnded = response.headers.has("transfer-encoding");
     const wantsMore = head.isHttp10
-      ? hasToken(head, "connection", "keep-alive") && !isOpenEnded
-      : !hasToken(head, "connection", "close");
+      ? headerHasToken(head, "connection", "keep-alive") && !isOpenEnded
+      : !headerHasToken(head, "connection", "close");
     const keepsAlive = wantsMore && !this.#isDraining;
     const connection = `connection: ${keepsAlive ? "keep-alive" : "close"}`;
     if (!isOpenEnded) {
@@ -224,7 +231,7 @@ export class Http1Connection {
     if (exchange === null) return;
     this.#exchange = null;
     exchange.destroyed = true;
-    this.#options.memory.add(-exchange.heldBytes);
+    this.#options.memory.charge(-exchange.heldBytes);
     exchange.emit("close");
   }
 
@@ -241,7 +248,7 @@ export class Http1Connection {
   #end(): void {
     if (this.#hasEnded || this.#socket.destroyed) return;
     this.#hasEnded = true;
-    this.#options.closeAfter(REQUEST_TIMEOUT_MS);
+    this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
     this.#pipelinedChunks.length = 0;
     this.#chargePipelinedBytes(-this.#pipelinedBytes);
     this.#socket.end();
@@ -256,12 +263,12 @@ export class Http1Connection {
   #write(bytes: Uint8Array): boolean {
     if (this.#socket.destroyed || this.#socket.write(bytes)) return true;
     this.#unsentBytes += bytes.length;
-    this.#options.memory.addUnsent(bytes.length);
+    this.#options.memory.chargeUnsent(bytes.length);
     return false;
   }
 }
 
-function hasToken({ header }: Http1RequestHead, name: string, token: string): boolean {
+function headerHasToken({ header }: Http1RequestHead, name: string, token: string): boolean {
   return (header(name) ?? "").split(",").some((each) => each.trim().toLowerCase() === token);
 }
 

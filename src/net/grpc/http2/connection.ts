@@ -7,8 +7,8 @@
  */
 import { describeSocketError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
-import type { TurnQueue } from "../server/turn-queue.ts";
-import { FloodGuard, MIN_USEFUL_BYTES } from "./flood-guard.ts";
+import type { Http2ConnectionOptions } from "./connection-options.ts";
+import { FloodGuard, MIN_USEFUL_FRAME_BYTES } from "./flood-guard.ts";
 import {
   checkFrame,
   checkPriority,
@@ -24,11 +24,10 @@ import {
 import { FrameReader } from "./frame-reader.ts";
 import { HeaderCollector, MAX_HEADER_LIST_BYTES } from "./header-collector.ts";
 import { HeaderDecoder } from "./hpack/header-decoder.ts";
-import type { HeaderField } from "./hpack/header-table.ts";
 import { Inbox } from "./inbox.ts";
 import { ReceiveWindow } from "./receive-window.ts";
-import { Liveness, type LivenessOptions } from "./liveness.ts";
-import type { MemoryAccount, MemoryBudget } from "./memory-budget.ts";
+import { Liveness } from "./liveness.ts";
+import type { MemoryAccount } from "./memory-budget.ts";
 import { Outbox } from "./outbox.ts";
 import { applySettings, defaultPeerSettings, grownWindow, MAX_WINDOW_BYTES, SETTING } from "./settings.ts";
 import { COMPLETE, Stream, type StreamEnd, type StreamListener, type StreamOwner } from "./stream.ts";
@@ -41,55 +40,32 @@ export const PREFACE = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "latin1")
 const STREAM_OVERHEAD_BYTES = 1024;
 
 /** The size of an empty gRPC message. Smaller DATA frames count towards the flood limit. */
-const MIN_DATA_BYTES = 5;
+const EMPTY_GRPC_MESSAGE_BYTES = 5;
 
 /** How long the socket stays open after the connection closes, to flush unsent bytes. */
 const LINGER_MS = 1000;
-
-export interface Http2ConnectionOptions extends LivenessOptions {
-  readonly role: "server" | "client";
-  readonly memory: MemoryBudget;
-  /** Shares the event loop among connections. If absent, large reads and writes never yield. */
-  readonly turns?: TurnQueue;
-  /** Called when the connection is closed because the peer misbehaved or holds too much memory. */
-  readonly onDropped?: (reason: string) => void;
-  /** The initial receive window of each stream. */
-  readonly streamWindowBytes: number;
-  /** The limit on concurrent streams that the peer opens. */
-  readonly maxStreams: number;
-  /** Called on a server with the headers of a new request. Must set `stream.listener`. */
-  readonly accept?: (stream: Stream, fields: readonly HeaderField[], isLast: boolean) => void;
-  /** Called when the peer's first frame has arrived, which shows that it speaks HTTP/2. */
-  readonly onReady?: () => void;
-  /** Called when a stream has closed, so that another one can be opened. */
-  readonly onStreamFreed?: () => void;
-  /** Called when the connection stops accepting new streams. */
-  readonly onDraining?: () => void;
-  /** Called after the connection and all its streams have closed. */
-  readonly onClose?: (reason: string) => void;
-}
 
 export class Http2Connection implements StreamOwner {
   readonly receiveWindow: ReceiveWindow;
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
   /** How many open streams are idle multiplexer streams (client/multiplexer.ts). */
-  idleStreams = 0;
+  idleStreamCount = 0;
   readonly #socket: ByteStream;
   readonly #options: Http2ConnectionOptions;
   readonly #inbox: Inbox;
   readonly #reader = new FrameReader((frame) => this.#handleFrame(frame));
-  readonly #headers = new HeaderCollector();
+  readonly #headerCollector = new HeaderCollector();
   readonly #decoder = new HeaderDecoder(MAX_HEADER_LIST_BYTES);
   readonly #floodGuard = new FloodGuard();
   readonly #liveness: Liveness;
-  readonly #peer = defaultPeerSettings();
+  readonly #peerSettings = defaultPeerSettings();
   readonly #streams: StreamTable;
   #hasPeerSettings = false;
   /** The highest accepted stream id. GOAWAY reports it, so that the client can safely retry later streams. */
-  #lastAcceptedId = 0;
+  #lastAcceptedStreamId = 0;
   /** How many bytes of the client's connection preface have not arrived yet. */
-  #missingPreface: number;
+  #prefaceBytesLeft: number;
   /** New streams are refused, and the connection closes when the last one has ended. */
   #isDraining = false;
   #isClosed = false;
@@ -100,11 +76,11 @@ export class Http2Connection implements StreamOwner {
     this.#options = options;
     this.#streams = new StreamTable(isClient);
     // Not ENHANCE_YOUR_CALM: clients would assume that none of their calls had been processed.
-    this.memory = options.memory.open((reason) => this.#drop(ERROR.none, reason));
-    this.outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
-      ended: (stream) => this.#endedLocally(stream),
-      progressed: () => this.#floodGuard.creditProgress(),
-      overflowed: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
+    this.memory = options.memory.openAccount((reason) => this.#drop(ERROR.none, reason));
+    this.outbox = new Outbox(socket, this.#peerSettings, this.memory, options.turns ?? null, {
+      onStreamEndSent: (stream) => this.#onLocalEnd(stream),
+      onSendProgress: () => this.#floodGuard.creditProgress(),
+      onBacklogOverflow: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
     });
     this.receiveWindow = new ReceiveWindow(
       this.outbox,
@@ -113,11 +89,13 @@ export class Http2Connection implements StreamOwner {
       options.streamWindowBytes,
       isClient,
     );
-    this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) => this.#read(bytes, at));
-    this.#missingPreface = isClient ? 0 : PREFACE.length;
+    this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) =>
+      this.#parseFrames(bytes, at),
+    );
+    this.#prefaceBytesLeft = isClient ? 0 : PREFACE.length;
     this.#liveness = new Liveness(
       // In-process connections have no handshake timeout: a delay only means that the CPU is busy.
-      socket.isInternal === true ? { ...options, handshakeMs: Infinity } : options,
+      socket.isInternal === true ? { ...options, handshakeTimeoutMs: Infinity } : options,
       () => this.outbox.ping(),
       (reason) => this.#end(ERROR.none, reason),
     );
@@ -129,8 +107,8 @@ export class Http2Connection implements StreamOwner {
   }
 
   /** When bytes last arrived, on the clock of `performance.now()`. */
-  get receivedAtMs(): number {
-    return this.#liveness.receivedAtMs;
+  get lastReceivedAtMs(): number {
+    return this.#liveness.lastReceivedAtMs;
   }
 
   get streams(): Iterable<Stream> {
@@ -138,27 +116,27 @@ export class Http2Connection implements StreamOwner {
   }
 
   /** Whether a client can open a new stream now. */
-  get canOpen(): boolean {
-    return !this.#isDraining && this.#streams.size < this.#peer.maxConcurrentStreams;
+  get canOpenStream(): boolean {
+    return !this.#isDraining && this.#streams.size < this.#peerSettings.maxConcurrentStreams;
   }
 
-  /** Opens a stream; `canOpen` must be true. */
-  open(listener: StreamListener): Stream {
-    this.beforeRequest();
-    const stream = this.#addStream(this.#streams.takeLocalId());
+  /** Opens a stream; `canOpenStream` must be true. */
+  openStream(listener: StreamListener): Stream {
+    this.refreshRttIfIdle();
+    const stream = this.#addStream(this.#streams.allocateLocalStreamId());
     stream.listener = listener;
     if (!this.#streams.hasUnusedIds) this.#startDraining();
     return stream;
   }
 
-  beforeRequest(): void {
-    if (this.#streams.size === this.idleStreams) this.outbox.pacer?.refreshRtt();
+  refreshRttIfIdle(): void {
+    if (this.#streams.size === this.idleStreamCount) this.outbox.pacer?.refreshRtt();
   }
 
   /** Refuses new streams, and closes the connection when the open ones have ended. */
   drain(): void {
     if (this.#isDraining) return;
-    this.outbox.frames.goAway(this.#lastAcceptedId, ERROR.none, "");
+    this.outbox.frames.goAway(this.#lastAcceptedStreamId, ERROR.none, "");
     this.outbox.flushSoon();
     this.#startDraining();
   }
@@ -177,16 +155,19 @@ export class Http2Connection implements StreamOwner {
 
   /** Feeds received bytes to the connection. The socket's "data" events are already wired to this method. */
   receive(bytes: Buffer): void {
-    this.#liveness.received();
+    this.#liveness.onDataReceived();
     this.#inbox.receive(bytes);
   }
 
-  #read(bytes: Buffer, start: number): number {
+  #parseFrames(bytes: Buffer, start: number): number {
     if (this.#isClosed) return bytes.length;
     const partialBytes = this.#partialBytes;
     try {
-      const end = this.#reader.readSome(bytes, this.#missingPreface === 0 ? start : this.#readPreface(bytes));
-      if (this.#partialBytes !== partialBytes) this.memory.add(this.#partialBytes - partialBytes);
+      const end = this.#reader.readSome(
+        bytes,
+        this.#prefaceBytesLeft === 0 ? start : this.#readPreface(bytes),
+      );
+      if (this.#partialBytes !== partialBytes) this.memory.charge(this.#partialBytes - partialBytes);
       return end;
     } catch (error) {
       if (!(error instanceof ConnectionError)) throw error;
@@ -196,7 +177,7 @@ export class Http2Connection implements StreamOwner {
   }
 
   get #partialBytes(): number {
-    return this.#reader.partialBytes + this.#headers.partialBytes;
+    return this.#reader.partialBytes + this.#headerCollector.partialBytes;
   }
 
   // The implementation of StreamOwner.
@@ -208,27 +189,27 @@ export class Http2Connection implements StreamOwner {
   }
 
   chargeMemory(stream: Stream, bytes: number): void {
-    if (stream.isClosed && !stream.isBusy) return;
-    stream.heldBytes += bytes;
-    this.memory.add(bytes);
+    if (stream.isClosed && !stream.isHandlerRunning) return;
+    stream.chargedMemoryBytes += bytes;
+    this.memory.charge(bytes);
   }
 
-  finished(stream: Stream): void {
+  onHandlerFinished(stream: Stream): void {
     if (!stream.isClosed) return;
-    this.#streams.releaseClosedSlot();
-    this.memory.add(-stream.heldBytes);
+    this.#streams.releaseLingeringHandler();
+    this.memory.charge(-stream.chargedMemoryBytes);
   }
 
   // Handling of incoming frames.
 
   /** Checks the connection preface, and returns the offset of the first byte after it. */
   #readPreface(bytes: Buffer): number {
-    const at = PREFACE.length - this.#missingPreface;
-    const byteLength = Math.min(this.#missingPreface, bytes.length);
+    const at = PREFACE.length - this.#prefaceBytesLeft;
+    const byteLength = Math.min(this.#prefaceBytesLeft, bytes.length);
     if (bytes.compare(PREFACE, at, at + byteLength, 0, byteLength) !== 0) {
       throw new ConnectionError(ERROR.protocol, "this is not HTTP/2");
     }
-    this.#missingPreface -= byteLength;
+    this.#prefaceBytesLeft -= byteLength;
     return byteLength;
   }
 
@@ -236,7 +217,7 @@ export class Http2Connection implements StreamOwner {
     // An earlier frame from the same socket read may have closed the connection.
     if (this.#isClosed) return;
     checkFrame(frame);
-    this.#headers.checkOrder(frame);
+    this.#headerCollector.checkContinuationOrder(frame);
     if (!this.#hasPeerSettings && (frame.type !== FRAME.settings || hasFlag(frame, FLAG.ack))) {
       throw new ConnectionError(ERROR.protocol, "the first frame must be SETTINGS");
     }
@@ -255,7 +236,7 @@ export class Http2Connection implements StreamOwner {
       case FRAME.headers:
         return this.#handleHeaders(frame);
       case FRAME.continuation:
-        this.#floodGuard.count();
+        this.#floodGuard.chargeUselessFrames();
         return this.#handleHeaders(frame);
       case FRAME.resetStream:
         return this.#handleResetStream(frame);
@@ -270,11 +251,11 @@ export class Http2Connection implements StreamOwner {
       case FRAME.pushPromise:
         throw new ConnectionError(ERROR.protocol, "PUSH_PROMISE, which we do not allow");
       case FRAME.priority:
-        this.#floodGuard.count();
+        this.#floodGuard.chargeUselessFrames();
         return checkPriority(frame);
       default:
         // Unknown types are extensions, which must be ignored (RFC 9113 §5.5).
-        this.#floodGuard.count();
+        this.#floodGuard.chargeUselessFrames();
     }
   }
 
@@ -282,11 +263,11 @@ export class Http2Connection implements StreamOwner {
     const { streamId, byteLength } = frame;
     const content = withoutFramePadding(frame);
     const isLast = hasFlag(frame, FLAG.endStream);
-    this.receiveWindow.received(byteLength);
-    if (content.byteLength < MIN_DATA_BYTES && !isLast) this.#floodGuard.count();
+    this.receiveWindow.onDataReceived(byteLength);
+    if (content.byteLength < EMPTY_GRPC_MESSAGE_BYTES && !isLast) this.#floodGuard.chargeUselessFrames();
     const stream = this.#streams.get(streamId);
     if (stream === undefined) {
-      this.#streams.checkNotIdle(streamId);
+      this.#streams.checkWasOpened(streamId);
       // Ignore DATA that the server sent before it learned that the call was cancelled.
       if (this.#options.role === "client") return;
     }
@@ -294,22 +275,22 @@ export class Http2Connection implements StreamOwner {
       throw new StreamError(ERROR.streamClosed, "data after the end of the stream");
     }
     stream.receiveWindowBytes -= byteLength;
-    if (stream.receiveWindowBytes < -this.receiveWindow.slackBytes) {
+    if (stream.receiveWindowBytes < -this.receiveWindow.allowedOverrunBytes) {
       throw new StreamError(ERROR.flowControl, "more data than the window allows");
     }
     stream.isRemoteEnded = isLast;
-    stream.listener?.data(content.bytes, content.start, content.end, isLast);
+    stream.listener?.onData(content.bytes, content.start, content.end, isLast);
     this.#closeIfComplete(stream);
   }
 
   #handleHeaders(frame: Frame): void {
-    const block = this.#headers.add(frame);
+    const block = this.#headerCollector.add(frame);
     if (block === null) return;
     const { streamId } = block;
     const isLast = hasFlag(block, FLAG.endStream);
     // Decode even if the stream is refused: later header blocks depend on this one's changes to the HPACK table.
     const { fields, byteLength, isValid } = this.#decoder.decode(block.bytes, block.start, block.end);
-    const stream = this.#streams.get(streamId) ?? this.#streamOpenedByPeer(streamId);
+    const stream = this.#streams.get(streamId) ?? this.#acceptPeerStream(streamId);
     if (stream === null) return;
     if (stream.isRemoteEnded)
       throw new StreamError(ERROR.streamClosed, "headers after the end of the stream");
@@ -319,29 +300,29 @@ export class Http2Connection implements StreamOwner {
     stream.isRemoteEnded = isLast;
     stream.chargeMemory(byteLength);
     if (stream.listener === null) this.#options.accept?.(stream, fields, isLast);
-    else stream.listener.headers(fields, isLast);
+    else stream.listener.onHeaders(fields, isLast);
     this.#closeIfComplete(stream);
   }
 
   /** Accepts a new stream on a server. On a client, returns null: the headers belong to a cancelled call. */
-  #streamOpenedByPeer(streamId: number): Stream | null {
+  #acceptPeerStream(streamId: number): Stream | null {
     if (this.#options.role === "client") {
-      this.#streams.checkNotIdle(streamId);
+      this.#streams.checkWasOpened(streamId);
       return null;
     }
-    this.#streams.takePeerId(streamId);
+    this.#streams.claimPeerStreamId(streamId);
     if (this.#isDraining) throw new StreamError(ERROR.refusedStream, "the server is shutting down");
     if (this.#streams.size >= this.#options.maxStreams) {
       throw new StreamError(ERROR.refusedStream, "too many calls at once");
     }
-    this.#lastAcceptedId = streamId;
+    this.#lastAcceptedStreamId = streamId;
     return this.#addStream(streamId);
   }
 
   #handleResetStream({ streamId, bytes, start }: Frame): void {
-    this.#floodGuard.count();
+    this.#floodGuard.chargeUselessFrames();
     const stream = this.#streams.get(streamId);
-    if (stream === undefined) return this.#streams.checkNotIdle(streamId);
+    if (stream === undefined) return this.#streams.checkWasOpened(streamId);
     const code = bytes.readUInt32BE(start);
     const reason = `the peer reset the stream with error code ${code}`;
     const isRefused = code === ERROR.refusedStream;
@@ -349,20 +330,20 @@ export class Http2Connection implements StreamOwner {
   }
 
   #handleSettings(frame: Frame): void {
-    this.#floodGuard.count();
+    this.#floodGuard.chargeUselessFrames();
     if (hasFlag(frame, FLAG.ack)) {
       if (frame.byteLength === 0) return;
       throw new ConnectionError(ERROR.frameSize, "an acknowledgement of SETTINGS with a payload");
     }
-    const windowBefore = this.#peer.initialWindowBytes;
-    applySettings(this.#peer, frame.payload);
-    this.outbox.settingsChanged();
-    this.outbox.frames.frame(FRAME.settings, FLAG.ack, 0, NO_PAYLOAD);
+    const windowBefore = this.#peerSettings.initialWindowBytes;
+    applySettings(this.#peerSettings, frame.payload);
+    this.outbox.onPeerSettingsChanged();
+    this.outbox.frames.appendFrame(FRAME.settings, FLAG.ack, 0, NO_PAYLOAD);
     this.outbox.flushSoon();
     // The new window applies to open streams, too (RFC 9113 §6.9.2).
-    const growth = this.#peer.initialWindowBytes - windowBefore;
+    const growth = this.#peerSettings.initialWindowBytes - windowBefore;
     if (growth !== 0) {
-      this.#floodGuard.countStreamUpdates(this.#streams.size);
+      this.#floodGuard.chargeStreamUpdates(this.#streams.size);
       for (const stream of this.#streams) {
         stream.sendWindowBytes = grownWindow(stream.sendWindowBytes, growth);
       }
@@ -370,19 +351,19 @@ export class Http2Connection implements StreamOwner {
     }
     if (this.#hasPeerSettings) return;
     this.#hasPeerSettings = true;
-    this.#liveness.handshakeDone();
+    this.#liveness.onHandshakeDone();
     this.#options.onReady?.();
   }
 
   #handlePing(frame: Frame): void {
-    this.#floodGuard.count();
-    if (hasFlag(frame, FLAG.ack)) this.outbox.pingAnswered();
+    this.#floodGuard.chargeUselessFrames();
+    if (hasFlag(frame, FLAG.ack)) this.outbox.onPingAck();
     else this.outbox.answerPing(frame.payload);
   }
 
   #handleGoAway({ payload }: Frame): void {
     if (payload.length < 8) throw new ConnectionError(ERROR.frameSize, "GOAWAY of a wrong size");
-    this.#floodGuard.count();
+    this.#floodGuard.chargeUselessFrames();
     const lastStreamId = payload.readUInt32BE(0) & 0x7fff_ffff;
     this.#startDraining();
     if (this.#options.role === "server") return;
@@ -394,37 +375,37 @@ export class Http2Connection implements StreamOwner {
 
   #handleWindowUpdate({ streamId, bytes, start }: Frame): void {
     const increment = bytes.readUInt32BE(start) & 0x7fff_ffff;
-    if (increment < MIN_USEFUL_BYTES) this.#floodGuard.count();
+    if (increment < MIN_USEFUL_FRAME_BYTES) this.#floodGuard.chargeUselessFrames();
     if (streamId === 0) {
       if (increment === 0) throw new ConnectionError(ERROR.protocol, "WINDOW_UPDATE of 0");
       return this.outbox.growWindow(increment, this.#streams);
     }
     const stream = this.#streams.get(streamId);
     // Ignore a WINDOW_UPDATE that the peer sent before it learned that the stream was closed.
-    if (stream === undefined) return this.#streams.checkNotIdle(streamId);
+    if (stream === undefined) return this.#streams.checkWasOpened(streamId);
     if (increment === 0) throw new StreamError(ERROR.protocol, "WINDOW_UPDATE of 0");
     stream.sendWindowBytes += increment;
     if (stream.sendWindowBytes > MAX_WINDOW_BYTES)
       throw new StreamError(ERROR.flowControl, "the window is too large");
-    if (stream.queue.length > 0) this.outbox.scheduleStream(stream);
+    if (stream.sendQueue.length > 0) this.outbox.scheduleStream(stream);
   }
 
   // Setup and teardown of streams and of the connection.
 
   #sendPreface(isClient: boolean): void {
     const { frames } = this.outbox;
-    if (isClient) frames.raw(PREFACE);
+    if (isClient) frames.appendBytes(PREFACE);
     frames.settings([
       [SETTING.enablePush, 0],
       [SETTING.maxConcurrentStreams, this.#options.maxStreams],
       [SETTING.initialWindowBytes, this.#options.streamWindowBytes],
       [SETTING.maxHeaderListBytes, MAX_HEADER_LIST_BYTES],
     ]);
-    this.receiveWindow.received(0);
+    this.receiveWindow.onDataReceived(0);
   }
 
   #addStream(streamId: number): Stream {
-    const stream = new Stream(this, streamId, this.#peer.initialWindowBytes);
+    const stream = new Stream(this, streamId, this.#peerSettings.initialWindowBytes);
     this.#streams.add(stream);
     stream.chargeMemory(STREAM_OVERHEAD_BYTES);
     return stream;
@@ -432,14 +413,14 @@ export class Http2Connection implements StreamOwner {
 
   /** Sends RST_STREAM in response to a stream error. */
   #resetStream(streamId: number, { code, message }: StreamError): void {
-    this.#floodGuard.count();
+    this.#floodGuard.chargeUselessFrames();
     const stream = this.#streams.get(streamId);
     if (stream !== undefined) return this.reset(stream, code, message);
     this.outbox.frames.resetStream(streamId, code);
     this.outbox.flushSoon();
   }
 
-  #endedLocally(stream: Stream): void {
+  #onLocalEnd(stream: Stream): void {
     stream.isLocalEnded = true;
     this.#floodGuard.creditProgress();
     if (this.#options.role === "server" && !stream.isRemoteEnded) {
@@ -459,8 +440,8 @@ export class Http2Connection implements StreamOwner {
     if (stream.isClosed) return;
     stream.close();
     this.#streams.remove(stream);
-    if (!stream.isBusy) this.memory.add(-stream.heldBytes);
-    stream.listener?.closed(end);
+    if (!stream.isHandlerRunning) this.memory.charge(-stream.chargedMemoryBytes);
+    stream.listener?.onClosed(end);
     this.#options.onStreamFreed?.();
     if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR.none, SHUTDOWN_REASON);
   }
@@ -482,7 +463,7 @@ export class Http2Connection implements StreamOwner {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#liveness.close();
-    if (code !== null) this.outbox.frames.goAway(this.#lastAcceptedId, code, reason);
+    if (code !== null) this.outbox.frames.goAway(this.#lastAcceptedStreamId, code, reason);
     this.#startDraining();
     for (const stream of this.#streams) this.#closeStream(stream, { kind: "lost", reason });
     this.memory.close();

@@ -5,20 +5,20 @@ import { ConnectionError, ERROR } from "./frame.ts";
  * microseconds to handle, so a flood within the limit costs a few percent of a core. The burst size lets a client
  * cancel thousands of timed-out calls at once.
  */
-const MAX_BURST_FRAMES = 10_000;
-const MAX_FRAMES_PER_SECOND = 10_000;
+const MAX_USELESS_FRAME_BURST = 10_000;
+const MAX_USELESS_FRAMES_PER_SECOND = 10_000;
 
 /**
  * Each time data is sent, the peer may send this many more control frames without counting as a flood. grpc-go answers
  * most data with a PING and a WINDOW_UPDATE.
  */
-const FRAME_CREDIT_PER_SEND = 4;
+const FRAMES_FORGIVEN_PER_SEND = 4;
 
 /** Updating this many streams counts as one frame towards the flood limit, because it takes about as long. */
-const STREAM_UPDATES_PER_FRAME = 16;
+const STREAM_UPDATES_PER_USELESS_FRAME = 16;
 
 /** For flood detection, a DATA frame or WINDOW_UPDATE below this size does not count as useful, unless it completes a message. */
-export const MIN_USEFUL_BYTES = 1024;
+export const MIN_USEFUL_FRAME_BYTES = 1024;
 
 /**
  * Rate-limits the frames that cost CPU time but carry no useful data: PING, SETTINGS, PRIORITY, resets, empty DATA
@@ -27,25 +27,25 @@ export const MIN_USEFUL_BYTES = 1024;
  */
 export class FloodGuard {
   readonly #nowMs: () => number;
-  #uselessFrames = 0;
-  #countedAtMs: number;
+  #uselessFrameCount = 0;
+  #lastDecayAtMs: number;
 
   constructor(nowMs: () => number = () => performance.now()) {
     this.#nowMs = nowMs;
-    this.#countedAtMs = nowMs();
+    this.#lastDecayAtMs = nowMs();
   }
 
   /** Counts useless frames. Throws ConnectionError if there were too many. */
-  count(frames = 1): void {
-    this.#uselessFrames += frames;
-    if (this.#uselessFrames <= MAX_BURST_FRAMES) return;
+  chargeUselessFrames(frames = 1): void {
+    this.#uselessFrameCount += frames;
+    if (this.#uselessFrameCount <= MAX_USELESS_FRAME_BURST) return;
     const nowMs = this.#nowMs();
-    this.#uselessFrames = Math.max(
+    this.#uselessFrameCount = Math.max(
       0,
-      this.#uselessFrames - ((nowMs - this.#countedAtMs) / 1000) * MAX_FRAMES_PER_SECOND,
+      this.#uselessFrameCount - ((nowMs - this.#lastDecayAtMs) / 1000) * MAX_USELESS_FRAMES_PER_SECOND,
     );
-    this.#countedAtMs = nowMs;
-    if (this.#uselessFrames > MAX_BURST_FRAMES)
+    this.#lastDecayAtMs = nowMs;
+    if (this.#uselessFrameCount > MAX_USELESS_FRAME_BURST)
       throw new ConnectionError(ERROR.enhanceYourCalm, "too many useless frames");
   }
 
@@ -53,12 +53,12 @@ export class FloodGuard {
    * Charges the flood limit for a frame that updates this many streams, as SETTINGS can. Throws ConnectionError above
    * the limit.
    */
-  countStreamUpdates(streams: number): void {
-    this.count(streams / STREAM_UPDATES_PER_FRAME);
+  chargeStreamUpdates(streams: number): void {
+    this.chargeUselessFrames(streams / STREAM_UPDATES_PER_USELESS_FRAME);
   }
 
   /** Lowers the flood count. Call it when the connection has sent useful data or finished sending on a stream. */
   creditProgress(): void {
-    this.#uselessFrames = Math.max(0, this.#uselessFrames - FRAME_CREDIT_PER_SEND);
+    this.#uselessFrameCount = Math.max(0, this.#uselessFrameCount - FRAMES_FORGIVEN_PER_SEND);
   }
 }

@@ -33,7 +33,7 @@ export class FrameReader extends RecordReader {
     return end;
   }
 
-  protected recordBytes(bytes: Buffer, at: number): number {
+  protected recordLengthAt(bytes: Buffer, at: number): number {
     const payloadBytes = bytes.readUInt32BE(at) >>> 8;
     if (payloadBytes > DEFAULT_MAX_FRAME_BYTES) {
       const isHttp1 = bytes.toString("latin1", at, at + 4) === "HTTP";
@@ -45,7 +45,7 @@ export class FrameReader extends RecordReader {
     return FRAME_HEADER_BYTES + payloadBytes;
   }
 
-  protected record(bytes: Buffer, at: number, end: number): void {
+  protected onRecord(bytes: Buffer, at: number, end: number): void {
     const streamId = bytes.readUInt32BE(at + 5) & 0x7fff_ffff;
     this.#onFrame(
       new Frame(bytes[at + 3] ?? 0, bytes[at + 4] ?? 0, streamId, bytes, at + FRAME_HEADER_BYTES, end),

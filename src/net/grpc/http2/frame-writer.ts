@@ -11,16 +11,16 @@ const EMPTY_BUFFER = Buffer.alloc(0);
 
 /** A pool of reusable write buffers. Fresh ones would miss the CPU cache and add garbage collection work. */
 interface BufferPool {
-  readonly byteLength: number;
+  readonly bytesPerBuffer: number;
   readonly maxCount: number;
   readonly buffers: Buffer[];
 }
 
-const SMALL_BUFFER_POOL: BufferPool = { byteLength: 16 * 1024, maxCount: 32, buffers: [] };
-const LARGE_BUFFER_POOL: BufferPool = { byteLength: 384 * 1024, maxCount: 4, buffers: [] };
+const SMALL_BUFFER_POOL: BufferPool = { bytesPerBuffer: 16 * 1024, maxCount: 32, buffers: [] };
+const LARGE_BUFFER_POOL: BufferPool = { bytesPerBuffer: 384 * 1024, maxCount: 4, buffers: [] };
 
 function poolFor(byteLength: number): BufferPool {
-  return byteLength <= SMALL_BUFFER_POOL.byteLength ? SMALL_BUFFER_POOL : LARGE_BUFFER_POOL;
+  return byteLength <= SMALL_BUFFER_POOL.bytesPerBuffer ? SMALL_BUFFER_POOL : LARGE_BUFFER_POOL;
 }
 
 /** Gathers the frames that a connection sends in one write. */
@@ -56,8 +56,9 @@ export class FrameWriter {
     this.#pool = null;
     this.#length = 0;
     const isSent = socket.writeCopy(bytes, length);
-    const { buffers, maxCount, byteLength } = pool ?? poolFor(length);
-    if (buffers.length < maxCount) buffers.push(pool === null ? Buffer.allocUnsafeSlow(byteLength) : bytes);
+    const { buffers, maxCount, bytesPerBuffer } = pool ?? poolFor(length);
+    if (buffers.length < maxCount)
+      buffers.push(pool === null ? Buffer.allocUnsafeSlow(bytesPerBuffer) : bytes);
     return isSent;
   }
 
@@ -66,12 +67,12 @@ export class FrameWriter {
     this.#length = this.#grow(byteLength);
   }
 
-  raw(bytes: Uint8Array): void {
+  appendBytes(bytes: Uint8Array): void {
     const at = this.#grow(bytes.length);
     this.#bytes.set(bytes, at);
   }
 
-  frame(type: number, flags: number, streamId: number, payload: Uint8Array): void {
+  appendFrame(type: number, flags: number, streamId: number, payload: Uint8Array): void {
     this.#copy(payload, this.#writeHeader(type, flags, streamId, payload.length));
   }
 
@@ -100,14 +101,14 @@ export class FrameWriter {
   headers(streamId: number, block: Uint8Array, endStream: boolean, maxFrameBytes: number): void {
     const endFlag = endStream ? FLAG.endStream : 0;
     if (block.length <= maxFrameBytes) {
-      this.frame(FRAME.headers, endFlag | FLAG.endHeaders, streamId, block);
+      this.appendFrame(FRAME.headers, endFlag | FLAG.endHeaders, streamId, block);
       return;
     }
-    this.frame(FRAME.headers, endFlag, streamId, block.subarray(0, maxFrameBytes));
+    this.appendFrame(FRAME.headers, endFlag, streamId, block.subarray(0, maxFrameBytes));
     for (let at = maxFrameBytes; at < block.length; at += maxFrameBytes) {
       const part = block.subarray(at, at + maxFrameBytes);
       const flags = at + part.length === block.length ? FLAG.endHeaders : 0;
-      this.frame(FRAME.continuation, flags, streamId, part);
+      this.appendFrame(FRAME.continuation, flags, streamId, part);
     }
   }
 
@@ -169,7 +170,7 @@ export class FrameWriter {
 
   #reallocate(usedBytes: number): void {
     const pool = poolFor(this.#length);
-    const spare = this.#length <= pool.byteLength ? pool.buffers.pop() : undefined;
+    const spare = this.#length <= pool.bytesPerBuffer ? pool.buffers.pop() : undefined;
     const larger =
       spare ?? Buffer.allocUnsafe(Math.max(MIN_CAPACITY_BYTES, this.#length, 2 * this.#bytes.length));
     if (usedBytes > 0) this.#bytes.copy(larger, 0, 0, usedBytes);

@@ -105,14 +105,14 @@ export function hasFlag({ flags }: Frame, flag: number): boolean {
 }
 
 /** The frame types that require a non-zero stream id. */
-const STREAM_FRAMES: ReadonlySet<number> = new Set([
+const STREAM_FRAME_TYPES: ReadonlySet<number> = new Set([
   FRAME.data,
   FRAME.headers,
   FRAME.priority,
   FRAME.resetStream,
   FRAME.continuation,
 ]);
-const CONNECTION_FRAMES: ReadonlySet<number> = new Set([FRAME.settings, FRAME.ping, FRAME.goAway]);
+const CONNECTION_FRAME_TYPES: ReadonlySet<number> = new Set([FRAME.settings, FRAME.ping, FRAME.goAway]);
 
 const PRIORITY_BYTES = 5;
 
@@ -126,7 +126,7 @@ const FIXED_PAYLOAD_SIZES: ReadonlyMap<number, number> = new Map([
 
 /** Throws ConnectionError if a frame of this type cannot have this stream id or payload size (RFC 9113 §6). */
 export function checkFrame({ type, streamId, byteLength }: Frame): void {
-  if (streamId === 0 ? STREAM_FRAMES.has(type) : CONNECTION_FRAMES.has(type)) {
+  if (streamId === 0 ? STREAM_FRAME_TYPES.has(type) : CONNECTION_FRAME_TYPES.has(type)) {
     throw new ConnectionError(ERROR.protocol, `frame type ${type} on stream ${streamId}`);
   }
   if (byteLength !== (FIXED_PAYLOAD_SIZES.get(type) ?? byteLength)) {

@@ -14,7 +14,7 @@ export class HeaderCollector {
   }
 
   /** Throws ConnectionError if the frame is an unexpected CONTINUATION, or if it interrupts an incomplete header block. */
-  checkOrder({ type, streamId }: Frame): void {
+  checkContinuationOrder({ type, streamId }: Frame): void {
     const expectedId = this.#partialBlock?.streamId ?? null;
     if (expectedId !== (type === FRAME.continuation ? streamId : null)) {
       throw new ConnectionError(ERROR.protocol, "CONTINUATION is missing, or does not continue anything");

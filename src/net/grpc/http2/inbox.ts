@@ -38,7 +38,7 @@ export class Inbox implements Task {
       this.#isPaused = true;
       return;
     }
-    this.#readOffset = this.#read(bytes, 0);
+    this.#readOffset = this.#parseWithinTimeSlice(bytes, 0);
     if (this.#readOffset === bytes.length) return;
     this.#bufferUnread(bytes);
     this.#scheduler?.add(this, this);
@@ -47,10 +47,10 @@ export class Inbox implements Task {
   run(): void {
     const [bytes] = this.#unparsedBuffers;
     if (bytes === undefined) return;
-    this.#readOffset = this.#read(bytes, this.#readOffset);
+    this.#readOffset = this.#parseWithinTimeSlice(bytes, this.#readOffset);
     if (this.#readOffset === bytes.length) {
       this.#unparsedBuffers.shift();
-      this.#memory.add(-bytes.length);
+      this.#memory.charge(-bytes.length);
       this.#readOffset = 0;
     }
     if (this.#unparsedBuffers.length > 0) return this.#scheduler?.add(this, this);
@@ -60,10 +60,10 @@ export class Inbox implements Task {
 
   #bufferUnread(bytes: Buffer): void {
     this.#unparsedBuffers.push(bytes);
-    this.#memory.add(bytes.length);
+    this.#memory.charge(bytes.length);
   }
 
-  #read(bytes: Buffer, start: number): number {
+  #parseWithinTimeSlice(bytes: Buffer, start: number): number {
     let at = start;
     do at = this.#parseFrames(bytes, at);
     while (

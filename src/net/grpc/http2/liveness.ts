@@ -1,6 +1,6 @@
 export interface LivenessOptions {
   /** The timeout for the peer's first frame. Infinity disables it. */
-  readonly handshakeMs: number;
+  readonly handshakeTimeoutMs: number;
   /**
    * The keepalive interval. An idle peer gets a PING after this time, and is disconnected after the same time without a
    * reply.
@@ -13,41 +13,41 @@ export class Liveness {
   readonly #keepaliveIntervalMs: number;
   readonly #ping: () => void;
   readonly #closeConnection: (reason: string) => void;
-  #receivedAtMs = performance.now();
+  #lastReceivedAtMs = performance.now();
   /** Whether a PING was sent, and nothing has arrived since. */
   #awaitsPingAck = false;
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #handshakeOrPingTimer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(options: LivenessOptions, ping: () => void, giveUp: (reason: string) => void) {
     this.#keepaliveIntervalMs = options.silenceMs;
     this.#ping = ping;
     this.#closeConnection = giveUp;
-    if (options.handshakeMs === Infinity) return;
-    this.#timer = setTimeout(() => giveUp("no handshake in time"), options.handshakeMs);
+    if (options.handshakeTimeoutMs === Infinity) return;
+    this.#handshakeOrPingTimer = setTimeout(() => giveUp("no handshake in time"), options.handshakeTimeoutMs);
   }
 
   /** When bytes last arrived, on the clock of `performance.now()`. */
-  get receivedAtMs(): number {
-    return this.#receivedAtMs;
+  get lastReceivedAtMs(): number {
+    return this.#lastReceivedAtMs;
   }
 
-  received(): void {
-    this.#receivedAtMs = performance.now();
+  onDataReceived(): void {
+    this.#lastReceivedAtMs = performance.now();
     this.#awaitsPingAck = false;
   }
 
   /** Replaces the handshake timeout with keepalive checks, once the first frame has arrived. */
-  handshakeDone(): void {
-    clearTimeout(this.#timer);
-    this.#timer = setInterval(() => this.#check(), this.#keepaliveIntervalMs);
+  onHandshakeDone(): void {
+    clearTimeout(this.#handshakeOrPingTimer);
+    this.#handshakeOrPingTimer = setInterval(() => this.#pingOrCloseIfSilent(), this.#keepaliveIntervalMs);
   }
 
   close(): void {
-    clearTimeout(this.#timer);
+    clearTimeout(this.#handshakeOrPingTimer);
   }
 
-  #check(): void {
-    if (performance.now() - this.#receivedAtMs < this.#keepaliveIntervalMs) return;
+  #pingOrCloseIfSilent(): void {
+    if (performance.now() - this.#lastReceivedAtMs < this.#keepaliveIntervalMs) return;
     // Give up only after an unanswered PING: silence alone may mean that this process was paused.
     if (this.#awaitsPingAck) return this.#closeConnection("the peer is silent");
     this.#awaitsPingAck = true;

@@ -21,18 +21,18 @@ export class MemoryBudget {
    * uploads, so 60 writes of 1 MiB can complete at the same moment. Such a burst keeps a leader busy long enough to
    * lose its leadership.
    */
-  readonly inboundRequests: MemorySemaphore;
+  readonly requestMemory: MemorySemaphore;
   /** Memory for requests whose handlers are running. The limit is low, because a new write has to wait behind all of them. */
-  readonly runningHandlers = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, perClientBytes: 4 * MEBIBYTE });
-  readonly outboundResponses: MemorySemaphore;
+  readonly handlerMemory = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, perClientBytes: 4 * MEBIBYTE });
+  readonly responseMemory: MemorySemaphore;
   /** Memory for decompressed requests, whose size flow control does not bound. */
-  readonly decompression = new MemorySemaphore({
+  readonly decompressionMemory = new MemorySemaphore({
     totalBytes: 16 * MEBIBYTE,
     perClientBytes: 4 * MEBIBYTE,
     reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
   });
   readonly maxBytes: number;
-  readonly stallMs: number;
+  readonly stallTimeoutMs: number;
   readonly #accounts = new Set<MemoryAccount>();
   #heldBytes = 0;
   #isLimitCheckScheduled = false;
@@ -44,13 +44,13 @@ export class MemoryBudget {
    */
   constructor(maxBytes: number, stallMs = 10_000) {
     this.maxBytes = maxBytes;
-    this.stallMs = stallMs;
-    this.inboundRequests = new MemorySemaphore({
+    this.stallTimeoutMs = stallMs;
+    this.requestMemory = new MemorySemaphore({
       totalBytes: maxBytes / 32,
       perClientBytes: MEBIBYTE,
       reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
     });
-    this.outboundResponses = new MemorySemaphore({
+    this.responseMemory = new MemorySemaphore({
       totalBytes: maxBytes / 16,
       perClientBytes: maxBytes / 128,
       reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
@@ -71,14 +71,14 @@ export class MemoryBudget {
    * Creates the memory account of a new connection. The budget calls `close` to drop that connection if it uses too
    * much memory.
    */
-  open(close: (reason: string) => void): MemoryAccount {
+  openAccount(close: (reason: string) => void): MemoryAccount {
     const account = new MemoryAccount(this, close);
     this.#accounts.add(account);
     return account;
   }
 
   /** Adjusts the total by `bytes`. Only MemoryAccount calls this. */
-  add(bytes: number): void {
+  charge(bytes: number): void {
     this.#heldBytes += bytes;
     if (this.#isUnderPressure) this.#enforceLimit();
   }
@@ -90,7 +90,7 @@ export class MemoryBudget {
     // Defer the check: the connection that is over the limit may be in the middle of handling a frame.
     queueMicrotask(() => {
       this.#isLimitCheckScheduled = false;
-      this.#closeLargest([...this.#accounts], this.maxBytes, "its connection holds most of it");
+      this.#closeLargestConnections([...this.#accounts], this.maxBytes, "its connection holds most of it");
     });
   }
 
@@ -107,18 +107,20 @@ export class MemoryBudget {
   #watchForStalls(): void {
     if (this.#isStallCheckScheduled) return;
     this.#isStallCheckScheduled = true;
-    for (const account of this.#accounts) account.hasPeerRead = false;
+    for (const account of this.#accounts) account.hasPeerReadSinceCheck = false;
     const unread = [...this.#accounts].filter(({ unsentBytes }) => unsentBytes >= this.maxBytes / 1024);
     setTimeout(() => {
-      const stalled = unread.filter(({ hasPeerRead, unsentBytes }) => !hasPeerRead && unsentBytes > 0);
-      this.#closeLargest(stalled, this.maxBytes / 4, "the client does not read its answers");
+      const stalled = unread.filter(
+        ({ hasPeerReadSinceCheck, unsentBytes }) => !hasPeerReadSinceCheck && unsentBytes > 0,
+      );
+      this.#closeLargestConnections(stalled, this.maxBytes / 4, "the client does not read its answers");
       this.#isStallCheckScheduled = false;
       if (this.#isUnderPressure) this.#watchForStalls();
-    }, this.stallMs).unref();
+    }, this.stallTimeoutMs).unref();
   }
 
   /** Closes the connections of `accounts`, largest first, until the total memory in use is at most `maxBytes`. */
-  #closeLargest(accounts: readonly MemoryAccount[], maxBytes: number, why: string): void {
+  #closeLargestConnections(accounts: readonly MemoryAccount[], maxBytes: number, why: string): void {
     for (const account of accounts.toSorted((one, other) => other.heldBytes - one.heldBytes)) {
       if (this.#heldBytes <= maxBytes) return;
       if (!this.#accounts.has(account)) continue;
@@ -132,14 +134,14 @@ export class MemoryBudget {
 export class MemoryAccount {
   readonly closeConnection: (reason: string) => void;
   readonly budget: MemoryBudget;
-  readonly inboundRequests: ClientMemoryQuota;
-  readonly runningHandlers: ClientMemoryQuota;
-  readonly outboundResponses: ClientMemoryQuota;
-  readonly decompression: ClientMemoryQuota;
+  readonly requestMemory: ClientMemoryQuota;
+  readonly handlerMemory: ClientMemoryQuota;
+  readonly responseMemory: ClientMemoryQuota;
+  readonly decompressionMemory: ClientMemoryQuota;
   /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
   hasPriority = false;
   /** Whether the peer has read any data since the last stall check began. */
-  hasPeerRead = false;
+  hasPeerReadSinceCheck = false;
   /** The part of `heldBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
   #heldBytes = 0;
@@ -148,10 +150,10 @@ export class MemoryAccount {
   constructor(budget: MemoryBudget, closeConnection: (reason: string) => void) {
     this.budget = budget;
     this.closeConnection = closeConnection;
-    this.inboundRequests = new ClientMemoryQuota(budget.inboundRequests);
-    this.runningHandlers = new ClientMemoryQuota(budget.runningHandlers);
-    this.outboundResponses = new ClientMemoryQuota(budget.outboundResponses);
-    this.decompression = new ClientMemoryQuota(budget.decompression);
+    this.requestMemory = new ClientMemoryQuota(budget.requestMemory);
+    this.handlerMemory = new ClientMemoryQuota(budget.handlerMemory);
+    this.responseMemory = new ClientMemoryQuota(budget.responseMemory);
+    this.decompressionMemory = new ClientMemoryQuota(budget.decompressionMemory);
   }
 
   get heldBytes(): number {
@@ -159,17 +161,17 @@ export class MemoryAccount {
   }
 
   /** Charges `bytes` to this account, or releases them if negative. */
-  add(bytes: number): void {
+  charge(bytes: number): void {
     if (!this.#isOpen) return;
     this.#heldBytes += bytes;
-    this.budget.add(bytes);
+    this.budget.charge(bytes);
   }
 
   /** Charges bytes that are buffered because the socket is full, or releases them if negative. */
-  addUnsent(bytes: number): void {
+  chargeUnsent(bytes: number): void {
     this.unsentBytes += bytes;
-    if (bytes < 0) this.hasPeerRead = true;
-    this.add(bytes);
+    if (bytes < 0) this.hasPeerReadSinceCheck = true;
+    this.charge(bytes);
   }
 
   close(): void {

@@ -30,7 +30,7 @@ export interface SemaphoreLimits {
 export class MemorySemaphore {
   readonly limits: SemaphoreLimits;
   /** The reserved bytes that count against their client's limit, but not against `totalBytes`. */
-  bytesExcludedFromTotal = 0;
+  bytesOutsideTotalLimit = 0;
   /**
    * The reserved bytes that count against `totalBytes`. Only the classes in this file should use this field and the
    * fields below.
@@ -38,7 +38,7 @@ export class MemorySemaphore {
   reservedBytes = 0;
   waitingReservationCount = 0;
   /** The granted reservations that are checked for timeouts. Empty if the limits set no timeout. */
-  readonly timedReservations: MemoryReservation[] = [];
+  readonly reservationsWithTimeout: MemoryReservation[] = [];
   /** The FIFO of clients that are below their own limit, and wait only for the total to drop. */
   readonly waitingClients: ClientMemoryQuota[] = [];
   #isGranting = false;
@@ -68,7 +68,7 @@ export class MemorySemaphore {
       return;
     this.#isTimeoutCheckScheduled = true;
     setTimeout(() => {
-      for (const claim of this.timedReservations.slice()) claim.checkTimeout();
+      for (const claim of this.reservationsWithTimeout.slice()) claim.checkTimeout();
       this.#isTimeoutCheckScheduled = false;
       this.scheduleTimeoutCheck();
     }, reservationTimeoutMs).unref();
@@ -80,7 +80,7 @@ export class ClientMemoryQuota {
   readonly semaphore: MemorySemaphore;
   /** The bytes granted to this client. Only its reservations update this. */
   reservedBytes = 0;
-  readonly #waiting: MemoryReservation[] = [];
+  readonly #waitingReservations: MemoryReservation[] = [];
   #isQueuedForGrant = false;
 
   constructor(semaphore: MemorySemaphore) {
@@ -95,11 +95,11 @@ export class ClientMemoryQuota {
     const isLight =
       this.reservedBytes + bytes <= QUEUE_BYPASS_MAX_BYTES &&
       reservedBytes < OVERCOMMIT_FACTOR * limits.totalBytes;
-    if (this.#waiting.length === 0 && this.#isBelowLimit && (isFree || isLight)) {
+    if (this.#waitingReservations.length === 0 && this.#isBelowLimit && (isFree || isLight)) {
       claim.grant();
     } else {
       claim.markWaiting(onGranted);
-      this.#waiting.push(claim);
+      this.#waitingReservations.push(claim);
       this.#enqueueIfEligible();
       this.semaphore.scheduleTimeoutCheck();
     }
@@ -107,7 +107,7 @@ export class ClientMemoryQuota {
   }
 
   get isWaiting(): boolean {
-    return this.#waiting.length > 0;
+    return this.#waitingReservations.length > 0;
   }
 
   /**
@@ -116,16 +116,16 @@ export class ClientMemoryQuota {
    */
   grantBeyondLimits(mayGrant: () => boolean): void {
     while (this.isWaiting && mayGrant()) {
-      const claim = this.#waiting.shift();
+      const claim = this.#waitingReservations.shift();
       claim?.grant();
-      claim?.excludeFromTotal();
+      claim?.exemptFromTotalLimit();
     }
   }
 
   /** Grants this client's oldest waiting reservation. Only MemorySemaphore calls this. */
   grantNext(): void {
     this.#isQueuedForGrant = false;
-    if (this.#isBelowLimit) this.#waiting.shift()?.grant();
+    if (this.#isBelowLimit) this.#waitingReservations.shift()?.grant();
     this.#enqueueIfEligible();
   }
 
@@ -140,8 +140,8 @@ export class ClientMemoryQuota {
   }
 
   #enqueueIfEligible(): void {
-    while (this.#waiting[0]?.isReleased === true) this.#waiting.shift();
-    if (this.#isQueuedForGrant || this.#waiting.length === 0 || !this.#isBelowLimit) return;
+    while (this.#waitingReservations[0]?.isReleased === true) this.#waitingReservations.shift();
+    if (this.#isQueuedForGrant || this.#waitingReservations.length === 0 || !this.#isBelowLimit) return;
     this.#isQueuedForGrant = true;
     this.semaphore.waitingClients.push(this);
   }
@@ -159,7 +159,7 @@ export class MemoryReservation {
   /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
   #state: "waiting" | "granted" | "private" | "released" = "waiting";
   #onGranted: (() => void) | null = null;
-  #hasSeenTimeoutCheck = false;
+  #timesOutAtNextCheck = false;
 
   constructor(share: ClientMemoryQuota, bytes: number) {
     this.#clientQuota = share;
@@ -186,10 +186,10 @@ export class MemoryReservation {
   }
 
   /** Stops counting the reservation against the total, so that other clients do not wait for a slow one. */
-  excludeFromTotal(): void {
+  exemptFromTotalLimit(): void {
     if (this.#state !== "granted") return;
     this.#clientQuota.semaphore.reservedBytes -= this.#bytes;
-    this.#clientQuota.semaphore.bytesExcludedFromTotal += this.#bytes;
+    this.#clientQuota.semaphore.bytesOutsideTotalLimit += this.#bytes;
     this.#state = "private";
     this.#clientQuota.wakeWaiters();
   }
@@ -199,7 +199,7 @@ export class MemoryReservation {
     if (this.isReleased) return;
     const { semaphore } = this.#clientQuota;
     if (this.isGranted && semaphore.limits.reservationTimeoutMs !== undefined)
-      remove(semaphore.timedReservations, this);
+      remove(semaphore.reservationsWithTimeout, this);
     this.#adjustTotals(-this.#bytes);
     this.#state = "released";
     this.#stopWaiting();
@@ -218,7 +218,7 @@ export class MemoryReservation {
     const { semaphore } = this.#clientQuota;
     this.#state = "granted";
     this.#adjustTotals(this.#bytes);
-    if (semaphore.limits.reservationTimeoutMs !== undefined) semaphore.timedReservations.push(this);
+    if (semaphore.limits.reservationTimeoutMs !== undefined) semaphore.reservationsWithTimeout.push(this);
     this.#stopWaiting()?.();
   }
 
@@ -228,8 +228,8 @@ export class MemoryReservation {
    */
   checkTimeout(): void {
     if (this.isStalled?.() === true) this.release();
-    else if (this.#hasSeenTimeoutCheck) this.excludeFromTotal();
-    this.#hasSeenTimeoutCheck = true;
+    else if (this.#timesOutAtNextCheck) this.exemptFromTotalLimit();
+    this.#timesOutAtNextCheck = true;
   }
 
   #stopWaiting(): (() => void) | null {
@@ -242,6 +242,6 @@ export class MemoryReservation {
   #adjustTotals(bytes: number): void {
     if (this.isGranted) this.#clientQuota.reservedBytes += bytes;
     if (this.#state === "granted") this.#clientQuota.semaphore.reservedBytes += bytes;
-    else if (this.#state === "private") this.#clientQuota.semaphore.bytesExcludedFromTotal += bytes;
+    else if (this.#state === "private") this.#clientQuota.semaphore.bytesOutsideTotalLimit += bytes;
   }
 }

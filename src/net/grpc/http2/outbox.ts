@@ -7,9 +7,9 @@ import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { Task, TurnQueue } from "../server/turn-queue.ts";
 import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
-import { MIN_USEFUL_BYTES } from "./flood-guard.ts";
+import { MIN_USEFUL_FRAME_BYTES } from "./flood-guard.ts";
 import { FrameWriter } from "./frame-writer.ts";
-import { HeaderEncoder, type FixedFields } from "./hpack/header-encoder.ts";
+import { HeaderEncoder, type CacheableHeaders } from "./hpack/header-encoder.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import { Pacer, type PaceListener } from "./pacer.ts";
@@ -20,7 +20,7 @@ import type { OutgoingData, Stream } from "./stream.ts";
 const MAX_WRITE_BYTES = 256 * 1024;
 
 /** The data per write that a connection may send without waiting for the fair scheduler. */
-const UNSCHEDULED_WRITE_BYTES = 16 * 1024;
+const SCHEDULER_BYPASS_BYTES = 16 * 1024;
 
 /** The memory reserved for a response chunk whose size is not known yet. */
 const ASSUMED_CHUNK_BYTES = 256 * 1024;
@@ -33,11 +33,11 @@ const PING_ACK_DELAY_MS = 25;
 
 /**
  * The payload of the PING that grpc-go sends to decide whether to grow its window. If little data is flowing, the
- * window need not grow, so the ack is delayed by another BANDWIDTH_PING_DELAY_MS. That saves CPU time, because each ack
+ * window need not grow, so the ack is delayed by another BDP_PING_ACK_DELAY_MS. That saves CPU time, because each ack
  * prompts grpc-go's next PING.
  */
 const GRPC_GO_BDP_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
-const BANDWIDTH_PING_DELAY_MS = 100;
+const BDP_PING_ACK_DELAY_MS = 100;
 
 const PING_PAYLOAD = Buffer.alloc(8);
 
@@ -45,13 +45,13 @@ const PING_PAYLOAD = Buffer.alloc(8);
  * The limit on buffered control frames for a peer that does not read. Such frames are small, so only a deliberate flood
  * reaches it (CVE-2019-9512).
  */
-const MAX_UNREAD_BYTES = 256 * 1024;
+const MAX_FRAME_BACKLOG_BYTES = 256 * 1024;
 
 /** The minimum of buffered bytes for which `trySendData` flushes a connection before the turn ends. */
 const EARLY_FLUSH_BYTES = 1024;
 
 /** Flushes the last connection that buffered a response. Called when a different connection buffers a response. */
-let flushLastSender: (() => void) | null = null;
+let flushPreviousOutbox: (() => void) | null = null;
 
 /** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
 let pendingFlushes: (() => void)[] = [];
@@ -80,11 +80,11 @@ export function flushAfterImmediates(): void {
 
 export interface OutboxListener {
   /** Called when the stream's last frame has been written. */
-  ended(stream: Stream): void;
+  onStreamEndSent(stream: Stream): void;
   /** Called when a whole message, or a substantial part of a large one, has been sent. */
-  progressed(): void;
+  onSendProgress(): void;
   /** Called when too many control frames have piled up for a peer that does not read. */
-  overflowed(): void;
+  onBacklogOverflow(): void;
 }
 
 export class Outbox implements Task {
@@ -94,24 +94,24 @@ export class Outbox implements Task {
   pacer: Pacer | null = null;
 
   readonly #socket: ByteStream;
-  readonly #peer: PeerSettings;
+  readonly #peerSettings: PeerSettings;
   readonly #memory: MemoryAccount;
   readonly #listener: OutboxListener;
   readonly #encoder = new HeaderEncoder();
   /** Streams whose queues may have something that can be sent. */
   readonly #readyStreams: Stream[] = [];
   readonly #scheduler: TurnQueue | null;
-  #timeSlice: "none" | "awaited" | "own" = "none";
-  readonly #flush = (): void => this.#write();
-  readonly #writeEarly = (): void => {
+  #timeSliceState: "none" | "awaited" | "own" = "none";
+  readonly #flushCallback = (): void => this.#flushNow();
+  readonly #flushIfLarge = (): void => {
     if (this.frames.length >= EARLY_FLUSH_BYTES) this.#writeFrames();
   };
   /** The connection-level send window. */
-  #windowBytes = DEFAULT_WINDOW_BYTES;
+  #sendWindowBytes = DEFAULT_WINDOW_BYTES;
   #isSending = false;
   #isFlushDue = false;
   /** The payload of the peer's PING whose ack is being delayed, or null. */
-  #unackedPing: Buffer | null = null;
+  #peerPingToAck: Buffer | null = null;
   /** The data bytes sent since the unacknowledged PING arrived. */
   #bytesSincePing = 0;
   /** One callback for each PING that the peer has not acknowledged, oldest first. */
@@ -131,44 +131,44 @@ export class Outbox implements Task {
   ) {
     this.#scheduler = turns;
     this.#socket = socket;
-    this.#peer = peer;
+    this.#peerSettings = peer;
     this.#memory = memory;
     this.#listener = listener;
     socket.on("drain", () => {
-      this.#memory.addUnsent(-this.#blockedWriteBytes);
+      this.#memory.chargeUnsent(-this.#blockedWriteBytes);
       this.#blockedWriteBytes = 0;
       this.flushSoon();
-      this.send();
+      this.sendReadyStreams();
     });
   }
 
   /** Enables pacing: messages are sent strictly in order, and large ones only as fast as the peer reads them. */
-  pace(listener: PaceListener): void {
+  enablePacing(listener: PaceListener): void {
     this.pacer = new Pacer(
       {
         ping: (onAnswer) => this.ping(onAnswer),
-        resume: () => this.send(),
+        resume: () => this.sendReadyStreams(),
       },
       listener,
     );
   }
 
   /** Applies new settings of the peer. */
-  settingsChanged(): void {
-    this.#encoder.resizeTable(this.#peer.headerTableBytes);
+  onPeerSettingsChanged(): void {
+    this.#encoder.resizeTable(this.#peerSettings.headerTableBytes);
   }
 
-  headers(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void {
+  headers(stream: Stream, fixed: CacheableHeaders, others: readonly HeaderField[], isLast: boolean): void {
     const block = this.#encoder.encode(fixed, others);
-    this.frames.headers(stream.id, block, isLast, this.#peer.maxFrameBytes);
+    this.frames.headers(stream.id, block, isLast, this.#peerSettings.maxFrameBytes);
     this.flushSoon();
-    if (isLast) this.#listener.ended(stream);
+    if (isLast) this.#listener.onStreamEndSent(stream);
   }
 
   /** Whether a small frame can be buffered right away: no stream is queued before it, and the current write is not full. */
   get canSendNow(): boolean {
     return (
-      this.#readyStreams.length === 0 && !this.#isFull && this.#bytesSinceFlush < UNSCHEDULED_WRITE_BYTES
+      this.#readyStreams.length === 0 && !this.#mustPause && this.#bytesSinceFlush < SCHEDULER_BYPASS_BYTES
     );
   }
 
@@ -180,23 +180,23 @@ export class Outbox implements Task {
     const byteLength = head.length + rest.length;
     if (
       !this.canSendNow ||
-      byteLength > Math.min(stream.sendWindowBytes, this.#windowBytes, DEFAULT_MAX_FRAME_BYTES) ||
+      byteLength > Math.min(stream.sendWindowBytes, this.#sendWindowBytes, DEFAULT_MAX_FRAME_BYTES) ||
       this.pacer?.canSendUnpaced(byteLength) === false
     )
       return false;
-    this.pacer?.sent(byteLength, true);
+    this.pacer?.recordSent(byteLength, true);
     this.frames.data(stream.id, head, rest);
     this.#accountForData(stream, byteLength, true);
     // Flush the previous connection, so that its client can read while the remaining responses are produced.
-    if (flushLastSender !== this.#writeEarly) flushLastSender?.();
-    flushLastSender = this.#writeEarly;
+    if (flushPreviousOutbox !== this.#flushIfLarge) flushPreviousOutbox?.();
+    flushPreviousOutbox = this.#flushIfLarge;
     return true;
   }
 
   /** Schedules a stream that has new data or a larger window. */
   scheduleStream(stream: Stream): void {
     this.#addReady(stream);
-    this.send();
+    this.sendReadyStreams();
   }
 
   /**
@@ -204,15 +204,15 @@ export class Outbox implements Task {
    * scanning them at every update would let a flood of updates stall the server.
    */
   growWindow(increment: number, streams: Iterable<Stream>): void {
-    const wasEmpty = this.#windowBytes === 0;
-    this.#windowBytes = grownWindow(this.#windowBytes, increment);
+    const wasEmpty = this.#sendWindowBytes === 0;
+    this.#sendWindowBytes = grownWindow(this.#sendWindowBytes, increment);
     if (wasEmpty) this.scheduleAll(streams);
   }
 
   /** Schedules every stream that has queued data, after a window has grown. */
   scheduleAll(streams: Iterable<Stream>): void {
-    for (const stream of streams) if (stream.queue.length > 0) this.#addReady(stream);
-    this.send();
+    for (const stream of streams) if (stream.sendQueue.length > 0) this.#addReady(stream);
+    this.sendReadyStreams();
   }
 
   /**
@@ -220,22 +220,22 @@ export class Outbox implements Task {
    * counts its time.
    */
   run(): void {
-    this.#timeSlice = "own";
-    this.send();
-    if (this.#timeSlice === "own") this.#timeSlice = "none";
-    this.#write();
+    this.#timeSliceState = "own";
+    this.sendReadyStreams();
+    if (this.#timeSliceState === "own") this.#timeSliceState = "none";
+    this.#flushNow();
   }
 
   /** Buffers frames from the ready streams in round-robin order, up to the size limit of one socket write. */
-  send(): void {
+  sendReadyStreams(): void {
     // Guard against re-entry: the running loop also sends what listeners enqueue.
     if (this.#isSending) return;
     this.#isSending = true;
     // Round-robin: a stream with more to send goes to the back of the queue.
     while (
       this.#readyStreams.length > 0 &&
-      !this.#isFull &&
-      (this.#bytesSinceFlush < UNSCHEDULED_WRITE_BYTES || this.#acquireTimeSlice())
+      !this.#mustPause &&
+      (this.#bytesSinceFlush < SCHEDULER_BYPASS_BYTES || this.#acquireTimeSlice())
     ) {
       const stream = this.#readyStreams.shift();
       if (stream === undefined) break;
@@ -254,7 +254,7 @@ export class Outbox implements Task {
   flushSoon(): void {
     if (this.#isFlushDue) return;
     this.#isFlushDue = true;
-    pendingFlushes.push(this.#flush);
+    pendingFlushes.push(this.#flushCallback);
     if (scheduledFlushCount === 0) flushAfterImmediates();
   }
 
@@ -263,33 +263,34 @@ export class Outbox implements Task {
    * and has no PING outstanding, so prompt acks would add a write and a read to every call.
    */
   answerPing(payload: Uint8Array): void {
-    if (this.#unackedPing === null) setTimeout(() => this.#onPingAckTimer(), PING_ACK_DELAY_MS);
+    if (this.#peerPingToAck === null) setTimeout(() => this.#onPingAckTimer(), PING_ACK_DELAY_MS);
     else this.#acknowledgePing();
-    this.#unackedPing = Buffer.from(payload);
+    this.#peerPingToAck = Buffer.from(payload);
     this.#bytesSincePing = 0;
   }
 
   #onPingAckTimer(): void {
     const canWait =
-      this.#bytesSincePing < DEFAULT_WINDOW_BYTES / 2 && this.#unackedPing?.equals(GRPC_GO_BDP_PING) === true;
-    if (canWait) setTimeout(() => this.#acknowledgePing(), BANDWIDTH_PING_DELAY_MS);
+      this.#bytesSincePing < DEFAULT_WINDOW_BYTES / 2 &&
+      this.#peerPingToAck?.equals(GRPC_GO_BDP_PING) === true;
+    if (canWait) setTimeout(() => this.#acknowledgePing(), BDP_PING_ACK_DELAY_MS);
     else this.#acknowledgePing();
   }
 
   /** Sends a PING. When `onAnswer` is called, the peer has seen all earlier frames. */
   ping(onAnswer: () => void = (): void => {}): void {
     this.#pingCallbacks.push(onAnswer);
-    this.frames.frame(FRAME.ping, 0, 0, PING_PAYLOAD);
+    this.frames.appendFrame(FRAME.ping, 0, 0, PING_PAYLOAD);
     this.flushSoon();
   }
 
-  pingAnswered(): void {
+  onPingAck(): void {
     this.#pingCallbacks.shift()?.();
   }
 
   #acknowledgePing(): void {
-    if (this.#unackedPing !== null) this.frames.frame(FRAME.ping, FLAG.ack, 0, this.#unackedPing);
-    this.#unackedPing = null;
+    if (this.#peerPingToAck !== null) this.frames.appendFrame(FRAME.ping, FLAG.ack, 0, this.#peerPingToAck);
+    this.#peerPingToAck = null;
     this.flushSoon();
   }
 
@@ -311,12 +312,12 @@ export class Outbox implements Task {
     this.#readyStreams.unshift(stream);
   }
 
-  get #isFull(): boolean {
+  get #mustPause(): boolean {
     return (
-      this.pacer?.isFull === true ||
+      this.pacer?.mustPause === true ||
       this.#blockedWriteBytes > 0 ||
       this.#bytesSinceFlush >= MAX_WRITE_BYTES ||
-      this.#timeSlice === "awaited" ||
+      this.#timeSliceState === "awaited" ||
       this.#isClosed
     );
   }
@@ -325,13 +326,13 @@ export class Outbox implements Task {
   #acquireTimeSlice(): boolean {
     if (
       this.#scheduler === null ||
-      this.#timeSlice === "own" ||
+      this.#timeSliceState === "own" ||
       this.#memory.hasPriority ||
       this.#scheduler.canRunNow
     )
       return true;
-    if (this.#timeSlice === "none") this.#scheduler.add(this, this);
-    this.#timeSlice = "awaited";
+    if (this.#timeSliceState === "none") this.#scheduler.add(this, this);
+    this.#timeSliceState = "awaited";
     return false;
   }
 
@@ -341,8 +342,8 @@ export class Outbox implements Task {
    */
   #yieldToScheduler(stream: Stream, turns: TurnQueue): void {
     this.#addReady(stream);
-    if (this.#timeSlice !== "awaited") turns.add(this, this);
-    this.#timeSlice = "awaited";
+    if (this.#timeSliceState !== "awaited") turns.add(this, this);
+    this.#timeSliceState = "awaited";
   }
 
   /**
@@ -354,7 +355,7 @@ export class Outbox implements Task {
     // with a peer that reads one message at a time.
     if (!hasSentChunk) {
       const bytes = nextChunk === null ? ASSUMED_CHUNK_BYTES : Math.min(ASSUMED_CHUNK_BYTES, unproducedBytes);
-      const claim = stream.ensureOutbound(bytes, () => {
+      const claim = stream.ensureOutboundMemory(bytes, () => {
         this.#addReady(stream);
         this.flushSoon();
       });
@@ -368,14 +369,14 @@ export class Outbox implements Task {
   /** Sends about STREAM_QUANTUM_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
   #sendQuantum(stream: Stream): boolean {
     for (let turnBytes = 0; turnBytes < STREAM_QUANTUM_BYTES;) {
-      const next = stream.queue[0];
+      const next = stream.sendQueue[0];
       if (next === undefined) return false;
       if (next.kind === "trailers") {
-        stream.queue.shift();
-        this.headers(stream, next.fixed, next.others, true);
+        stream.sendQueue.shift();
+        this.headers(stream, next.fixedFields, next.extraFields, true);
         return false;
       }
-      if (this.pacer?.isFull === true) return true;
+      if (this.pacer?.mustPause === true) return true;
       const sentBytes = this.#sendData(stream, next);
       if (sentBytes === null) return false;
       turnBytes += sentBytes;
@@ -387,7 +388,7 @@ export class Outbox implements Task {
   #sendData(stream: Stream, next: OutgoingData): number | null {
     const windowBytes = Math.max(
       0,
-      Math.min(stream.sendWindowBytes, this.#windowBytes, STREAM_QUANTUM_BYTES),
+      Math.min(stream.sendWindowBytes, this.#sendWindowBytes, STREAM_QUANTUM_BYTES),
     );
     // Wait for the flow-control window before encoding a response, which saves memory. An empty DATA frame needs no
     // window.
@@ -409,11 +410,11 @@ export class Outbox implements Task {
     const pacedBytes = this.pacer?.allowedFrameBytes(content.length - sentBytes) ?? windowBytes;
     const end = Math.min(
       content.length,
-      sentBytes + Math.min(windowBytes, pacedBytes, this.#peer.maxFrameBytes),
+      sentBytes + Math.min(windowBytes, pacedBytes, this.#peerSettings.maxFrameBytes),
     );
     const isComplete = end === content.length;
     const isLast = isComplete && next.isLast;
-    if (!isComplete && this.frames.length < UNSCHEDULED_WRITE_BYTES)
+    if (!isComplete && this.frames.length < SCHEDULER_BYPASS_BYTES)
       this.#growWriteBuffer(
         stream,
         Math.min(content.length - sentBytes, this.pacer === null ? Infinity : pacedBytes),
@@ -421,7 +422,7 @@ export class Outbox implements Task {
     this.frames.dataSlice(isLast ? FLAG.endStream : 0, stream.id, content, sentBytes, end);
     const byteLength = end - sentBytes;
     next.sentBytes = end;
-    this.pacer?.sent(byteLength, isComplete);
+    this.pacer?.recordSent(byteLength, isComplete);
     this.#accountForData(stream, byteLength, isComplete);
     if (isComplete) this.#finishChunk(stream, next, content.length);
     return byteLength;
@@ -432,13 +433,13 @@ export class Outbox implements Task {
     this.flushSoon();
     if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
     stream.sendWindowBytes -= byteLength;
-    this.#windowBytes -= byteLength;
+    this.#sendWindowBytes -= byteLength;
     this.#bytesSinceFlush += byteLength;
     this.#bytesSincePing += byteLength;
-    if (!isComplete && byteLength < MIN_USEFUL_BYTES) return;
+    if (!isComplete && byteLength < MIN_USEFUL_FRAME_BYTES) return;
     stream.sentFrames += 1;
-    this.#memory.hasPeerRead = true;
-    this.#listener.progressed();
+    this.#memory.hasPeerReadSinceCheck = true;
+    this.#listener.onSendProgress();
   }
 
   /** Preallocates the write buffer for as much of `restBytes` as the next write can carry. */
@@ -446,10 +447,12 @@ export class Outbox implements Task {
     const bytes = Math.min(
       restBytes,
       stream.sendWindowBytes,
-      this.#windowBytes,
+      this.#sendWindowBytes,
       MAX_WRITE_BYTES + STREAM_QUANTUM_BYTES,
     );
-    this.frames.reserve(bytes + Math.ceil(bytes / this.#peer.maxFrameBytes) * FRAME_HEADER_BYTES + 64);
+    this.frames.reserve(
+      bytes + Math.ceil(bytes / this.#peerSettings.maxFrameBytes) * FRAME_HEADER_BYTES + 64,
+    );
   }
 
   /**
@@ -464,23 +467,23 @@ export class Outbox implements Task {
       next.hasSentChunk = true;
       return;
     }
-    stream.queue.shift();
+    stream.sendQueue.shift();
     if (!stream.keepsOutboundMemory) stream.outboundMemory?.release();
-    if (next.isLast) this.#listener.ended(stream);
-    else if (stream.queue.length === 0) stream.listener?.drained();
+    if (next.isLast) this.#listener.onStreamEndSent(stream);
+    else if (stream.sendQueue.length === 0) stream.listener?.onDrained();
   }
 
-  #write(): void {
+  #flushNow(): void {
     this.#isFlushDue = false;
     this.#bytesSinceFlush = 0;
-    flushLastSender = null;
+    flushPreviousOutbox = null;
     if (this.#isClosed || this.#socket.destroyed) return;
     if (this.#blockedWriteBytes > 0) {
-      if (this.frames.length > MAX_UNREAD_BYTES) this.#listener.overflowed();
+      if (this.frames.length > MAX_FRAME_BACKLOG_BYTES) this.#listener.onBacklogOverflow();
       return;
     }
     this.#writeFrames();
-    this.send();
+    this.sendReadyStreams();
   }
 
   #writeFrames(): void {
@@ -488,6 +491,6 @@ export class Outbox implements Task {
     if (length === 0 || this.#isClosed || this.#socket.destroyed || this.#blockedWriteBytes > 0) return;
     if (this.frames.writeTo(this.#socket)) return;
     this.#blockedWriteBytes = length;
-    this.#memory.addUnsent(length);
+    this.#memory.chargeUnsent(length);
   }
 }

@@ -35,7 +35,7 @@ const INITIAL_WINDOW_BYTES = 8 * 1024;
  * After the connection has been idle this long, the send window returns to its initial size, because the bandwidth may
  * have changed.
  */
-const IDLE_RESET_MS = 1000;
+const WINDOW_RESET_AFTER_IDLE_MS = 1000;
 
 /** How long a measured round-trip time stays valid before another PING is sent to measure it. */
 const RTT_PROBE_INTERVAL_MS = 2000;
@@ -59,16 +59,16 @@ const FAST_LINK_BYTES_PER_MS = 2500;
 const MAX_UNPACED_BYTES = 32 * 1024;
 
 /** The interval of extra PINGs within a large burst, so that progress stays visible if the bandwidth suddenly drops. */
-const PING_INTERVAL_BYTES = 64 * 1024;
+const BYTES_BETWEEN_PINGS = 64 * 1024;
 
 /**
  * The lowest supported bandwidth, used to tell a slow peer from a silent one. It corresponds to four followers sharing
  * 1 Mbit/s.
  */
-const MIN_BYTES_PER_MS = 32;
+const MIN_LINK_BYTES_PER_MS = 32;
 
 /** A link is reported as slow if its throughput averages less than this (10 Mbit/s) over `SLOW_LINK_SAMPLE_MS` of sending. */
-const SLOW_BYTES_PER_MS = 1250;
+const SLOW_LINK_BYTES_PER_MS = 1250;
 const SLOW_LINK_SAMPLE_MS = 2000;
 
 /** Receives reports about the progress and the speed of a client's uploads, from all its connections. */
@@ -76,7 +76,7 @@ export interface PaceListener {
   /** Called when the peer has read more of a large message. */
   progressed?(): void;
   /** Called periodically with the measured throughput, as long as the link is slow. */
-  slow(bytesPerSecond: number): void;
+  onSlowLink(bytesPerSecond: number): void;
 }
 
 /** The connection operations that a Pacer uses. */
@@ -130,7 +130,7 @@ export class Pacer {
   #lastSendAtMs = -Infinity;
   #windowBytes = INITIAL_WINDOW_BYTES;
   /** The window size estimated from the previous PING ack. */
-  #lastWindowEstimate = Infinity;
+  #lastWindowEstimateBytes = Infinity;
   /**
    * The estimated round-trip time: the lowest latency among the last two round-trip probes and all PINGs since. The
    * minimum is used because any single PING may be delayed by other traffic.
@@ -164,14 +164,14 @@ export class Pacer {
   }
 
   /** Whether sending must pause until the pacer calls `PacedLink.resume`. */
-  get isFull(): boolean {
+  get mustPause(): boolean {
     if (this.#burst !== null) return false;
     if (this.#rttProbeState !== "none") return true;
     if (this.sentBytes === this.#ackedBytes) return false;
-    return this.#availableBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
+    return this.#freeWindowBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
   }
 
-  get #availableBytes(): number {
+  get #freeWindowBytes(): number {
     return this.#windowBytes - (this.sentBytes - this.#ackedBytes);
   }
 
@@ -186,7 +186,7 @@ export class Pacer {
   get nextAckDueAtMs(): number {
     return (
       this.#lastAckAtMs +
-      Math.min(this.#sentBytesAtLastPing - this.#ackedBytes, PING_INTERVAL_BYTES) / MIN_BYTES_PER_MS
+      Math.min(this.#sentBytesAtLastPing - this.#ackedBytes, BYTES_BETWEEN_PINGS) / MIN_LINK_BYTES_PER_MS
     );
   }
 
@@ -213,7 +213,7 @@ export class Pacer {
   allowedFrameBytes(restBytes: number): number {
     if (this.#burst === null) {
       if (this.#mayBypassPacing(restBytes)) return restBytes;
-      const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#availableBytes));
+      const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#freeWindowBytes));
       this.#burst = { startOffset: this.sentBytes, maxBytes, beganAtMs: this.#lastSendAtMs };
     }
     return this.#burst.startOffset + this.#burst.maxBytes - this.sentBytes;
@@ -231,7 +231,7 @@ export class Pacer {
     const unpacedBytes = this.#unpacedBytes - this.#unpacedAckedBytes + byteLength;
     if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
     const nowMs = this.#nowMs();
-    if (nowMs - Math.max(this.#lastSendAtMs, this.#lastAckAtMs) > IDLE_RESET_MS) {
+    if (nowMs - Math.max(this.#lastSendAtMs, this.#lastAckAtMs) > WINDOW_RESET_AFTER_IDLE_MS) {
       this.#windowBytes = Math.min(this.#windowBytes, INITIAL_WINDOW_BYTES);
     }
     this.#lastSendAtMs = nowMs;
@@ -239,7 +239,7 @@ export class Pacer {
   }
 
   /** Records a sent DATA frame, and sends a PING if one is due. `isComplete` is true for the last frame of a message. */
-  sent(byteLength: number, isComplete: boolean): void {
+  recordSent(byteLength: number, isComplete: boolean): void {
     const burst = this.#burst;
     if (burst === null) return void (this.#unpacedBytes += byteLength);
     this.sentBytes += byteLength;
@@ -251,7 +251,7 @@ export class Pacer {
         this.#resizeWindow(flightBytes, nowMs - burst.beganAtMs);
         this.#detectSlowLink(bytes, burst.beganAtMs, nowMs);
       });
-    } else if (this.sentBytes - this.#sentBytesAtLastPing >= PING_INTERVAL_BYTES) {
+    } else if (this.sentBytes - this.#sentBytesAtLastPing >= BYTES_BETWEEN_PINGS) {
       this.#sendProgressPing(() => {});
     }
   }
@@ -320,12 +320,12 @@ export class Pacer {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {
       // Shrink only to the larger of the last two estimates: a single late ack may be just a busy event loop.
-      const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#lastWindowEstimate);
+      const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#lastWindowEstimateBytes);
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
       if (this.#rttProbeState === "none" && this.#nowMs() - this.#lastRttProbe.atMs > RTT_PROBE_INTERVAL_MS)
         this.#rttProbeState = "due";
     }
-    this.#lastWindowEstimate = fittingBytes;
+    this.#lastWindowEstimateBytes = fittingBytes;
   }
 
   #recordLateAck(ms: number): void {
@@ -348,13 +348,14 @@ export class Pacer {
   #detectSlowLink(bytes: number, beganAtMs: number, nowMs: number): void {
     const ms = nowMs - Math.max(beganAtMs, this.#throughputSampledAtMs);
     this.#throughputSampledAtMs = nowMs;
-    if (nowMs - beganAtMs < this.#roundTripMs + TARGET_BURST_MS / 2 && bytes < SLOW_BYTES_PER_MS * ms) return;
+    if (nowMs - beganAtMs < this.#roundTripMs + TARGET_BURST_MS / 2 && bytes < SLOW_LINK_BYTES_PER_MS * ms)
+      return;
     const measured = this.#throughputSample;
     measured.bytes += bytes;
     measured.ms += ms;
     if (measured.ms < SLOW_LINK_SAMPLE_MS) return;
     const bytesPerMs = measured.bytes / measured.ms;
-    if (bytesPerMs < SLOW_BYTES_PER_MS) this.#listener.slow(Math.round(1000 * bytesPerMs));
+    if (bytesPerMs < SLOW_LINK_BYTES_PER_MS) this.#listener.onSlowLink(Math.round(1000 * bytesPerMs));
     this.#throughputSample = { bytes: 0, ms: 0 };
   }
 }

@@ -11,8 +11,8 @@ import type { StreamTable } from "./stream-table.ts";
  * data arrives, so backpressure comes from the stream windows. These sizes only bound the data that is already in
  * flight when the stream windows shrink.
  */
-const CLIENT_CONNECTION_WINDOW = 1024 * 1024;
-const TRUSTED_CONNECTION_WINDOW = 16 * 1024 * 1024;
+const CLIENT_CONNECTION_WINDOW_BYTES = 1024 * 1024;
+const TRUSTED_CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024;
 
 /**
  * The server sends a WINDOW_UPDATE each time it has received this many bytes from a client. During a slow upload, these
@@ -33,11 +33,11 @@ const PRIORITY_STREAM_WINDOW_BYTES = 2 * 1024 * 1024;
 const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 
 /** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
-const SHRINK_THRESHOLD_BYTES = 4 * 1024 * 1024;
-const PRESSURE_SHRINK_THRESHOLD_BYTES = 128 * 1024;
+const THROTTLE_AT_HELD_BYTES = 4 * 1024 * 1024;
+const LOW_MEMORY_THROTTLE_AT_BYTES = 128 * 1024;
 
 /** The baseline memory of an open stream, which smaller windows cannot reduce. */
-const IDLE_STREAM_BYTES = 2048;
+const STREAM_BASELINE_MEMORY_BYTES = 2048;
 
 /** Smaller reservations are rounded up to this size, so that a quota cannot be split into thousands of tiny reservations. */
 const MIN_RESERVATION_BYTES = 16 * 1024;
@@ -46,8 +46,8 @@ export class ReceiveWindow {
   /** The current initial window of a stream. */
   streamWindowBytes: number;
   /** How far the peer may exceed a window, because it may not have seen the SETTINGS frame that shrank it. */
-  slackBytes = 0;
-  readonly stalls: UploadDeadlockBreaker;
+  allowedOverrunBytes = 0;
+  readonly deadlockBreaker: UploadDeadlockBreaker;
   readonly #outbox: Outbox;
   readonly #streams: StreamTable;
   readonly #memory: MemoryAccount;
@@ -63,7 +63,7 @@ export class ReceiveWindow {
     streamWindowBytes: number,
     isClient: boolean,
   ) {
-    this.stalls = new UploadDeadlockBreaker(memory, streams, outbox);
+    this.deadlockBreaker = new UploadDeadlockBreaker(memory, streams, outbox);
     this.#outbox = outbox;
     this.#streams = streams;
     this.#memory = memory;
@@ -76,12 +76,14 @@ export class ReceiveWindow {
    * Accounts for an incoming DATA frame before it is handled, and adjusts the windows. A new connection calls this with
    * 0 to announce its initial window.
    */
-  received(byteLength: number): void {
+  onDataReceived(byteLength: number): void {
     const isTrusted = this.#isClient || this.#memory.hasPriority;
-    const heldBytes = isTrusted ? 0 : this.#memory.heldBytes - this.#streams.size * IDLE_STREAM_BYTES;
+    const heldBytes = isTrusted
+      ? 0
+      : this.#memory.heldBytes - this.#streams.size * STREAM_BASELINE_MEMORY_BYTES;
     if (
       heldBytes >
-      (this.#memory.budget.needsSmallWindows ? PRESSURE_SHRINK_THRESHOLD_BYTES : SHRINK_THRESHOLD_BYTES)
+      (this.#memory.budget.needsSmallWindows ? LOW_MEMORY_THROTTLE_AT_BYTES : THROTTLE_AT_HELD_BYTES)
     )
       this.#resizeStreamWindows(THROTTLED_STREAM_WINDOW_BYTES);
     else if (heldBytes <= 0)
@@ -89,34 +91,34 @@ export class ReceiveWindow {
         this.#memory.hasPriority ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes,
       );
     this.#windowBytes -= byteLength;
-    const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW : CLIENT_CONNECTION_WINDOW;
+    const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW_BYTES : CLIENT_CONNECTION_WINDOW_BYTES;
     if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : WINDOW_UPDATE_THRESHOLD_BYTES)) return;
-    this.updateWindow(0, fullBytes - this.#windowBytes);
+    this.sendWindowUpdate(0, fullBytes - this.#windowBytes);
     this.#windowBytes = fullBytes;
   }
 
-  updateWindow(streamId: number, increment: number): void {
+  sendWindowUpdate(streamId: number, increment: number): void {
     this.#outbox.frames.windowUpdate(streamId, increment);
     this.#outbox.flushSoon();
   }
 
   /** Reserves memory for a message that exceeds its stream's window. Opens the window once the memory is granted. */
   reserveForMessage(stream: Stream): void {
-    if (this.#memory.hasPriority) return stream.openWindow(stream.missingBytes);
+    if (this.#memory.hasPriority) return stream.growReceiveWindowTo(stream.missingMessageBytes);
     if (stream.inboundMemory?.isGranted === false) return;
     // Release the previous message's reservation.
-    stream.releaseInbound();
+    stream.releaseInboundMemory();
     const open = (): void => {
-      stream.openWindow(stream.missingBytes);
-      this.stalls.progressed();
+      stream.growReceiveWindowTo(stream.missingMessageBytes);
+      this.deadlockBreaker.recordProgress();
     };
-    this.stalls.resetAllowanceIfIdle();
-    stream.inboundMemory = this.#memory.inboundRequests.reserve(
-      Math.max(stream.missingBytes, MIN_RESERVATION_BYTES),
+    this.deadlockBreaker.resetAllowanceIfIdle();
+    stream.inboundMemory = this.#memory.requestMemory.reserve(
+      Math.max(stream.missingMessageBytes, MIN_RESERVATION_BYTES),
       open,
     );
     if (stream.inboundMemory.isGranted) open();
-    else this.stalls.onMemoryWait();
+    else this.deadlockBreaker.onMemoryWait();
   }
 
   /** Changes the windows of all streams (RFC 9113 §6.9.2). */
@@ -124,16 +126,17 @@ export class ReceiveWindow {
     const growth = windowBytes - this.streamWindowBytes;
     if (growth === 0) return;
     this.streamWindowBytes = windowBytes;
-    this.slackBytes = Math.abs(growth);
+    this.allowedOverrunBytes = Math.abs(growth);
     this.#outbox.frames.settings([[SETTING.initialWindowBytes, windowBytes]]);
     this.#outbox.flushSoon();
     for (const stream of this.#streams) {
       const wasOpen = stream.receiveWindowBytes > 0;
       stream.receiveWindowBytes += growth;
-      if (stream.missingBytes === 0) {
+      if (stream.missingMessageBytes === 0) {
         if (wasOpen && stream.receiveWindowBytes <= 0) stream.replenishWindow();
-      } else if (stream.inboundMemory?.isGranted === true) stream.openWindow(stream.missingBytes);
-      else stream.openWindowForMessage(stream.missingBytes);
+      } else if (stream.inboundMemory?.isGranted === true)
+        stream.growReceiveWindowTo(stream.missingMessageBytes);
+      else stream.openWindowForMessage(stream.missingMessageBytes);
     }
   }
 }

@@ -12,10 +12,10 @@ const MIN_CAPACITY_BYTES = 256;
 export abstract class RecordReader {
   readonly #headerBytes: number;
   /** The buffer that holds the incomplete record, or null between records. */
-  #partial: Buffer | null = null;
+  #partialRecord: Buffer | null = null;
   #partialBytes = 0;
   /** The size of the partial record, or of its header while that is incomplete. */
-  #neededBytes = 0;
+  #expectedBytes = 0;
 
   constructor(headerBytes: number) {
     this.#headerBytes = headerBytes;
@@ -28,20 +28,20 @@ export abstract class RecordReader {
 
   /** How many bytes the partial record still needs; 0 between records. */
   get missingBytes(): number {
-    return this.#partial === null ? 0 : this.#neededBytes - this.#partialBytes;
+    return this.#partialRecord === null ? 0 : this.#expectedBytes - this.#partialBytes;
   }
 
-  /** Reads `bytes[start..end)`, and calls `record` for each complete record. Errors of `recordBytes` and `record` propagate. */
+  /** Reads `bytes[start..end)`, and calls `onRecord` for each complete record. Errors of `recordLengthAt` and `onRecord` propagate. */
   read(bytes: Buffer, start: number, end: number): void {
-    let at = this.#partial === null ? start : this.#completePartial(bytes, start, end);
+    let at = this.#partialRecord === null ? start : this.#completePartialRecord(bytes, start, end);
     while (end - at >= this.#headerBytes) {
-      const recordEnd = at + this.recordBytes(bytes, at);
+      const recordEnd = at + this.recordLengthAt(bytes, at);
       if (recordEnd > end) break;
-      this.record(bytes, at, recordEnd);
+      this.onRecord(bytes, at, recordEnd);
       at = recordEnd;
     }
     if (at === end) return;
-    this.#neededBytes = end - at < this.#headerBytes ? this.#headerBytes : this.recordBytes(bytes, at);
+    this.#expectedBytes = end - at < this.#headerBytes ? this.#headerBytes : this.recordLengthAt(bytes, at);
     this.#append(bytes, at, end);
   }
 
@@ -56,42 +56,42 @@ export abstract class RecordReader {
   }
 
   /** Returns the size of the record whose header is at `at`, header included. Throws to refuse the record. */
-  protected abstract recordBytes(bytes: Buffer, at: number): number;
+  protected abstract recordLengthAt(bytes: Buffer, at: number): number;
 
   /** Handles the record `bytes[at..end)`. */
-  protected abstract record(bytes: Buffer, at: number, end: number): void;
+  protected abstract onRecord(bytes: Buffer, at: number, end: number): void;
 
   /** Continues the incomplete record, and returns the offset of the first unused byte. */
-  #completePartial(bytes: Buffer, start: number, end: number): number {
+  #completePartialRecord(bytes: Buffer, start: number, end: number): number {
     let at = start;
-    while (this.#partial !== null && at < end) {
+    while (this.#partialRecord !== null && at < end) {
       at += this.#append(bytes, at, end);
-      if (this.#partialBytes < this.#neededBytes) break;
-      if (this.#neededBytes === this.#headerBytes) {
-        this.#neededBytes = this.recordBytes(this.#partial, 0);
-        if (this.#partialBytes < this.#neededBytes) continue;
+      if (this.#partialBytes < this.#expectedBytes) break;
+      if (this.#expectedBytes === this.#headerBytes) {
+        this.#expectedBytes = this.recordLengthAt(this.#partialRecord, 0);
+        if (this.#partialBytes < this.#expectedBytes) continue;
       }
-      const complete = this.#partial;
-      this.#partial = null;
+      const complete = this.#partialRecord;
+      this.#partialRecord = null;
       this.#partialBytes = 0;
-      this.record(complete, 0, this.#neededBytes);
+      this.onRecord(complete, 0, this.#expectedBytes);
     }
     return at;
   }
 
   /** Copies bytes from `bytes[at..end)` to the incomplete frame or message, up to its end. Returns the number of bytes copied. */
   #append(bytes: Buffer, at: number, end: number): number {
-    const byteLength = Math.min(end - at, this.#neededBytes - this.#partialBytes);
+    const byteLength = Math.min(end - at, this.#expectedBytes - this.#partialBytes);
     const partialBytes = this.#partialBytes + byteLength;
-    if (this.#partial === null || this.#partial.length < partialBytes) {
+    if (this.#partialRecord === null || this.#partialRecord.length < partialBytes) {
       const wantedBytes = this.hasReservedMemory
-        ? this.#neededBytes
-        : Math.min(2 * partialBytes, this.#neededBytes);
+        ? this.#expectedBytes
+        : Math.min(2 * partialBytes, this.#expectedBytes);
       const larger = this.allocate(Math.max(MIN_CAPACITY_BYTES, wantedBytes));
-      this.#partial?.copy(larger, 0, 0, this.#partialBytes);
-      this.#partial = larger;
+      this.#partialRecord?.copy(larger, 0, 0, this.#partialBytes);
+      this.#partialRecord = larger;
     }
-    bytes.copy(this.#partial, this.#partialBytes, at, at + byteLength);
+    bytes.copy(this.#partialRecord, this.#partialBytes, at, at + byteLength);
     this.#partialBytes = partialBytes;
     return byteLength;
   }

@@ -18,30 +18,31 @@ export function parseRequestHead(fields: readonly HeaderField[]): RequestHead {
   let previous: HeaderField | null = null;
   for (const field of fields) {
     if (field.isPseudo) {
-      if (previous?.isPseudo === false) throw malformed("a pseudo-header field after others");
-      if (field.name === ":method") method = uniqueValue(field, method);
-      else if (field.name === ":scheme") scheme = uniqueValue(field, scheme);
-      else if (field.name === ":path") path = uniqueValue(field, path);
-      else if (field.name === ":authority") authority = uniqueValue(field, authority);
-      else throw malformed(`${field.name} in a request`);
+      if (previous?.isPseudo === false) throw malformedRequestError("a pseudo-header field after others");
+      if (field.name === ":method") method = valueOrThrowIfDuplicate(field, method);
+      else if (field.name === ":scheme") scheme = valueOrThrowIfDuplicate(field, scheme);
+      else if (field.name === ":path") path = valueOrThrowIfDuplicate(field, path);
+      else if (field.name === ":authority") authority = valueOrThrowIfDuplicate(field, authority);
+      else throw malformedRequestError(`${field.name} in a request`);
     }
     previous = field;
   }
   if (method === null || scheme === null || path === null || path === "")
-    throw malformed("a request without method, scheme or path");
+    throw malformedRequestError("a request without method, scheme or path");
   return { method, path, fields };
 }
 
 /** Returns the field's value. Throws if the field is a duplicate, which is the case when `earlier` is not null. */
-function uniqueValue({ name, value }: HeaderField, earlier: string | null): string {
-  if (earlier !== null) throw malformed(`${name} occurs twice`);
+function valueOrThrowIfDuplicate({ name, value }: HeaderField, earlier: string | null): string {
+  if (earlier !== null) throw malformedRequestError(`${name} occurs twice`);
   return value;
 }
 
 /** Throws StreamError if a request's trailers are malformed. */
 export function checkTrailers(fields: readonly HeaderField[], isLast: boolean): void {
-  if (!isLast) throw malformed("trailers that do not end the stream");
-  if (fields.some(({ isPseudo }) => isPseudo)) throw malformed("a pseudo-header field among trailers");
+  if (!isLast) throw malformedRequestError("trailers that do not end the stream");
+  if (fields.some(({ isPseudo }) => isPseudo))
+    throw malformedRequestError("a pseudo-header field among trailers");
 }
 
 /** Returns the value of the first field with the name. */
@@ -50,6 +51,6 @@ export function headerValue(fields: readonly HeaderField[], name: string): strin
   return null;
 }
 
-function malformed(what: string): StreamError {
+function malformedRequestError(what: string): StreamError {
   return new StreamError(ERROR.protocol, what);
 }

@@ -22,7 +22,7 @@ import type { Stream } from "./stream.ts";
 const CHECK_INTERVAL_MS = 10;
 
 /** A peer that does not answer the PING counts as stalled after this many checks. */
-const MAX_PING_CHECKS = 100;
+const MAX_CHECKS_WITHOUT_PING_ACK = 100;
 
 /**
  * The fraction of the server's memory budget that one stalled connection may reserve. It is enough for HAProxy's 100
@@ -34,7 +34,7 @@ const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
  * A deadlocked connection gets extra memory only while all other connections together hold less than this fraction of
  * the budget as extra memory. Otherwise many connections could each get a part, and none enough to finish its uploads.
  */
-const MAX_OTHERS_MEMORY_FRACTION = 1 / 4;
+const OTHER_CLIENTS_MAX_BUDGET_FRACTION = 1 / 4;
 
 const TOO_MANY_REQUESTS_MESSAGE =
   "too many large requests arrive at once on this connection: send fewer at a time";
@@ -43,15 +43,15 @@ const TOO_MANY_REQUESTS_MESSAGE =
 interface NoDataPeriod {
   checkCount: number;
   isPingAnswered: boolean;
-  isStall: boolean;
-  /** The value of `MemorySemaphore.bytesExcludedFromTotal` at the last check. `sinceMs` is when that value last changed. */
-  bytesExcludedFromTotal: number;
-  sinceMs: number;
+  isStallConfirmed: boolean;
+  /** The value of `MemorySemaphore.bytesOutsideTotalLimit` at the last check. `memoryUnchangedSinceMs` is when that value last changed. */
+  lastSeenBytesOutsideLimit: number;
+  memoryUnchangedSinceMs: number;
 }
 
 export class UploadDeadlockBreaker {
   /** Called when waiting requests are refused to break a deadlock. */
-  onRefused: ((reason: string) => void) | null = null;
+  onRequestsRefused: ((reason: string) => void) | null = null;
   readonly #memory: MemoryAccount;
   readonly #clientQuota: ClientMemoryQuota;
   readonly #streams: Iterable<Stream>;
@@ -60,21 +60,21 @@ export class UploadDeadlockBreaker {
    * The memory that this connection may reserve without queueing. It is doubled whenever the connection's uploads
    * deadlock while waiting for memory.
    */
-  #allowedBytes = 0;
+  #memoryAllowanceBytes = 0;
   #isCheckScheduled = false;
-  #hasProgress = false;
+  #hasProgressSinceCheck = false;
   #noDataPeriod: NoDataPeriod | null = null;
 
   constructor(memory: MemoryAccount, streams: Iterable<Stream>, outbox: Pick<Outbox, "ping">) {
     this.#memory = memory;
-    this.#clientQuota = memory.inboundRequests;
+    this.#clientQuota = memory.requestMemory;
     this.#streams = streams;
     this.#outbox = outbox;
   }
 
   /** Resets the raised memory allowance if the connection has no reservations left. Called before a request reserves memory. */
   resetAllowanceIfIdle(): void {
-    if (this.#clientQuota.reservedBytes === 0) this.#allowedBytes = 0;
+    if (this.#clientQuota.reservedBytes === 0) this.#memoryAllowanceBytes = 0;
   }
 
   /** Called when a request has to wait for memory. */
@@ -84,18 +84,18 @@ export class UploadDeadlockBreaker {
   }
 
   /** Called when a request is granted memory, and when data arrives for such a request. */
-  progressed(): void {
-    this.#hasProgress = true;
+  recordProgress(): void {
+    this.#hasProgressSinceCheck = true;
     this.#scheduleCheck();
   }
 
   #grantBeyondLimits(isStalled: boolean): void {
     const share = this.#clientQuota;
-    const maxOthersBytes = MAX_OTHERS_MEMORY_FRACTION * this.#memory.budget.maxBytes;
+    const maxOthersBytes = OTHER_CLIENTS_MAX_BUDGET_FRACTION * this.#memory.budget.maxBytes;
     share.grantBeyondLimits(
       () =>
-        share.reservedBytes < this.#allowedBytes &&
-        share.semaphore.bytesExcludedFromTotal - (isStalled ? share.reservedBytes : 0) < maxOthersBytes,
+        share.reservedBytes < this.#memoryAllowanceBytes &&
+        share.semaphore.bytesOutsideTotalLimit - (isStalled ? share.reservedBytes : 0) < maxOthersBytes,
     );
   }
 
@@ -105,7 +105,7 @@ export class UploadDeadlockBreaker {
     setTimeout(() => {
       this.#isCheckScheduled = false;
       this.#grantBeyondLimits(false);
-      if (this.#check()) this.#scheduleCheck();
+      if (this.#checkForStall()) this.#scheduleCheck();
       else this.#noDataPeriod = null;
     }, CHECK_INTERVAL_MS).unref();
   }
@@ -114,58 +114,58 @@ export class UploadDeadlockBreaker {
    * Runs one round of stall detection. Returns false if polling can stop, because no request waits for memory or no
    * data is expected from the peer.
    */
-  #check(): boolean {
+  #checkForStall(): boolean {
     const silence = this.#noDataPeriod;
     if (!this.#clientQuota.isWaiting) return false;
-    if (this.#hasProgress) {
-      this.#hasProgress = false;
+    if (this.#hasProgressSinceCheck) {
+      this.#hasProgressSinceCheck = false;
       this.#noDataPeriod = null;
     } else if (silence === null) {
       if (![...this.#streams].some(isReceivingMessage)) return false;
       const begun = {
         checkCount: 0,
         isPingAnswered: false,
-        isStall: false,
-        bytesExcludedFromTotal: 0,
-        sinceMs: performance.now(),
+        isStallConfirmed: false,
+        lastSeenBytesOutsideLimit: 0,
+        memoryUnchangedSinceMs: performance.now(),
       };
       this.#noDataPeriod = begun;
       this.#outbox.ping(() => (begun.isPingAnswered = true));
-    } else if (silence.isStall) {
+    } else if (silence.isStallConfirmed) {
       this.#handleStall(silence);
     } else {
       // Act on a stall only at the next check, because data may arrive right after the PING ack.
       silence.checkCount += 1;
-      silence.isStall = silence.isPingAnswered || silence.checkCount >= MAX_PING_CHECKS;
+      silence.isStallConfirmed = silence.isPingAnswered || silence.checkCount >= MAX_CHECKS_WITHOUT_PING_ACK;
     }
     return true;
   }
 
   #handleStall(silence: NoDataPeriod): void {
     const { reservedBytes, semaphore } = this.#clientQuota;
-    const { maxBytes, stallMs } = this.#memory.budget;
-    this.#allowedBytes = Math.min(2 * reservedBytes, MAX_CONNECTION_MEMORY_FRACTION * maxBytes);
+    const { maxBytes, stallTimeoutMs } = this.#memory.budget;
+    this.#memoryAllowanceBytes = Math.min(2 * reservedBytes, MAX_CONNECTION_MEMORY_FRACTION * maxBytes);
     this.#grantBeyondLimits(true);
-    if (this.#hasProgress) return;
+    if (this.#hasProgressSinceCheck) return;
     // Postpone refusing the waiting requests while other connections' reservations are changing, because they may soon
     // free enough memory.
     if (
-      reservedBytes < this.#allowedBytes &&
-      semaphore.bytesExcludedFromTotal !== silence.bytesExcludedFromTotal
+      reservedBytes < this.#memoryAllowanceBytes &&
+      semaphore.bytesOutsideTotalLimit !== silence.lastSeenBytesOutsideLimit
     ) {
-      silence.bytesExcludedFromTotal = semaphore.bytesExcludedFromTotal;
-      silence.sinceMs = performance.now();
+      silence.lastSeenBytesOutsideLimit = semaphore.bytesOutsideTotalLimit;
+      silence.memoryUnchangedSinceMs = performance.now();
     }
-    if (performance.now() - silence.sinceMs < stallMs / 5) return;
+    if (performance.now() - silence.memoryUnchangedSinceMs < stallTimeoutMs / 5) return;
     this.#noDataPeriod = null;
     // The client may have cancelled the requests that held memory, which ends the deadlock.
     if (![...this.#streams].some(isReceivingMessage)) return;
-    this.onRefused?.(TOO_MANY_REQUESTS_MESSAGE);
+    this.onRequestsRefused?.(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)
       if (stream.inboundMemory?.isGranted === false) stream.listener?.refuse?.(TOO_MANY_REQUESTS_MESSAGE);
   }
 }
 
-function isReceivingMessage({ inboundMemory, missingBytes }: Stream): boolean {
-  return inboundMemory?.isGranted === true && missingBytes > 0;
+function isReceivingMessage({ inboundMemory, missingMessageBytes }: Stream): boolean {
+  return inboundMemory?.isGranted === true && missingMessageBytes > 0;
 }

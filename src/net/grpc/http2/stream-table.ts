@@ -10,11 +10,11 @@ export class StreamTable {
   /** The open streams, sorted by id. */
   readonly #openStreams: Stream[] = [];
   readonly #isClient: boolean;
-  #nextLocalId = 1;
+  #nextLocalStreamId = 1;
   /** The highest stream id that the peer has used. */
-  #lastPeerId = 0;
+  #lastPeerStreamId = 0;
   /** The number of closed streams whose handlers are still running. They count against the stream limit. */
-  #closedWithHandlerCount = 0;
+  #lingeringHandlerCount = 0;
 
   constructor(isClient: boolean) {
     this.#isClient = isClient;
@@ -22,7 +22,7 @@ export class StreamTable {
 
   /** The number of streams that are open, or closed with a handler still running. */
   get size(): number {
-    return this.#openStreams.length + this.#closedWithHandlerCount;
+    return this.#openStreams.length + this.#lingeringHandlerCount;
   }
 
   get isEmpty(): boolean {
@@ -30,7 +30,7 @@ export class StreamTable {
   }
 
   get hasUnusedIds(): boolean {
-    return this.#nextLocalId <= MAX_STREAM_ID;
+    return this.#nextLocalStreamId <= MAX_STREAM_ID;
   }
 
   get(id: number): Stream | undefined {
@@ -47,22 +47,22 @@ export class StreamTable {
   }
 
   /** Returns the id for a new stream of a client. */
-  takeLocalId(): number {
-    const id = this.#nextLocalId;
-    this.#nextLocalId += 2;
+  allocateLocalStreamId(): number {
+    const id = this.#nextLocalStreamId;
+    this.#nextLocalStreamId += 2;
     return id;
   }
 
   /** Records the id of a stream that the peer opens. Throws ConnectionError if the id is not allowed. */
-  takePeerId(id: number): void {
+  claimPeerStreamId(id: number): void {
     if (this.#isClient || id % 2 === 0) throw new ConnectionError(ERROR.protocol, `HEADERS for stream ${id}`);
-    if (id === this.#lastPeerId) {
+    if (id === this.#lastPeerStreamId) {
       throw new ConnectionError(ERROR.streamClosed, `HEADERS for stream ${id}, which is closed`);
     }
-    if (id < this.#lastPeerId) {
-      throw new ConnectionError(ERROR.protocol, `stream ${id} after ${this.#lastPeerId}`);
+    if (id < this.#lastPeerStreamId) {
+      throw new ConnectionError(ERROR.protocol, `stream ${id} after ${this.#lastPeerStreamId}`);
     }
-    this.#lastPeerId = id;
+    this.#lastPeerStreamId = id;
   }
 
   add(stream: Stream): void {
@@ -71,21 +71,22 @@ export class StreamTable {
 
   /**
    * Removes a closed stream. If its handler is still running, the stream counts against the limit until
-   * `releaseClosedSlot` is called.
+   * `releaseLingeringHandler` is called.
    */
   remove(stream: Stream): void {
     if (this.#openStreams[0] === stream) this.#openStreams.shift();
     else this.#openStreams.splice(this.#indexOf(stream.id), 1);
-    if (stream.isBusy) this.#closedWithHandlerCount += 1;
+    if (stream.isHandlerRunning) this.#lingeringHandlerCount += 1;
   }
 
-  releaseClosedSlot(): void {
-    this.#closedWithHandlerCount -= 1;
+  releaseLingeringHandler(): void {
+    this.#lingeringHandlerCount -= 1;
   }
 
   /** Throws ConnectionError if the stream was never opened (HTTP/2's "idle" state). */
-  checkNotIdle(id: number): void {
-    const isUsed = id % 2 === 1 && (this.#isClient ? id < this.#nextLocalId : id <= this.#lastPeerId);
+  checkWasOpened(id: number): void {
+    const isUsed =
+      id % 2 === 1 && (this.#isClient ? id < this.#nextLocalStreamId : id <= this.#lastPeerStreamId);
     if (!isUsed)
       throw new ConnectionError(ERROR.protocol, `a frame for stream ${id}, which was never opened`);
   }

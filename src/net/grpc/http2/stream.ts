@@ -1,6 +1,6 @@
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
-import type { FixedFields } from "./hpack/header-encoder.ts";
+import type { CacheableHeaders } from "./hpack/header-encoder.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { MemoryReservation } from "./memory-semaphore.ts";
 
@@ -17,25 +17,25 @@ export type StreamEnd =
 
 export const COMPLETE: StreamEnd = { kind: "complete" };
 
-/** Receives a stream's events. `closed` is always the last one. */
+/** Receives a stream's events. `onClosed` is always the last one. */
 export interface StreamListener {
   /** Called with the headers, and a second time with the trailers. */
-  headers(fields: readonly HeaderField[], isLast: boolean): void;
+  onHeaders(fields: readonly HeaderField[], isLast: boolean): void;
   /** Called with `bytes[start..end)`, a range of the socket's read buffer. `Stream.replenishWindow` lets the peer send more. */
-  data(bytes: Buffer, start: number, end: number, isLast: boolean): void;
+  onData(bytes: Buffer, start: number, end: number, isLast: boolean): void;
   /** Called when the send queue has become empty. */
-  drained(): void;
+  onDrained(): void;
   /** Called when there is no memory for the incoming message. The listener must end the stream. */
   refuse?(reason: string): void;
   /** Called once, when the stream has closed. */
-  closed(end: StreamEnd): void;
+  onClosed(end: StreamEnd): void;
 }
 
 /** Bytes to send, or a function that produces them once flow control, the socket and the memory budget allow it. */
-export type Content = Uint8Array | (() => Uint8Array);
+export type BytesOrProducer = Uint8Array | (() => Uint8Array);
 
 /** Data to send. It may also be a chain of buffers, which are copied directly into the frames. */
-export type OutgoingContent = Content | ByteChain;
+export type OutgoingContent = BytesOrProducer | ByteChain;
 
 export interface OutgoingData {
   readonly kind: "data";
@@ -52,8 +52,8 @@ export interface OutgoingData {
 
 export interface OutgoingTrailers {
   readonly kind: "trailers";
-  readonly fixed: FixedFields;
-  readonly others: readonly HeaderField[];
+  readonly fixedFields: CacheableHeaders;
+  readonly extraFields: readonly HeaderField[];
 }
 
 /** Counters of message bytes, which several streams may share. */
@@ -72,13 +72,13 @@ export interface MessageCounts {
 export interface StreamOwner {
   readonly receiveWindow: {
     readonly streamWindowBytes: number;
-    readonly stalls: { progressed(): void };
+    readonly deadlockBreaker: { recordProgress(): void };
     reserveForMessage(stream: Stream): void;
-    updateWindow(streamId: number, increment: number): void;
+    sendWindowUpdate(streamId: number, increment: number): void;
   };
   readonly outbox: {
     readonly canSendNow: boolean;
-    headers(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void;
+    headers(stream: Stream, fixed: CacheableHeaders, others: readonly HeaderField[], isLast: boolean): void;
     trySendData(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean;
     scheduleStream(stream: Stream): void;
   };
@@ -87,7 +87,7 @@ export interface StreamOwner {
   /** Charges `bytes` to the stream and its connection, or releases them if negative. */
   chargeMemory(stream: Stream, bytes: number): void;
   /** Called when the stream's handler has finished. */
-  finished(stream: Stream): void;
+  onHandlerFinished(stream: Stream): void;
 }
 
 /** One HTTP/2 stream: the state shared between a connection and the call that it carries. */
@@ -99,7 +99,7 @@ export class Stream {
   /** How much we allow the peer to send. */
   receiveWindowBytes: number;
   /** Data and trailers that wait for windows or for the socket, in order. */
-  readonly queue: (OutgoingData | OutgoingTrailers)[] = [];
+  readonly sendQueue: (OutgoingData | OutgoingTrailers)[] = [];
   /** Whether the stream is in the outbox's queue of streams that have data to send. */
   isQueuedForSend = false;
   /** Whether this side has sent END_STREAM. */
@@ -107,26 +107,26 @@ export class Stream {
   /** Whether the peer has sent END_STREAM. */
   isRemoteEnded = false;
   isClosed = false;
-  /** Whether a handler is still working on the request (`beginWork`). */
-  isBusy = false;
+  /** Whether a handler is still working on the request (`markHandlerRunning`). */
+  isHandlerRunning = false;
   /** The bytes that this stream has charged to its connection's memory account. */
-  heldBytes = 0;
-  /** The part of `heldBytes` that is outgoing data, buffered until the peer reads it. */
+  chargedMemoryBytes = 0;
+  /** The part of `chargedMemoryBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
   /** Counts the DATA frames that were sent. */
   sentFrames = 0;
   /** The number of bytes of the incoming message that have not arrived yet. */
-  missingBytes = 0;
+  missingMessageBytes = 0;
   /** The memory reserved for an incoming message that is larger than the window. */
   inboundMemory: MemoryReservation | null = null;
-  /** Whether `inboundMemory` is held until `releaseInbound`, rather than only until the message is complete. */
+  /** Whether `inboundMemory` is held until `releaseInboundMemory`, rather than only until the message is complete. */
   keepsInboundMemory = false;
   /** The memory reserved for an outgoing message that is produced as it is sent. */
   outboundMemory: MemoryReservation | null = null;
   /** Whether `outboundMemory` is held until the stream closes, rather than only until the message is sent. */
   keepsOutboundMemory = false;
   traffic: Traffic | null = null;
-  messages: MessageCounts | null = null;
+  messageCounts: MessageCounts | null = null;
 
   readonly #owner: StreamOwner;
 
@@ -146,7 +146,7 @@ export class Stream {
    * Sends the stream's initial headers. Callers must reuse the same `fixed` array, because its encoding is cached by
    * identity (header-encoder.ts).
    */
-  sendHeaders(fixed: FixedFields, others: readonly HeaderField[] = [], isLast = false): void {
+  sendHeaders(fixed: CacheableHeaders, others: readonly HeaderField[] = [], isLast = false): void {
     if (!this.isClosed) this.#owner.outbox.headers(this, fixed, others, isLast);
   }
 
@@ -166,10 +166,10 @@ export class Stream {
 
   /**
    * Sends `head` and `rest` as one DATA frame, bypassing the stream's queue. Returns false if that is not possible
-   * right now. Both parts are copied, so the caller may reuse them. The listener's `drained` is not called.
+   * right now. Both parts are copied, so the caller may reuse them. The listener's `onDrained` is not called.
    */
-  sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
-    return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.trySendData(this, head, rest);
+  trySendUnqueued(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
+    return !this.isClosed && this.sendQueue.length === 0 && this.#owner.outbox.trySendData(this, head, rest);
   }
 
   /** Sends `byteLength` bytes in chunks, calling `nextChunk` whenever the next one can be sent. */
@@ -187,17 +187,17 @@ export class Stream {
   }
 
   /** Sends the trailers after any queued data, and ends this side of the stream. */
-  sendTrailers(fixed: FixedFields, others: readonly HeaderField[] = []): void {
+  sendTrailers(fixed: CacheableHeaders, others: readonly HeaderField[] = []): void {
     if (this.isClosed) return;
-    if (this.queue.length === 0 && this.#owner.outbox.canSendNow) this.sendHeaders(fixed, others, true);
-    else this.#enqueue({ kind: "trailers", fixed, others });
+    if (this.sendQueue.length === 0 && this.#owner.outbox.canSendNow) this.sendHeaders(fixed, others, true);
+    else this.#enqueue({ kind: "trailers", fixedFields: fixed, extraFields: others });
   }
 
   /** Replenishes the receive window. A busy listener applies backpressure by delaying this call. */
   replenishWindow(): void {
     // Send a WINDOW_UPDATE only once half the window is used, because one per small message would be too costly.
     const { streamWindowBytes } = this.#owner.receiveWindow;
-    if (2 * this.receiveWindowBytes < streamWindowBytes) this.openWindow(streamWindowBytes);
+    if (2 * this.receiveWindowBytes < streamWindowBytes) this.growReceiveWindowTo(streamWindowBytes);
   }
 
   /**
@@ -205,18 +205,18 @@ export class Stream {
    * the number of bytes still missing, which is 0 for a complete message.
    */
   openWindowForMessage(missingBytes: number): void {
-    if (this.inboundMemory?.isGranted === true && missingBytes !== this.missingBytes)
-      this.#owner.receiveWindow.stalls.progressed();
-    this.missingBytes = missingBytes;
+    if (this.inboundMemory?.isGranted === true && missingBytes !== this.missingMessageBytes)
+      this.#owner.receiveWindow.deadlockBreaker.recordProgress();
+    this.missingMessageBytes = missingBytes;
     if (missingBytes === 0) {
-      if (this.inboundMemory?.isGranted === false || !this.keepsInboundMemory) this.releaseInbound();
+      if (this.inboundMemory?.isGranted === false || !this.keepsInboundMemory) this.releaseInboundMemory();
     } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.reserveForMessage(this);
   }
 
   /** Returns the stream's reservation for outgoing data, and makes one if there is none. */
-  ensureOutbound(bytes: number, onGranted: () => void): MemoryReservation {
+  ensureOutboundMemory(bytes: number, onGranted: () => void): MemoryReservation {
     if (this.outboundMemory?.isReleased === false) return this.outboundMemory;
-    this.outboundMemory = this.reserveOutbound(bytes, onGranted);
+    this.outboundMemory = this.reserveOutboundMemory(bytes, onGranted);
     return this.outboundMemory;
   }
 
@@ -224,8 +224,8 @@ export class Stream {
    * Reserves memory for an outgoing message. The reservation is released early if the peer stops reading this stream
    * while other calls wait for memory.
    */
-  reserveOutbound(bytes: number, onGranted: () => void): MemoryReservation {
-    const claim = this.memory.outboundResponses.reserve(bytes, onGranted);
+  reserveOutboundMemory(bytes: number, onGranted: () => void): MemoryReservation {
+    const claim = this.memory.responseMemory.reserve(bytes, onGranted);
     let seenFrames = -1;
     claim.isStalled = () => {
       const hasMoved = seenFrames !== this.sentFrames;
@@ -235,20 +235,20 @@ export class Stream {
     return claim;
   }
 
-  releaseInbound(): void {
+  releaseInboundMemory(): void {
     const { inboundMemory } = this;
     this.inboundMemory = null;
     inboundMemory?.release();
   }
 
   /** Lets the peer send at least `byteLength` bytes from now on. */
-  openWindow(byteLength: number): void {
+  growReceiveWindowTo(byteLength: number): void {
     if (this.isRemoteEnded || this.isClosed || byteLength <= this.receiveWindowBytes) return;
-    this.#owner.receiveWindow.updateWindow(this.id, byteLength - this.receiveWindowBytes);
+    this.#owner.receiveWindow.sendWindowUpdate(this.id, byteLength - this.receiveWindowBytes);
     this.receiveWindowBytes = byteLength;
   }
 
-  /** Ends both sides at once and drops what is queued. Calls the listener's `closed`. */
+  /** Ends both sides at once and drops what is queued. Calls the listener's `onClosed`. */
   reset(code: number, reason: string): void {
     if (!this.isClosed) this.#owner.reset(this, code, reason);
   }
@@ -269,28 +269,28 @@ export class Stream {
   close(): void {
     this.chargeUnsentBytes(-this.unsentBytes);
     this.isClosed = true;
-    this.queue.length = 0;
-    this.releaseInbound();
+    this.sendQueue.length = 0;
+    this.releaseInboundMemory();
     this.outboundMemory?.release();
   }
 
   /**
-   * Marks the request's handler as running, until `finishWork`. Meanwhile the stream counts against its connection's
+   * Marks the request's handler as running, until `markHandlerFinished`. Meanwhile the stream counts against its connection's
    * limits, even after a reset. Otherwise a client could start unlimited handlers by resetting each request at once
    * (CVE-2023-44487).
    */
-  beginWork(): void {
-    this.isBusy = true;
+  markHandlerRunning(): void {
+    this.isHandlerRunning = true;
   }
 
-  finishWork(): void {
-    if (!this.isBusy) return;
-    this.isBusy = false;
-    this.#owner.finished(this);
+  markHandlerFinished(): void {
+    if (!this.isHandlerRunning) return;
+    this.isHandlerRunning = false;
+    this.#owner.onHandlerFinished(this);
   }
 
   #enqueue(outgoing: OutgoingData | OutgoingTrailers): void {
-    this.queue.push(outgoing);
+    this.sendQueue.push(outgoing);
     this.#owner.outbox.scheduleStream(this);
   }
 }

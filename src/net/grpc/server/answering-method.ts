@@ -5,12 +5,12 @@
 import { frameMessage } from "../message.ts";
 import { MESSAGE_OVERHEAD_BYTES } from "../message-stream.ts";
 import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
-import { callErrorOf, GrpcError, STATUS } from "../status.ts";
+import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
 import type { Task, TurnQueue } from "./turn-queue.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
 /** How many messages of one stream are served at a time. */
-const MAX_IN_FLIGHT = 1000;
+const MAX_IN_FLIGHT_REQUESTS = 1000;
 
 const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
@@ -34,12 +34,12 @@ export function requestResponseStream(
 
 class RequestResponseHandler implements CallHandler, Task {
   readonly #call: ServerCall;
-  readonly #serve: ServeMessage;
+  readonly #serveMessage: ServeMessage;
   readonly #scheduler: TurnQueue;
-  readonly #deadline: { cancel(): void } | null;
+  readonly #deadlineTimer: { cancel(): void } | null;
   /** The received requests, and how many of them have been started. */
   #requests: Buffer[] = [];
-  #startedCount = 0;
+  #startedRequestCount = 0;
   /** One response slot for each request in flight, in request order. */
   readonly #responseSlots: { response: Buffer | null }[] = [];
   #awaitsScheduler = false;
@@ -49,12 +49,13 @@ class RequestResponseHandler implements CallHandler, Task {
     this.#call = call;
     this.#scheduler = turns;
     const { remainingMs } = call;
-    this.#deadline = remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#expire());
-    call.beginWork();
-    this.#serve = begin(call, this.#fail);
+    this.#deadlineTimer =
+      remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#onDeadlineExceeded());
+    call.markHandlerRunning();
+    this.#serveMessage = begin(call, this.#fail);
   }
 
-  message(message: Buffer): void {
+  onMessage(message: Buffer): void {
     const call = this.#call;
     if (call.isOver) return;
     if (message.length <= CALL_OVERHEAD_BYTES) call.record.request ??= message;
@@ -63,16 +64,16 @@ class RequestResponseHandler implements CallHandler, Task {
     this.#startQueuedRequests(false);
   }
 
-  ended(): void {
+  onClientFinished(): void {
     this.#hasClientFinished = true;
     this.#startQueuedRequests(false);
   }
 
-  drained(): void {
+  onDrained(): void {
     this.#startQueuedRequests(false);
   }
 
-  cancelled(): void {
+  onCancelled(): void {
     this.#fail(CANCELLED);
   }
 
@@ -88,9 +89,9 @@ class RequestResponseHandler implements CallHandler, Task {
   #startQueuedRequests(isOwnTurn: boolean): void {
     const call = this.#call;
     for (let hasTime = isOwnTurn; !call.isOver && !this.#awaitsScheduler; hasTime = false) {
-      const request = this.#requests[this.#startedCount];
+      const request = this.#requests[this.#startedRequestCount];
       if (request === undefined) return this.#readMoreOrFinish();
-      if (this.#responseSlots.length >= MAX_IN_FLIGHT || !call.isDrained) return;
+      if (this.#responseSlots.length >= MAX_IN_FLIGHT_REQUESTS || !call.isDrained) return;
       this.#awaitsScheduler = !hasTime && !this.#scheduler.canRunNow;
       if (this.#awaitsScheduler) this.#scheduler.add(this, call.connection);
       else this.#startRequest(request);
@@ -98,19 +99,19 @@ class RequestResponseHandler implements CallHandler, Task {
   }
 
   #readMoreOrFinish(): void {
-    if (this.#startedCount > 0) this.#requests = [];
-    this.#startedCount = 0;
+    if (this.#startedRequestCount > 0) this.#requests = [];
+    this.#startedRequestCount = 0;
     if (!this.#hasClientFinished) return this.#call.replenishWindow();
     if (this.#responseSlots.length > 0) return;
-    this.#deadline?.cancel();
+    this.#deadlineTimer?.cancel();
     this.#call.end();
   }
 
   #startRequest(request: Buffer): void {
     const answer: { response: Buffer | null } = { response: null };
-    this.#startedCount += 1;
+    this.#startedRequestCount += 1;
     this.#responseSlots.push(answer);
-    this.#serve(request).then((response) => {
+    this.#serveMessage(request).then((response) => {
       answer.response = response;
       return this.#sendReadyResponses(request.length);
     }, this.#fail);
@@ -126,15 +127,15 @@ class RequestResponseHandler implements CallHandler, Task {
     this.#startQueuedRequests(false);
   }
 
-  #expire(): void {
-    this.#call.expire();
-    this.cancelled();
+  #onDeadlineExceeded(): void {
+    this.#call.failWithDeadlineExceeded();
+    this.onCancelled();
   }
 
   readonly #fail = (error: unknown): void => {
-    const known = callErrorOf(error);
+    const known = toGrpcErrorOrNull(error);
     if (known === null) throw error;
-    this.#deadline?.cancel();
+    this.#deadlineTimer?.cancel();
     this.#call.fail(known);
   };
 }

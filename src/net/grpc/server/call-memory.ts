@@ -1,21 +1,21 @@
 /** Manages the reservations that one call holds in its server's MemoryBudget. */
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
-import type { GzipRequests } from "./gzip-requests.ts";
+import type { RequestDecompressor } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 
 /**
- * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.runningHandlers`, which
+ * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.handlerMemory`, which
  * allows 4 MiB per connection and at most 12 MiB in total. So at most 1,024 calls run per connection, and 3,072 in total.
  */
 export const CALL_OVERHEAD_BYTES = 4096;
 
 export class CallMemory {
   /** The call's decompressor, which holds a memory reservation of its own. Null without compression. */
-  gzip: Pick<GzipRequests, "releaseMemory"> | null = null;
+  decompressor: Pick<RequestDecompressor, "releaseMemory"> | null = null;
   readonly #stream: Stream;
   #handlerReservation: MemoryReservation | null = null;
-  #onGranted: (() => void) | null = null;
-  #isOver = false;
+  #onResponseMemoryGranted: (() => void) | null = null;
+  #hasCallEnded = false;
 
   constructor(stream: Stream) {
     this.#stream = stream;
@@ -32,11 +32,11 @@ export class CallMemory {
    */
   reserveForHandler(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
-    this.#handlerReservation = stream.memory.runningHandlers.reserve(bytes, () => {
-      stream.releaseInbound();
+    this.#handlerReservation = stream.memory.handlerMemory.reserve(bytes, () => {
+      stream.releaseInboundMemory();
       waiter.granted();
     });
-    if (this.#handlerReservation.isGranted) stream.releaseInbound();
+    if (this.#handlerReservation.isGranted) stream.releaseInboundMemory();
     return this.#handlerReservation.isGranted;
   }
 
@@ -53,8 +53,8 @@ export class CallMemory {
    * requests can arrive meanwhile.
    */
   releaseRequestMemory(): void {
-    this.#stream.releaseInbound();
-    this.gzip?.releaseMemory();
+    this.#stream.releaseInboundMemory();
+    this.decompressor?.releaseMemory();
   }
 
   /**
@@ -63,8 +63,8 @@ export class CallMemory {
    */
   waitForResponseMemory(bytes: number): Promise<void> {
     return new Promise((resolve) => {
-      this.#onGranted = resolve;
-      if (this.#isOver || this.#stream.ensureOutbound(bytes, resolve).isGranted) resolve();
+      this.#onResponseMemoryGranted = resolve;
+      if (this.#hasCallEnded || this.#stream.ensureOutboundMemory(bytes, resolve).isGranted) resolve();
       this.#stream.outboundMemory?.growTo(bytes);
     });
   }
@@ -77,36 +77,36 @@ export class CallMemory {
    * against this client's limit, so that a client that reads slowly does not block other clients.
    */
   reserveProxiedResponse(bytes: number, keptBytes: number): boolean {
-    if (this.#isOver) return false;
+    if (this.#hasCallEnded) return false;
     const stream = this.#stream;
     stream.keepsOutboundMemory = true;
-    const departure = (stream.outboundMemory ??= stream.memory.outboundResponses.reserve(bytes, () =>
-      this.#onGranted?.(),
+    const departure = (stream.outboundMemory ??= stream.memory.responseMemory.reserve(bytes, () =>
+      this.#onResponseMemoryGranted?.(),
     ));
     departure.resize(bytes);
-    this.#handlerReservation?.excludeFromTotal();
+    this.#handlerReservation?.exemptFromTotalLimit();
     this.#handlerReservation?.resize(CALL_OVERHEAD_BYTES + keptBytes);
     return departure.isGranted;
   }
 
   /** Reserves memory for one message of a proxied stream. The caller must release it. */
   reserveProxiedMessage(bytes: number, onGranted: () => void): MemoryReservation {
-    return this.#stream.reserveOutbound(bytes, onGranted);
+    return this.#stream.reserveOutboundMemory(bytes, onGranted);
   }
 
   /** Wakes a pending `waitForResponseMemory` when the call has been answered or cancelled. */
-  callEnded(): void {
-    this.#isOver = true;
-    this.#onGranted?.();
+  onCallEnded(): void {
+    this.#hasCallEnded = true;
+    this.#onResponseMemoryGranted?.();
   }
 
   /** Releases a finished handler's memory, except for the bytes that the client has yet to read. */
-  handlerFinished(hasLongMessage: boolean): void {
+  onHandlerFinished(hasLongMessage: boolean): void {
     const { unsentBytes, keepsOutboundMemory } = this.#stream;
     if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemory) return this.releaseHandlerMemory();
     // Count the unread response against this client's limit, so that a client that stops reading cannot keep starting
     // calls.
-    this.#handlerReservation?.excludeFromTotal();
+    this.#handlerReservation?.exemptFromTotalLimit();
     this.#handlerReservation?.resize(unsentBytes);
   }
 }

@@ -19,8 +19,8 @@ export class CallRecord {
   /** The period for which a rate limit delayed the call, or null if none did. */
   rateLimitDelay: { readonly beganMs: number; endedMs: number | null } | null = null;
   /** The start and end of the handler's wait for other servers. */
-  waitBeganMs = 0;
-  waitEndedMs = 0;
+  raftWaitBeganAtMs = 0;
+  raftWaitEndedAtMs = 0;
 
   countSent(bytes: number): void {
     this.sentBytes += bytes;

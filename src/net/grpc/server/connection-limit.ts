@@ -22,7 +22,7 @@ export class ConnectionLimit {
   readonly #ports = new Set<PortConnections>();
   readonly #sockets = new Set<ByteStream>();
   /** The connections that `#closeOldestTlsRejected` has not examined yet, oldest first. */
-  readonly #tlsUncheckedSockets = new Set<ByteStream>();
+  readonly #evictionCandidates = new Set<ByteStream>();
 
   /**
    * `maxSpare` is the number of connections allowed beyond `max` for members and health checks. It is divided equally
@@ -51,13 +51,13 @@ export class ConnectionLimit {
   }
 
   /** Counts the connection until it closes. Returns false if the limit is reached. */
-  add(socket: ByteStream): boolean {
+  tryAdd(socket: ByteStream): boolean {
     if (this.#sockets.size >= this.max && !this.#closeOldestTlsRejected()) return false;
     this.#sockets.add(socket);
-    this.#tlsUncheckedSockets.add(socket);
+    this.#evictionCandidates.add(socket);
     socket.once("close", () => {
       this.#sockets.delete(socket);
-      this.#tlsUncheckedSockets.delete(socket);
+      this.#evictionCandidates.delete(socket);
     });
     return true;
   }
@@ -67,8 +67,8 @@ export class ConnectionLimit {
    * cannot use up the connection limit. Returns false if there is no such connection.
    */
   #closeOldestTlsRejected(): boolean {
-    for (const socket of this.#tlsUncheckedSockets) {
-      this.#tlsUncheckedSockets.delete(socket);
+    for (const socket of this.#evictionCandidates) {
+      this.#evictionCandidates.delete(socket);
       if ((socket.refusal ?? null) === null) continue;
       socket.destroy();
       return true;
@@ -82,7 +82,7 @@ export class PortConnections {
   readonly limit: ConnectionLimit;
   readonly #onRefused: (socket: ByteStream, reason: string) => void;
   /** The connections accepted beyond the limit, oldest first, each mapped to whether a member uses it. */
-  readonly #overLimitConnections = new Map<ByteStream, boolean>();
+  readonly #isMemberByOverLimitSocket = new Map<ByteStream, boolean>();
 
   constructor(limit: ConnectionLimit, onRefused: (socket: ByteStream, reason: string) => void) {
     this.limit = limit;
@@ -98,19 +98,19 @@ export class PortConnections {
    * if the connection had to be closed.
    */
   admit(socket: ByteStream): boolean {
-    if (this.limit.add(socket)) return true;
-    this.#overLimitConnections.set(socket, false);
-    socket.once("close", () => this.#overLimitConnections.delete(socket));
-    if (this.#overLimitConnections.size <= this.limit.overLimitSlotsPerPort) return true;
-    const [oldest] = this.#overLimitConnections.entries().find(([, isMember]) => !isMember) ?? [socket];
-    this.#overLimitConnections.delete(oldest);
+    if (this.limit.tryAdd(socket)) return true;
+    this.#isMemberByOverLimitSocket.set(socket, false);
+    socket.once("close", () => this.#isMemberByOverLimitSocket.delete(socket));
+    if (this.#isMemberByOverLimitSocket.size <= this.limit.overLimitSlotsPerPort) return true;
+    const [oldest] = this.#isMemberByOverLimitSocket.entries().find(([, isMember]) => !isMember) ?? [socket];
+    this.#isMemberByOverLimitSocket.delete(oldest);
     this.#recordRefusal(oldest);
     oldest.destroy();
     return oldest !== socket;
   }
 
   isOverLimit(socket: ByteStream): boolean {
-    return this.#overLimitConnections.size > 0 && this.#overLimitConnections.has(socket);
+    return this.#isMemberByOverLimitSocket.size > 0 && this.#isMemberByOverLimitSocket.has(socket);
   }
 
   /**
@@ -118,9 +118,9 @@ export class PortConnections {
    * ordinary one if a slot has been freed meanwhile.
    */
   admitCall(socket: ByteStream, caller: CallerClass): boolean {
-    if (this.limit.add(socket)) return this.#overLimitConnections.delete(socket);
-    if (caller === "member") this.#overLimitConnections.set(socket, true);
-    if (caller !== "client" || this.#overLimitConnections.get(socket) === true) return true;
+    if (this.limit.tryAdd(socket)) return this.#isMemberByOverLimitSocket.delete(socket);
+    if (caller === "member") this.#isMemberByOverLimitSocket.set(socket, true);
+    if (caller !== "client" || this.#isMemberByOverLimitSocket.get(socket) === true) return true;
     this.#recordRefusal(socket);
     return false;
   }
@@ -134,10 +134,10 @@ export class PortConnections {
 let sharedLimit: ConnectionLimit | null = null;
 
 /** Returns the limit that the ports of this process share. */
-export function processConnectionLimit(): ConnectionLimit {
+export function sharedConnectionLimit(): ConnectionLimit {
   sharedLimit ??= new ConnectionLimit(
-    fileDescriptorBudget().connections,
-    fileDescriptorBudget().spareConnections,
+    fileDescriptorBudget().maxIncomingConnections,
+    fileDescriptorBudget().peerAndProbeConnections,
   );
   return sharedLimit;
 }

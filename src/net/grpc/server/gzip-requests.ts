@@ -20,11 +20,11 @@ const MESSAGE_OVERHEAD_BYTES = 128;
 const MIN_RESERVATION_BYTES = 16 * 1024;
 
 interface Handler extends MessageReceiver {
-  ended(): void;
+  onClientFinished(): void;
 }
 
 /** Decompresses a call's messages, and delivers them to the handler in order. */
-export class GzipRequests implements Handler {
+export class RequestDecompressor implements Handler {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
   readonly #handler: Handler;
@@ -47,18 +47,18 @@ export class GzipRequests implements Handler {
     return this.#pendingMessages.length > 0;
   }
 
-  message(bytes: Buffer): void {
+  onMessage(bytes: Buffer): void {
     if (this.isBusy) this.#add(bytes, false);
-    else this.#handler.message(bytes);
+    else this.#handler.onMessage(bytes);
   }
 
   compressed(bytes: Buffer): void {
     this.#add(bytes, true);
   }
 
-  ended(): void {
+  onClientFinished(): void {
     this.#hasClientFinished = true;
-    if (!this.isBusy) this.#handler.ended();
+    if (!this.isBusy) this.#handler.onClientFinished();
   }
 
   /** Releases the decompression memory, once all messages have been delivered. */
@@ -86,7 +86,7 @@ export class GzipRequests implements Handler {
     const claimed = Math.max(MIN_RESERVATION_BYTES, Math.min(announced, this.#maxMessageBytes));
     const start = (): void => runSerially(() => this.#inflate(bytes));
     this.#reservation?.release();
-    this.#reservation = this.#stream.memory.decompression.reserve(claimed, start);
+    this.#reservation = this.#stream.memory.decompressionMemory.reserve(claimed, start);
     if (this.#reservation.isGranted) start();
   }
 
@@ -100,28 +100,28 @@ export class GzipRequests implements Handler {
       // in a queue.
       if (this.#stream.keepsInboundMemory) this.#reservation?.resize(outcome.length);
       else this.#reservation?.release();
-      this.#deliverFirst(outcome);
+      this.#deliverOldestMessage(outcome);
       while (this.#pendingMessages[0]?.isCompressed === false)
-        this.#deliverFirst(this.#pendingMessages[0].bytes);
+        this.#deliverOldestMessage(this.#pendingMessages[0].bytes);
       if (this.#pendingMessages[0] !== undefined) this.#reserveAndInflate(this.#pendingMessages[0].bytes);
-      else if (this.#hasClientFinished && !this.#isClosed) this.#handler.ended();
+      else if (this.#hasClientFinished && !this.#isClosed) this.#handler.onClientFinished();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       this.#fail(error);
     }
   }
 
-  #deliverFirst(message: Buffer): void {
+  #deliverOldestMessage(message: Buffer): void {
     this.#stream.chargeMemory(-(this.#pendingMessages.shift()?.bytes.length ?? 0) - MESSAGE_OVERHEAD_BYTES);
-    this.#handler.message(message);
+    this.#handler.onMessage(message);
   }
 }
 
-let jobQueue = Promise.resolve();
+let decompressionQueueTail = Promise.resolve();
 
 /** Runs one job at a time, so that decompression cannot occupy the thread pool that also fsyncs the Raft log. */
 function runSerially(job: () => Promise<void>): void {
-  jobQueue = jobQueue.then(job);
+  decompressionQueueTail = decompressionQueueTail.then(job);
 }
 
 /** Decompresses a message, or resolves to an error with grpc-go's wording. */

@@ -28,32 +28,32 @@ export class DeferredCall implements CallHandler {
     for (const { length } of messages) call.chargeMemory(-length);
     try {
       this.#handler = method(call);
-      for (const message of messages) if (!call.isOver) this.#handler.message(message);
-      if (this.#hasClientFinished && !call.isOver) this.#handler.ended();
+      for (const message of messages) if (!call.isOver) this.#handler.onMessage(message);
+      if (this.#hasClientFinished && !call.isOver) this.#handler.onClientFinished();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
-      this.#handler?.cancelled();
+      this.#handler?.onCancelled();
     }
   }
 
-  message(message: Buffer): void {
-    if (this.#handler !== null) return this.#handler.message(message);
+  onMessage(message: Buffer): void {
+    if (this.#handler !== null) return this.#handler.onMessage(message);
     this.#messages.push(message);
     this.#call.chargeMemory(message.length);
   }
 
-  ended(): void {
+  onClientFinished(): void {
     this.#hasClientFinished = true;
-    this.#handler?.ended();
+    this.#handler?.onClientFinished();
   }
 
-  cancelled(): void {
+  onCancelled(): void {
     if (this.#handler === null) this.#onCancelled();
-    else this.#handler.cancelled();
+    else this.#handler.onCancelled();
   }
 
-  drained(): void {
-    this.#handler?.drained();
+  onDrained(): void {
+    this.#handler?.onDrained();
   }
 }

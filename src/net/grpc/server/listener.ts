@@ -1,6 +1,6 @@
 import { chmodSync, lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
-import { describeError, errnoOf, isUnsupported, RaftKvError } from "../../../base/errors.ts";
+import { describeError, errnoOf, isUnsupportedSyscallError, RaftKvError } from "../../../base/errors.ts";
 import { INHERITED_UMASK } from "../../../base/process/umask.ts";
 import type { PortConnections } from "./connection-limit.ts";
 import { withReverseConnections } from "./offered-connection.ts";
@@ -56,7 +56,7 @@ export class Listener {
   }
 
   /** Resolves when all connections are closed. After `graceMs` the remaining ones are cut off. */
-  async allClosed(graceMs: number): Promise<void> {
+  async waitForConnectionsToClose(graceMs: number): Promise<void> {
     const timer = setTimeout(() => {
       for (const socket of this.#sockets) socket.destroy();
     }, graceMs);
@@ -90,7 +90,7 @@ function applyUmask(socketPath: string): void {
   try {
     chmodSync(socketPath, 0o777 & ~INHERITED_UMASK);
   } catch (error) {
-    if (!isUnsupported(error)) throw error;
+    if (!isUnsupportedSyscallError(error)) throw error;
   }
 }
 

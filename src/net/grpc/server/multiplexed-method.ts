@@ -1,7 +1,7 @@
 /** The server's end of a stream of multiplexed calls (../multiplexing.ts). */
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
-import { PREFIX_BYTES } from "../message.ts";
-import { encodeError, ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
+import { LENGTH_PREFIX_BYTES } from "../message.ts";
+import { encodeError, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
@@ -16,15 +16,15 @@ export type ServeMultiplexed = (
   answer: (outcome: Uint8Array | GrpcError) => void,
 ) => void;
 
-const REQUEST_START = ID_BYTES + PREFIX_BYTES;
+const REQUEST_BODY_OFFSET = CALL_ID_BYTES + LENGTH_PREFIX_BYTES;
 /** A scratch buffer for the length prefix, call id and status, shared by all responses. */
-const HEADER_SCRATCH = Buffer.alloc(PREFIX_BYTES + ID_BYTES + 1);
+const HEADER_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES + CALL_ID_BYTES + 1);
 
 /**
  * Wraps `method` so that it also accepts many calls multiplexed on one stream. Such calls bypass the fair scheduler, so
  * use this only for high-priority methods between members.
  */
-export function multiplexed(method: Method, serve: ServeMultiplexed): Method {
+export function withMultiplexing(method: Method, serve: ServeMultiplexed): Method {
   return (call) =>
     call.header(MULTIPLEXED_HEADER) === null ? method(call) : new MultiplexedCalls(call, serve);
 }
@@ -32,52 +32,52 @@ export function multiplexed(method: Method, serve: ServeMultiplexed): Method {
 class MultiplexedCalls implements CallHandler {
   readonly #stream: ServerCall;
   readonly #serve: ServeMultiplexed;
-  #inFlight = 0;
+  #inFlightCount = 0;
   #hasClientFinished = false;
 
   constructor(stream: ServerCall, serve: ServeMultiplexed) {
     this.#stream = stream;
     this.#serve = serve;
-    stream.beginWork();
+    stream.markHandlerRunning();
     stream.sendHeaders();
   }
 
-  message(message: Buffer): void {
+  onMessage(message: Buffer): void {
     const stream = this.#stream;
-    if (message.length < REQUEST_START) throw new GrpcError(STATUS.internal, "a request without an id");
+    if (message.length < REQUEST_BODY_OFFSET) throw new GrpcError(STATUS.internal, "a request without an id");
     const id = message.readUInt32BE(0);
     const heldBytes = CALL_OVERHEAD_BYTES + message.length;
-    this.#inFlight += 1;
+    this.#inFlightCount += 1;
     stream.chargeMemory(heldBytes);
     // Backpressure: replenish the flow-control window only while the client keeps reading its responses.
     if (stream.isDrained) stream.replenishWindow();
-    this.#serve(sliceOrCopy(message, REQUEST_START, message.length), stream, (outcome) => {
-      this.#inFlight -= 1;
+    this.#serve(sliceOrCopy(message, REQUEST_BODY_OFFSET, message.length), stream, (outcome) => {
+      this.#inFlightCount -= 1;
       stream.chargeMemory(-heldBytes);
       if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeError(outcome));
       else this.#send(id, STATUS.ok, outcome);
-      if (this.#hasClientFinished) this.ended();
+      if (this.#hasClientFinished) this.onClientFinished();
     });
   }
 
-  ended(): void {
+  onClientFinished(): void {
     this.#hasClientFinished = true;
-    if (this.#inFlight === 0) this.#stream.end();
+    if (this.#inFlightCount === 0) this.#stream.end();
   }
 
-  cancelled(): void {
-    this.ended();
+  onCancelled(): void {
+    this.onClientFinished();
   }
 
-  drained(): void {
+  onDrained(): void {
     this.#stream.replenishWindow();
   }
 
   #send(id: number, status: number, content: Uint8Array): void {
-    HEADER_SCRATCH.writeUInt32BE(ID_BYTES + 1 + content.length, 1);
-    HEADER_SCRATCH.writeUInt32BE(id, PREFIX_BYTES);
-    HEADER_SCRATCH[PREFIX_BYTES + ID_BYTES] = status;
-    if (!this.#stream.sendAtOnce(HEADER_SCRATCH, content))
+    HEADER_SCRATCH.writeUInt32BE(CALL_ID_BYTES + 1 + content.length, 1);
+    HEADER_SCRATCH.writeUInt32BE(id, LENGTH_PREFIX_BYTES);
+    HEADER_SCRATCH[LENGTH_PREFIX_BYTES + CALL_ID_BYTES] = status;
+    if (!this.#stream.trySendUnqueued(HEADER_SCRATCH, content))
       this.#stream.send(Buffer.concat([HEADER_SCRATCH, content]));
   }
 }

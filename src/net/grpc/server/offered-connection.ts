@@ -42,9 +42,9 @@ export function withReverseConnections(plain: SocketHandler<TcpSocket>): SocketH
       }
       socket.data = new TcpSocket(socket);
       socket.data.hasReceivedBytes = true;
-      socket.data.localPath = connection.localPath;
+      socket.data.unixSocketPath = connection.unixSocketPath;
       // Detach the socket from this port's gRPC server, which sees it as closed.
-      connection.closed();
+      connection.onClosed();
       take(socket.data, bytes.toString("latin1", PREAMBLE.length));
     },
   };

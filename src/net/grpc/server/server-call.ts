@@ -1,21 +1,28 @@
 /** The server's end of one gRPC call. */
 import { assert } from "../../../base/assert.ts";
-import { GzipRequests } from "./gzip-requests.ts";
+import { RequestDecompressor } from "./gzip-requests.ts";
 import { ERROR } from "../http2/frame.ts";
-import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { checkTrailers, headerValue } from "../http2/request-head.ts";
-import type { Content, MessageCounts, Stream, StreamEnd, StreamListener, Traffic } from "../http2/stream.ts";
+import type {
+  BytesOrProducer,
+  MessageCounts,
+  Stream,
+  StreamEnd,
+  StreamListener,
+  Traffic,
+} from "../http2/stream.ts";
 import {
   MessageReader,
-  PREFIX_BYTES,
+  LENGTH_PREFIX_BYTES,
   lengthPrefixOf,
   sendMessage,
   type MessageReceiver,
 } from "../message.ts";
 import { metadataFields, metadataOf, NO_METADATA, type Metadata } from "../metadata.ts";
 import {
-  callErrorOf,
+  toGrpcErrorOrNull,
   encodeStatusMessage,
   GrpcError,
   REASON_TRAILER,
@@ -29,7 +36,7 @@ import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
 
 /**
- * Starts serving a call, and returns the handler for its messages. A method that calls `ServerCall.beginWork` must
+ * Starts serving a call, and returns the handler for its messages. A method that calls `ServerCall.markHandlerRunning` must
  * later call `end` or `fail`, even if the client cancels. Until then, the call counts against its connection's limits.
  */
 export type Method = (call: ServerCall) => CallHandler;
@@ -39,11 +46,11 @@ export interface CallHandler extends MessageReceiver {
   /** Whether the call is unary. A draining server waits longer for unary calls than for streams, which may never end. */
   readonly isUnary?: boolean;
   /** Called after the client's last message. */
-  ended(): void;
+  onClientFinished(): void;
   /** Called when the client cancels or the connection is lost. Later responses are discarded. */
-  cancelled(): void;
+  onCancelled(): void;
   /** Called when the call's send queue has become empty. */
-  drained(): void;
+  onDrained(): void;
 }
 
 /** An empty chunk, with which a slow producer asks to be called again in a later turn of the event loop. */
@@ -60,22 +67,22 @@ export interface ChunkedMessage {
   readonly chunks: Iterable<Uint8Array>;
   /** Called once, after the last chunk was pulled or the call has ended. */
   readonly release?: () => void;
-  /** Whether the call has no side effects, so that `abort` may ask the client to retry it. */
+  /** Whether the call has no side effects, so that `abortMidMessage` may ask the client to retry it. */
   readonly isRepeatable?: boolean;
 }
 
-const RESPONSE_HEADERS: FixedFields = [
+const RESPONSE_HEADERS: CacheableHeaders = [
   new HeaderField(":status", "200"),
   new HeaderField("content-type", "application/grpc"),
 ];
-const OK_TRAILERS: FixedFields = [new HeaderField("grpc-status", "0")];
+const OK_TRAILERS: CacheableHeaders = [new HeaderField("grpc-status", "0")];
 const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
 
 /**
  * Spreads error responses over several turns of the event loop. Otherwise a flood of calls to an unknown method, only
  * 141 KB in total, would stall a leader for seconds. A queued call still counts against its connection's stream limit.
  */
-const errorQueue = new TurnQueue();
+const errorResponseQueue = new TurnQueue();
 
 export class ServerCall implements StreamListener {
   /** Called when the client cancels the call or the connection is lost. */
@@ -84,11 +91,11 @@ export class ServerCall implements StreamListener {
   onEnded: ((status: number) => void) | null = null;
 
   /** Set by a unary method that keeps no view of its request after `end`, so that the buffer can be reused. */
-  borrowsRequest = false;
+  canReuseRequestBuffer = false;
   readonly record: CallRecord = new CallRecord();
   readonly memory: CallMemory;
   readonly connection: ByteStream;
-  readonly #fields: readonly HeaderField[];
+  readonly #requestHeaders: readonly HeaderField[];
   /** A bitmask of the lengths of the header names. It rules out most lookups of absent headers without a search. */
   #headerNameLengthMask = 0;
   readonly #stream: Stream;
@@ -97,9 +104,9 @@ export class ServerCall implements StreamListener {
   /** The method's handler. Null if the call was refused, in which case incoming data is ignored. */
   #handler: CallHandler | null = null;
   #reader: MessageReader | null = null;
-  readonly #isCompressed: boolean;
+  readonly #isRequestCompressed: boolean;
   /** Decompresses messages before the handler gets them. Null for an uncompressed call. */
-  #gzip: GzipRequests | null = null;
+  #decompressor: RequestDecompressor | null = null;
   #hasSentHeaders = false;
   #isOver = false;
   #isConnectionLost = false;
@@ -109,25 +116,25 @@ export class ServerCall implements StreamListener {
 
   #onDrained: (() => void) | null = null;
   /** Cleanup callbacks of the chunked messages still being sent. Null if the call has sent no chunked message. */
-  #messageCleanups: Set<() => void> | null = null;
+  #chunkedMessageCleanups: Set<() => void> | null = null;
 
   /** `fields` are the headers of the request. */
   constructor(connection: ByteStream, stream: Stream, fields: readonly HeaderField[]) {
     this.connection = connection;
     this.#stream = stream;
-    this.#fields = fields;
+    this.#requestHeaders = fields;
     for (const { name } of fields) this.#headerNameLengthMask |= 1 << name.length;
     this.memory = new CallMemory(stream);
     const timeout = headerValue(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseTimeout(timeout);
     this.#deadlineMs = timeoutMs === null ? null : performance.now() + timeoutMs;
     const encoding = this.header("grpc-encoding") ?? "identity";
-    this.#isCompressed = encoding === "gzip";
+    this.#isRequestCompressed = encoding === "gzip";
     if (timeout !== null && timeoutMs === null) {
       this.#endWithError(new GrpcError(STATUS.internal, `malformed grpc-timeout: ${timeout}`));
     } else if (timeoutMs === 0) {
       this.#endWithError(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
-    } else if (encoding !== "identity" && !this.#isCompressed) {
+    } else if (encoding !== "identity" && !this.#isRequestCompressed) {
       const message = `grpc-encoding "${encoding}" is not supported`;
       this.#endWithError(new GrpcError(STATUS.unimplemented, message, [ACCEPT_ENCODING]));
     }
@@ -149,16 +156,18 @@ export class ServerCall implements StreamListener {
 
   /** Whether the call's send queue is empty. */
   get isDrained(): boolean {
-    return this.#stream.queue.length === 0;
+    return this.#stream.sendQueue.length === 0;
   }
 
   get metadata(): Metadata {
-    return metadataOf(this.#fields);
+    return metadataOf(this.#requestHeaders);
   }
 
   /** Returns the first value of the request header `name`, or null if the header is absent. */
   header(name: string): string | null {
-    return (this.#headerNameLengthMask & (1 << name.length)) === 0 ? null : headerValue(this.#fields, name);
+    return (this.#headerNameLengthMask & (1 << name.length)) === 0
+      ? null
+      : headerValue(this.#requestHeaders, name);
   }
 
   /** The time left until the call's deadline, never negative. Null if the call has no deadline. */
@@ -167,23 +176,28 @@ export class ServerCall implements StreamListener {
   }
 
   /** Starts serving the call with `method`. Does nothing if the call has already been refused. */
-  begin(method: Method, maxMessageBytes: number): void {
+  dispatchTo(method: Method, maxMessageBytes: number): void {
     if (this.#isOver) return;
     this.#handler = method(this);
-    if (this.#isCompressed && !this.#isOver)
-      this.#gzip = new GzipRequests(this.#stream, maxMessageBytes, this.#handler, this.#refuse.bind(this));
-    this.memory.gzip = this.#gzip;
+    if (this.#isRequestCompressed && !this.#isOver)
+      this.#decompressor = new RequestDecompressor(
+        this.#stream,
+        maxMessageBytes,
+        this.#handler,
+        this.#failAndCancelHandler.bind(this),
+      );
+    this.memory.decompressor = this.#decompressor;
     this.#reader = new MessageReader(
       this.#stream,
       maxMessageBytes,
-      this.#gzip ?? this.#handler,
-      this.borrowsRequest && !this.#isCompressed,
+      this.#decompressor ?? this.#handler,
+      this.canReuseRequestBuffer && !this.#isRequestCompressed,
     );
   }
 
   /** Makes this call count its bytes in `traffic` and its messages in `messages`. */
   attachTrafficCounters(traffic: Traffic, messages: MessageCounts): void {
-    this.#stream.messages = messages;
+    this.#stream.messageCounts = messages;
     this.#stream.traffic = traffic;
     // Include the bytes that arrived before the counters were attached, while the call was deferred (held-call.ts).
     traffic.receivedBytes += this.record.receivedBytes;
@@ -193,9 +207,9 @@ export class ServerCall implements StreamListener {
    * Marks the call's handler as running, so that the call counts against its connection's limits even after a reset.
    * `end` or `fail` must follow.
    */
-  beginWork(): void {
+  markHandlerRunning(): void {
     this.#isHandlerRunning = true;
-    this.#stream.beginWork();
+    this.#stream.markHandlerRunning();
   }
 
   /** Resolves when the send queue is empty or the call has ended. */
@@ -219,13 +233,13 @@ export class ServerCall implements StreamListener {
   }
 
   /** Sends a framed message (message.ts). If `message` is a function, it is called once its result can be sent. */
-  send(message: Content): void {
-    if (!this.#isOver && this.#stream.messages !== null) this.#stream.messages.sent += 1;
+  send(message: BytesOrProducer): void {
+    if (!this.#isOver && this.#stream.messageCounts !== null) this.#stream.messageCounts.sent += 1;
     this.sendPart(message);
   }
 
   /** Sends the first part of a length-prefixed message. The caller passes the last part to `send`. */
-  sendPart(part: Content): void {
+  sendPart(part: BytesOrProducer): void {
     if (this.#isOver) return;
     this.sendHeaders();
     if (typeof part !== "function") this.record.countSent(part.length);
@@ -236,10 +250,10 @@ export class ServerCall implements StreamListener {
   sendChunked({ byteLength, chunks, release, isRepeatable = false }: ChunkedMessage): void {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
-    if (stream.messages !== null) stream.messages.sent += 1;
-    this.record.countSent(PREFIX_BYTES + byteLength);
+    if (stream.messageCounts !== null) stream.messageCounts.sent += 1;
+    this.record.countSent(LENGTH_PREFIX_BYTES + byteLength);
     const iterator = chunks[Symbol.iterator]();
-    const releases = (this.#messageCleanups ??= new Set());
+    const releases = (this.#chunkedMessageCleanups ??= new Set());
     const finish = (): void => {
       if (!releases.delete(finish)) return;
       if (restBytes > 0) this.record.onBytesSent?.(-restBytes);
@@ -250,7 +264,7 @@ export class ServerCall implements StreamListener {
     let restBytes = byteLength;
     let hasPrefix = false;
     this.sendHeaders();
-    stream.sendChunks(PREFIX_BYTES + byteLength, () => {
+    stream.sendChunks(LENGTH_PREFIX_BYTES + byteLength, () => {
       if (!hasPrefix) {
         hasPrefix = true;
         return lengthPrefixOf(byteLength);
@@ -262,9 +276,9 @@ export class ServerCall implements StreamListener {
         if (restBytes === 0) finish();
         return chunk.value;
       } catch (error) {
-        const known = callErrorOf(error);
+        const known = toGrpcErrorOrNull(error);
         if (known === null) throw error;
-        this.abort(known, isRepeatable);
+        this.abortMidMessage(known, isRepeatable);
         return NO_DATA;
       }
     });
@@ -278,7 +292,7 @@ export class ServerCall implements StreamListener {
    * client gets REFUSED_STREAM instead, which makes it retry. The retry can then fail with the real status before any
    * message is sent.
    */
-  abort(error: GrpcError, isRepeatable: boolean): void {
+  abortMidMessage(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;
     const isGo = this.header("user-agent")?.includes("grpc-go/") === true;
     if (isDataLoss(error) && !(isRepeatable && isGo)) {
@@ -294,8 +308,8 @@ export class ServerCall implements StreamListener {
   reply(message: Uint8Array): void {
     if (!this.#isOver) {
       this.sendHeaders();
-      PREFIX_SCRATCH.writeUInt32BE(message.length, 1);
-      if (!this.sendAtOnce(PREFIX_SCRATCH, message)) sendMessage(this, message);
+      LENGTH_PREFIX_SCRATCH.writeUInt32BE(message.length, 1);
+      if (!this.trySendUnqueued(LENGTH_PREFIX_SCRATCH, message)) sendMessage(this, message);
     }
     this.end();
   }
@@ -304,11 +318,11 @@ export class ServerCall implements StreamListener {
    * Sends a framed message, given as `head` and `rest`, without queueing it. Returns false if it cannot be sent now.
    * The headers must have been sent.
    */
-  sendAtOnce(head: Uint8Array, rest: Uint8Array): boolean {
+  trySendUnqueued(head: Uint8Array, rest: Uint8Array): boolean {
     const stream = this.#stream;
-    if (this.#isOver || !stream.sendAtOnce(head, rest)) return false;
+    if (this.#isOver || !stream.trySendUnqueued(head, rest)) return false;
     this.record.countSent(head.length + rest.length);
-    if (stream.messages !== null) stream.messages.sent += 1;
+    if (stream.messageCounts !== null) stream.messageCounts.sent += 1;
     return true;
   }
 
@@ -320,31 +334,31 @@ export class ServerCall implements StreamListener {
       this.#stream.sendTrailers(OK_TRAILERS, metadataFields(trailers));
     }
     this.#reader?.releaseBuffer();
-    this.#finishWork();
+    this.#markHandlerFinished();
   }
 
   /** Ends the call with an error. */
   fail(error: GrpcError): void {
     this.#endWithError(error);
-    this.#finishWork();
+    this.#markHandlerFinished();
   }
 
   /** Fails the call with DEADLINE_EXCEEDED. The handler may still be running. */
-  expire(): void {
+  failWithDeadlineExceeded(): void {
     this.#endWithError(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
   /** Reopens the flow-control window after the received messages have been handled. */
   replenishWindow(): void {
-    if (this.#gzip?.isBusy !== true) this.#stream.replenishWindow();
+    if (this.#decompressor?.isBusy !== true) this.#stream.replenishWindow();
   }
 
-  headers(fields: readonly HeaderField[], isLast: boolean): void {
+  onHeaders(fields: readonly HeaderField[], isLast: boolean): void {
     checkTrailers(fields, isLast);
-    this.data(NO_DATA, 0, 0, isLast);
+    this.onData(NO_DATA, 0, 0, isLast);
   }
 
-  data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
+  onData(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
     this.record.receivedBytes += end - start;
     if (this.#stream.traffic !== null) this.#stream.traffic.receivedBytes += end - start;
@@ -353,24 +367,24 @@ export class ServerCall implements StreamListener {
       if (!isLast || this.#isOver) return;
       if (this.#reader?.partialBytes !== 0)
         throw new GrpcError(STATUS.internal, "the call ended within a message");
-      (this.#gzip ?? this.#handler)?.ended();
+      (this.#decompressor ?? this.#handler)?.onClientFinished();
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
-      this.#refuse(error);
+      this.#failAndCancelHandler(error);
     }
   }
 
-  drained(): void {
+  onDrained(): void {
     this.#onDrained?.();
-    if (!this.#isOver) this.#handler?.drained();
+    if (!this.#isOver) this.#handler?.onDrained();
   }
 
   refuse(reason: string): void {
-    this.#refuse(new GrpcError(STATUS.resourceExhausted, reason));
+    this.#failAndCancelHandler(new GrpcError(STATUS.resourceExhausted, reason));
   }
 
-  closed({ kind }: StreamEnd): void {
-    if (this.#messageCleanups !== null) for (const finish of this.#messageCleanups) finish();
+  onClosed({ kind }: StreamEnd): void {
+    if (this.#chunkedMessageCleanups !== null) for (const finish of this.#chunkedMessageCleanups) finish();
     if (!this.#isHandlerRunning) this.memory.releaseHandlerMemory();
     if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
   }
@@ -381,21 +395,21 @@ export class ServerCall implements StreamListener {
     this.#markEnded(status);
     this.#isConnectionLost = isLost;
     onCancelled?.();
-    this.#handler?.cancelled();
+    this.#handler?.onCancelled();
   }
 
-  #refuse(error: GrpcError): void {
+  #failAndCancelHandler(error: GrpcError): void {
     this.#endWithError(error);
     // Notify the handler, which may still be waiting for messages.
-    this.#handler?.cancelled();
+    this.#handler?.onCancelled();
   }
 
   #markEnded(status: number): void {
     this.#isOver = true;
-    this.#gzip?.close();
+    this.#decompressor?.close();
     // Drop the callback: it may keep the request in memory for as long as the client leaves the response unread.
     this.onCancelled = null;
-    this.memory.callEnded();
+    this.memory.onCallEnded();
     this.#onDrained?.();
     this.onEnded?.(status);
     this.record.request = null;
@@ -405,22 +419,22 @@ export class ServerCall implements StreamListener {
   #endWithError(error: GrpcError): void {
     if (this.#isOver) return;
     this.#markEnded(error.status);
-    if (errorQueue.canRunNow) return this.#sendError(error);
+    if (errorResponseQueue.canRunNow) return this.#sendError(error);
     this.#isErrorQueued = true;
-    this.#stream.beginWork();
-    errorQueue.add({
+    this.#stream.markHandlerRunning();
+    errorResponseQueue.add({
       run: () => {
         this.#sendError(error);
         this.#isErrorQueued = false;
-        if (!this.#isHandlerRunning) this.#stream.finishWork();
+        if (!this.#isHandlerRunning) this.#stream.markHandlerFinished();
       },
     });
   }
 
-  #finishWork(): void {
+  #markHandlerFinished(): void {
     this.#isHandlerRunning = false;
-    this.memory.handlerFinished(this.#messageCleanups !== null);
-    if (!this.#isErrorQueued) this.#stream.finishWork();
+    this.memory.onHandlerFinished(this.#chunkedMessageCleanups !== null);
+    if (!this.#isErrorQueued) this.#stream.markHandlerFinished();
   }
 
   #sendError(error: GrpcError): void {
@@ -442,6 +456,6 @@ function errorTrailers({ status, message, trailers, reason }: GrpcError): readon
 }
 
 /** A scratch buffer for the length prefix, shared by all calls of `reply`. */
-const PREFIX_SCRATCH = Buffer.alloc(PREFIX_BYTES);
-const NO_FIELDS: FixedFields = [];
+const LENGTH_PREFIX_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES);
+const NO_FIELDS: CacheableHeaders = [];
 const NO_DATA = Buffer.alloc(0);

@@ -13,7 +13,7 @@ import { parseRequestHead, headerValue } from "../http2/request-head.ts";
 import type { Stream } from "../http2/stream.ts";
 import {
   PortConnections,
-  processConnectionLimit,
+  sharedConnectionLimit,
   type CallerClass,
   type ConnectionLimit,
 } from "./connection-limit.ts";
@@ -90,7 +90,7 @@ const STREAM_WINDOW_BYTES = 65_535;
 const HANDSHAKE_TIMEOUT_MS = 10_000;
 
 /** The first three bytes of the HTTP/2 preface. They identify the protocol, because no HTTP/1 method begins with them. */
-const HTTP2_START = PREFACE.subarray(0, 3);
+const HTTP2_PREFACE_PREFIX = PREFACE.subarray(0, 3);
 
 const DRAIN_POLL_INTERVAL_MS = 5;
 
@@ -99,7 +99,7 @@ export class GrpcServer {
   readonly #listener: Listener;
   readonly #portConnections: PortConnections;
   readonly #connections = new Map<{ drain(): void }, ByteStream>();
-  readonly #memory: MemoryBudget;
+  readonly #memoryBudget: MemoryBudget;
   readonly #scheduler: TurnQueue;
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
@@ -109,12 +109,12 @@ export class GrpcServer {
 
   constructor(options: GrpcServerOptions) {
     this.#defersHandshake = options.speaksLastUntil !== undefined;
-    void options.speaksLastUntil?.then(() => this.#releaseHandshakes());
+    void options.speaksLastUntil?.then(() => this.#resumeDeferredHandshakes());
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
-    this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
+    this.#memoryBudget = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
     this.#scheduler = options.turns ?? new TurnQueue();
-    const limit = options.connectionLimit ?? processConnectionLimit();
+    const limit = options.connectionLimit ?? sharedConnectionLimit();
     this.#portConnections = new PortConnections(limit, (socket, reason) =>
       this.#reportRefused(socket, reason),
     );
@@ -125,7 +125,7 @@ export class GrpcServer {
 
   /** The memory currently charged to all connections. */
   get heldBytes(): number {
-    return this.#memory.heldBytes;
+    return this.#memoryBudget.heldBytes;
   }
 
   /** Listens on `port` at every host, and resolves to the port in use (`Listener.listen`). */
@@ -141,7 +141,7 @@ export class GrpcServer {
     this.#serve(socket, false);
   }
 
-  #releaseHandshakes(): void {
+  #resumeDeferredHandshakes(): void {
     this.#defersHandshake = false;
     for (const resume of this.#deferredHandshakes) resume();
   }
@@ -169,7 +169,7 @@ export class GrpcServer {
       const isUnanswered = speaksLast && this.#defersHandshake && isHttp2WithoutRequest(received);
       if (isUnanswered) this.#deferredHandshakes.add(resume);
       if (isUnanswered && (socket.refusal ?? null) === null) clearTimeout(timer);
-      if (received.length < HTTP2_START.length || isUnanswered) {
+      if (received.length < HTTP2_PREFACE_PREFIX.length || isUnanswered) {
         start = received;
         return;
       }
@@ -182,7 +182,7 @@ export class GrpcServer {
       socket.off("error", failed);
       const refusal = socket.refusal ?? null;
       if (refusal !== null) this.#reportRefused(socket, refusal);
-      if (received.subarray(0, HTTP2_START.length).equals(HTTP2_START)) {
+      if (received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX)) {
         if (refusal === null) clearTimeout(timer);
         this.#serveHttp2(socket, refusal).receive(received);
       } else if (received[0] === TLS_HANDSHAKE_BYTE) {
@@ -192,15 +192,15 @@ export class GrpcServer {
         socket.write(Buffer.from("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n"));
         socket.end();
       } else {
-        const memory = this.#memory.open((reason) => {
-          this.#reportDropped(socket, reason);
+        const memory = this.#memoryBudget.openAccount((reason) => {
+          this.#reportDroppedConnection(socket, reason);
           socket.destroy();
         });
         const handle = refusal === null ? this.#http1Handler(socket) : this.#httpHandler(refusal);
         const connection = new Http1Connection(socket, {
           memory,
           handle,
-          closeAfter,
+          setCloseTimeout: closeAfter,
           maxBodyBytes: this.#maxBodyBytes,
         });
         this.#trackConnection(socket, connection);
@@ -239,7 +239,7 @@ export class GrpcServer {
     this.#state = "closing";
     this.#listener.close();
     for (const connection of this.#connections.keys()) connection.drain();
-    await this.#listener.allClosed(graceMs);
+    await this.#listener.waitForConnectionsToClose(graceMs);
   }
 
   #trackConnection(socket: ByteStream, connection: { drain(): void }): void {
@@ -251,7 +251,7 @@ export class GrpcServer {
     this.#options.onRefused?.(socket.remoteAddress ?? "", reason);
   }
 
-  #reportDropped(socket: ByteStream, reason: string): void {
+  #reportDroppedConnection(socket: ByteStream, reason: string): void {
     this.#options.onDropped?.(socket.remoteAddress ?? "", reason);
   }
 
@@ -276,19 +276,20 @@ export class GrpcServer {
   #serveHttp2(socket: ByteStream, refusal: string | null): Http2Connection {
     const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",
-      memory: this.#memory,
+      memory: this.#memoryBudget,
       turns: this.#scheduler,
-      onDropped: (reason) => this.#reportDropped(socket, reason),
+      onDropped: (reason) => this.#reportDroppedConnection(socket, reason),
       streamWindowBytes: STREAM_WINDOW_BYTES,
       maxStreams: this.#options.maxCallsPerConnection ?? 256,
-      handshakeMs: HANDSHAKE_TIMEOUT_MS,
+      handshakeTimeoutMs: HANDSHAKE_TIMEOUT_MS,
       silenceMs: this.#options.silenceMs ?? 60_000,
       accept: (stream, fields, isLast) => {
         if (!this.#dispatchRequest(socket, stream, fields, isLast) || refusal !== null) connection.drain();
       },
       onClose: () => this.#connections.delete(connection),
     });
-    connection.receiveWindow.stalls.onRefused = (reason) => this.#reportRefused(socket, reason);
+    connection.receiveWindow.deadlockBreaker.onRequestsRefused = (reason) =>
+      this.#reportRefused(socket, reason);
     this.#connections.set(connection, socket);
     if (this.#state === "closing") connection.drain();
     else if (this.#state === "draining" && socket.isInternal !== true) connection.announceDrain();
@@ -307,7 +308,7 @@ export class GrpcServer {
     if (head.method !== "POST" || !isGrpc(headerValue(fields, "content-type"))) {
       const call = new HttpCall(socket, stream, head, this.#httpHandler(refusal), this.#maxBodyBytes);
       stream.listener = call;
-      if (isLast) call.ended();
+      if (isLast) call.onRequestComplete();
       return true;
     }
     const call = new ServerCall(socket, stream, fields);
@@ -324,13 +325,13 @@ export class GrpcServer {
         );
         if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#portConnections.refusalMessage);
       }
-      call.begin(method, typeof limit === "number" ? limit : limit(head.path));
+      call.dispatchTo(method, typeof limit === "number" ? limit : limit(head.path));
       if (this.#options.isUrgent?.(head.path) === true) stream.memory.hasPriority = true;
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
     }
-    if (isLast) call.headers([], true);
+    if (isLast) call.onHeaders([], true);
     return isAdmitted;
   }
 }
@@ -355,7 +356,11 @@ function hasUnaryCall(connection: object): boolean {
 
 /** Returns whether `received` is the start of an HTTP/2 connection that has not sent a HEADERS frame yet. */
 function isHttp2WithoutRequest(received: Buffer): boolean {
-  if (!received.subarray(0, HTTP2_START.length).equals(HTTP2_START) || received.length > 1024) return false;
+  if (
+    !received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX) ||
+    received.length > 1024
+  )
+    return false;
   let at = PREFACE.length;
   // A frame begins with its length and its type.
   for (; at + 4 <= received.length; at += FRAME_HEADER_BYTES + received.readUIntBE(at, 3))

@@ -1,9 +1,9 @@
 import { describeError } from "../../../base/errors.ts";
 import { MessageStream } from "../message-stream.ts";
 import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
-import { callErrorOf, GrpcError, STATUS } from "../status.ts";
+import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
 import { TurnQueue } from "./turn-queue.ts";
-import { raise } from "../tcp-socket.ts";
+import { throwError } from "../tcp-socket.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
 const DEFAULT_TURN_QUEUE = new TurnQueue();
@@ -21,22 +21,22 @@ export type ServeStream = (stream: ServerStream) => Promise<void>;
 export function streaming(serve: ServeStream, turns: TurnQueue = DEFAULT_TURN_QUEUE): Method {
   return (call) => {
     const stream = new ServerStream(call, turns);
-    void run(serve, stream);
+    void runStreamHandler(serve, stream);
     return stream;
   };
 }
 
-async function run(serve: ServeStream, stream: ServerStream): Promise<void> {
+async function runStreamHandler(serve: ServeStream, stream: ServerStream): Promise<void> {
   const { call } = stream;
-  call.beginWork();
+  call.markHandlerRunning();
   try {
     await serve(stream);
     call.end();
   } catch (error) {
-    const known = callErrorOf(error);
+    const known = toGrpcErrorOrNull(error);
     call.fail(known ?? new GrpcError(STATUS.internal, describeError(error)));
     // A bug must end the process, not hide behind a failed call.
-    if (known === null) setImmediate(() => raise(error));
+    if (known === null) setImmediate(() => throwError(error));
   } finally {
     stream.close();
   }
@@ -46,7 +46,7 @@ async function run(serve: ServeStream, stream: ServerStream): Promise<void> {
 export class ServerStream extends MessageStream implements CallHandler {
   readonly call: ServerCall;
   readonly #cancellation = new AbortController();
-  readonly #deadline: { cancel(): void } | null;
+  readonly #deadlineTimer: { cancel(): void } | null;
   readonly #scheduler: TurnQueue;
 
   constructor(call: ServerCall, turns: TurnQueue) {
@@ -54,7 +54,8 @@ export class ServerStream extends MessageStream implements CallHandler {
     this.#scheduler = turns;
     this.call = call;
     const { remainingMs } = call;
-    this.#deadline = remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#expire());
+    this.#deadlineTimer =
+      remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#onDeadlineExceeded());
   }
 
   /** Aborts when the client gives up, its deadline passes, or the connection is lost. */
@@ -80,26 +81,26 @@ export class ServerStream extends MessageStream implements CallHandler {
     });
   }
 
-  override message(message: Buffer): void {
+  override onMessage(message: Buffer): void {
     if (!this.call.isOver && message.length <= CALL_OVERHEAD_BYTES) this.call.record.request ??= message;
-    super.message(message);
+    super.onMessage(message);
   }
 
-  ended(): void {
-    this.finish("complete");
+  onClientFinished(): void {
+    this.endInbound("complete");
   }
 
-  cancelled(): void {
-    this.finish(new GrpcError(STATUS.cancelled, "the call was cancelled"));
+  onCancelled(): void {
+    this.endInbound(new GrpcError(STATUS.cancelled, "the call was cancelled"));
     this.#cancellation.abort();
   }
 
   close(): void {
-    this.#deadline?.cancel();
+    this.#deadlineTimer?.cancel();
   }
 
-  #expire(): void {
-    this.call.expire();
-    this.cancelled();
+  #onDeadlineExceeded(): void {
+    this.call.failWithDeadlineExceeded();
+    this.onCancelled();
   }
 }

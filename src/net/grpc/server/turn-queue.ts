@@ -3,17 +3,17 @@ import { binarySearchFirst } from "../../../base/bisect.ts";
 /** How long queued tasks may run in one turn of the event loop. */
 const TIME_SLICE_MS = 5;
 
-/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about MAX_PAUSE_MS. */
-const MAX_PAUSE_TURNS = 3;
-const MAX_PAUSE_MS = 1;
+/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about MAX_PAUSE_AFTER_BULK_MS. */
+const MAX_TURNS_PAUSED_AFTER_BULK = 3;
+const MAX_PAUSE_AFTER_BULK_MS = 1;
 
 /**
  * Queued tasks are paused after bulk work only if they have run this many times as long as the event loop's other work.
  * Otherwise a busy event loop could starve them.
  */
-const MIN_TASK_TIME_RATIO = 2;
+const MIN_TASK_TO_LOOP_TIME_RATIO = 2;
 /** How many recent gaps between runs of tasks are kept. The shortest gap estimates the time of the event loop's other work. */
-const GAP_SAMPLE_COUNT = 12;
+const SLICE_GAP_SAMPLE_COUNT = 12;
 
 export interface Task {
   run(): void;
@@ -27,7 +27,7 @@ export interface TurnClock {
   defer(action: () => void): void;
 }
 
-const EVENT_LOOP: TurnClock = {
+const EVENT_LOOP_CLOCK: TurnClock = {
   nowMs: () => performance.now(),
   setTimer(delayMs, action) {
     const timer = setTimeout(action, delayMs);
@@ -43,7 +43,7 @@ interface OwnerQueue {
    * How long the owner's tasks have run. When an idle owner becomes active, this value is raised to the level of the
    * active owners, so that it cannot monopolize the scheduler.
    */
-  usedMs: number;
+  virtualRuntimeMs: number;
 }
 
 /**
@@ -61,7 +61,7 @@ export class TurnQueue {
   /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
   readonly #runnableQueues: OwnerQueue[] = [];
   /**
-   * The `usedMs` of the owner that was scheduled last. An owner that was idle resumes from this value, so idling earns
+   * The `virtualRuntimeMs` of the owner that was scheduled last. An owner that was idle resumes from this value, so idling earns
    * no credit.
    */
   #virtualTimeMs = 0;
@@ -72,22 +72,22 @@ export class TurnQueue {
   /** When tasks ran last. */
   #lastRunAtMs = 0;
   /** The recent gaps between runs of tasks. Only the shortest is used, because on a busy machine most include preemption. */
-  readonly #recentGapsMs: number[] = Array.from({ length: GAP_SAMPLE_COUNT }, () => 0);
-  readonly #nextTurn = (): void => {
+  readonly #recentSliceGapsMs: number[] = Array.from({ length: SLICE_GAP_SAMPLE_COUNT }, () => 0);
+  readonly #runNextTurn = (): void => {
     const pauseMs = this.clock.nowMs() - this.#lastRunAtMs;
-    if (this.#pauseTurnsLeft > 0 && pauseMs < MAX_PAUSE_MS) {
+    if (this.#pauseTurnsLeft > 0 && pauseMs < MAX_PAUSE_AFTER_BULK_MS) {
       this.#pauseTurnsLeft -= 1;
-      return this.clock.defer(this.#nextTurn);
+      return this.clock.defer(this.#runNextTurn);
     }
     this.#pauseTurnsLeft = 0;
     this.#sliceEndsAtMs = null;
     if (this.#runnableQueues.length === 0) return;
-    this.#recentGapsMs.shift();
-    this.#recentGapsMs.push(pauseMs);
+    this.#recentSliceGapsMs.shift();
+    this.#recentSliceGapsMs.push(pauseMs);
     this.#runTasks();
   };
 
-  constructor(clock: TurnClock = EVENT_LOOP) {
+  constructor(clock: TurnClock = EVENT_LOOP_CLOCK) {
     this.clock = clock;
   }
 
@@ -102,23 +102,23 @@ export class TurnQueue {
 
   add(task: Task, owner: object = this): void {
     let lane = this.#queuesByOwner.get(owner);
-    if (lane === undefined) this.#queuesByOwner.set(owner, (lane = { tasks: [], usedMs: 0 }));
+    if (lane === undefined) this.#queuesByOwner.set(owner, (lane = { tasks: [], virtualRuntimeMs: 0 }));
     lane.tasks.push(task);
     if (lane.tasks.length === 1 && lane !== this.#runningQueue) this.#makeRunnable(lane);
     this.#ensureSliceDeadlineMs();
   }
 
   /**
-   * Pauses queued tasks for a few turns of the event loop, or until other work has taken MAX_PAUSE_MS. A small write
+   * Pauses queued tasks for a few turns of the event loop, or until other work has taken MAX_PAUSE_AFTER_BULK_MS. A small write
    * needs two or three turns at each server. Without the pause, bulk work would delay the write in every one of those
    * turns.
    */
   pauseAfterBulkWork(): void {
     const startMs = this.#ensureSliceDeadlineMs() - TIME_SLICE_MS;
     const nowMs = this.clock.nowMs();
-    if (nowMs - startMs < MIN_TASK_TIME_RATIO * Math.min(...this.#recentGapsMs)) return;
+    if (nowMs - startMs < MIN_TASK_TO_LOOP_TIME_RATIO * Math.min(...this.#recentSliceGapsMs)) return;
     this.#sliceEndsAtMs = -Infinity;
-    this.#pauseTurnsLeft = MAX_PAUSE_TURNS;
+    this.#pauseTurnsLeft = MAX_TURNS_PAUSED_AFTER_BULK;
     this.#lastRunAtMs = nowMs;
   }
 
@@ -131,8 +131,12 @@ export class TurnQueue {
 
   #makeRunnable(lane: OwnerQueue): void {
     const due = this.#runnableQueues;
-    lane.usedMs = Math.max(lane.usedMs, this.#virtualTimeMs);
-    const place = binarySearchFirst(0, due.length, (at) => (due[at]?.usedMs ?? 0) > lane.usedMs);
+    lane.virtualRuntimeMs = Math.max(lane.virtualRuntimeMs, this.#virtualTimeMs);
+    const place = binarySearchFirst(
+      0,
+      due.length,
+      (at) => (due[at]?.virtualRuntimeMs ?? 0) > lane.virtualRuntimeMs,
+    );
     due.splice(place, 0, lane);
   }
 
@@ -143,7 +147,7 @@ export class TurnQueue {
   #ensureSliceDeadlineMs(): number {
     if (this.#sliceEndsAtMs === null) {
       this.#sliceEndsAtMs = this.clock.nowMs() + TIME_SLICE_MS;
-      this.clock.defer(this.#nextTurn);
+      this.clock.defer(this.#runNextTurn);
     }
     return this.#sliceEndsAtMs;
   }
@@ -152,26 +156,26 @@ export class TurnQueue {
     for (let nowMs = this.clock.nowMs(); nowMs < this.#ensureSliceDeadlineMs();) {
       const lane = this.#runnableQueues.shift();
       if (lane === undefined) return;
-      this.#virtualTimeMs = lane.usedMs;
+      this.#virtualTimeMs = lane.virtualRuntimeMs;
       this.#runningQueue = lane;
       lane.tasks.shift()?.run();
       this.#runningQueue = null;
       const startMs = nowMs;
       nowMs = this.clock.nowMs();
       this.#lastRunAtMs = nowMs;
-      lane.usedMs += nowMs - startMs;
+      lane.virtualRuntimeMs += nowMs - startMs;
       if (lane.tasks.length > 0) this.#makeRunnable(lane);
     }
   }
 }
 
-let lastWaiterTurn = Promise.resolve();
+let turnWaitersTail = Promise.resolve();
 
 /**
  * Lets one waiting caller continue per turn of the event loop. This throttles asynchronous work, which a TurnQueue
  * cannot time.
  */
-export function waitForOwnTurn(): Promise<void> {
-  lastWaiterTurn = lastWaiterTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
-  return lastWaiterTurn;
+export function waitForOwnEventLoopTurn(): Promise<void> {
+  turnWaitersTail = turnWaitersTail.then(() => new Promise((resolve) => setImmediate(resolve)));
+  return turnWaitersTail;
 }

@@ -30,7 +30,7 @@ const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 class UnaryCall implements CallHandler, Task {
   readonly #call: ServerCall;
   readonly #serve: ServeUnary;
-  readonly #queue: TurnQueue | null;
+  readonly #scheduler: TurnQueue | null;
   /** The buffered request. It is charged to the connection's memory, because the client may never finish the call. */
   #request: Buffer | null = null;
 
@@ -45,7 +45,7 @@ class UnaryCall implements CallHandler, Task {
   ) {
     this.#call = call;
     this.#serve = serve;
-    this.#queue = queue;
+    this.#scheduler = queue;
     this.#estimateResponseBytes = answerSize;
     if (queue !== null) call.memory.keepRequestMemory();
   }
@@ -54,7 +54,7 @@ class UnaryCall implements CallHandler, Task {
     return true;
   }
 
-  message(message: Buffer): void {
+  onMessage(message: Buffer): void {
     if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     this.#request = message;
     if (!this.#call.isOver) this.#call.record.request = message;
@@ -63,13 +63,13 @@ class UnaryCall implements CallHandler, Task {
     this.#call.replenishWindow();
   }
 
-  ended(): void {
+  onClientFinished(): void {
     if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
     const call = this.#call;
-    const queue = this.#queue;
+    const queue = this.#scheduler;
     const bytes =
       CALL_OVERHEAD_BYTES + this.#request.length + (this.#estimateResponseBytes?.(this.#request) ?? 0);
-    call.beginWork();
+    call.markHandlerRunning();
     if (queue === null) return this.run();
     this.#waitsForMemory = !call.memory.reserveForHandler(bytes, this);
     if (this.#waitsForMemory) return;
@@ -79,7 +79,7 @@ class UnaryCall implements CallHandler, Task {
 
   granted(): void {
     this.#waitsForMemory = false;
-    this.#queue?.add(this, this.#call.connection);
+    this.#scheduler?.add(this, this.#call.connection);
   }
 
   run(): void {
@@ -98,9 +98,9 @@ class UnaryCall implements CallHandler, Task {
     }
   }
 
-  cancelled(): void {
+  onCancelled(): void {
     if (this.#waitsForMemory) this.#call.fail(CANCELLED);
   }
 
-  drained(): void {}
+  onDrained(): void {}
 }

@@ -11,7 +11,7 @@ import {
   type RevokedSerials,
 } from "./tls-der.ts";
 
-const MAX_LISTED_NAMES = 16;
+const MAX_NAMES_IN_ERROR = 16;
 
 /** An allowlist of certificate names. A certificate must match one entry, unless both lists are empty. */
 export interface AllowedNames {
@@ -53,7 +53,7 @@ export function isForHost(certificate: X509Certificate, host: string): boolean {
 export class RevocationList {
   readonly #path: string;
   #fileVersion = "";
-  #lists: readonly RevokedSerials[] = [];
+  #revokedSerials: readonly RevokedSerials[] = [];
 
   /** Throws RaftKvError "failedPrecondition" if the file cannot be used. */
   constructor(path: string) {
@@ -76,7 +76,9 @@ export class RevocationList {
     } catch {
       return "the server cannot read its certificate revocation list";
     }
-    const revoked = chain.find((each, at) => this.#lists.some((list) => isRevoked(each, at === 0, list)));
+    const revoked = chain.find((each, at) =>
+      this.#revokedSerials.some((list) => isRevoked(each, at === 0, list)),
+    );
     return revoked === undefined
       ? null
       : `the certificate with the serial number ${revoked.serialNumber} is revoked`;
@@ -86,7 +88,7 @@ export class RevocationList {
     const { ino, size, ctimeMs } = statSync(this.#path);
     const version = `${ino} ${size} ${ctimeMs}`;
     if (version === this.#fileVersion) return;
-    this.#lists = parseRevocationLists(readFileSync(this.#path));
+    this.#revokedSerials = parseRevocationLists(readFileSync(this.#path));
     this.#fileVersion = version;
   }
 }
@@ -120,6 +122,6 @@ export function describeValidHosts({ subjectAltName = "" }: X509Certificate): st
     .split(", ")
     .flatMap((entry) => /^(?:DNS|IP Address):([!-~]{1,253})$/.exec(entry)?.[1] ?? []);
   if (names.length === 0) return "it lists no host name or IP address";
-  const more = names.length > MAX_LISTED_NAMES ? ` and ${names.length - MAX_LISTED_NAMES} more` : "";
-  return `it is valid for ${names.slice(0, MAX_LISTED_NAMES).join(", ")}${more}`;
+  const more = names.length > MAX_NAMES_IN_ERROR ? ` and ${names.length - MAX_NAMES_IN_ERROR} more` : "";
+  return `it is valid for ${names.slice(0, MAX_NAMES_IN_ERROR).join(", ")}${more}`;
 }

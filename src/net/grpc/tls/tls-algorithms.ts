@@ -3,7 +3,7 @@ import type { X509Certificate } from "node:crypto";
 import { parseDerChildren, parseCertificateFields, type DerElement } from "./tls-der.ts";
 
 /** The signature algorithms allowed in the handshake. The TLS library's default would also allow SHA-1 in TLS 1.2. */
-export const HANDSHAKE_SIGNATURES: string = [
+export const HANDSHAKE_SIGNATURE_ALGORITHMS: string = [
   ...["SHA256", "SHA384", "SHA512"].flatMap((hash) =>
     ["ECDSA", "RSA-PSS", "RSA"].map((key) => `${key}+${hash}`),
   ),
@@ -11,7 +11,7 @@ export const HANDSHAKE_SIGNATURES: string = [
 ].join(":");
 
 /** The accepted certificate signatures. Each pattern in this file matches the content of an AlgorithmIdentifier, in hex DER. */
-const ALLOWED_SIGNATURES: readonly RegExp[] = [
+const ALLOWED_SIGNATURE_OID_PATTERNS: readonly RegExp[] = [
   // ECDSA and RSA with SHA-256, SHA-384 or SHA-512, and Ed25519.
   /^(?:06082a8648ce3d04030[234]|06092a864886f70d01010[bcd]|06032b6570$)/,
   // RSA-PSS with one of these hashes, the same hash in the mask, and a salt of the hash's length.
@@ -22,10 +22,10 @@ const ALLOWED_SIGNATURES: readonly RegExp[] = [
     );
   }),
 ];
-const RSA_KEY = /^06092a864886f70d010101/;
+const RSA_KEY_OID_PATTERN = /^06092a864886f70d010101/;
 /** Matches ECDSA keys on P-256, P-224, P-384 and P-521. */
-const NIST_KEY = /^06072a8648ce3d0201(?:06082a8648ce3d030107|06052b8104002[123])$/;
-const ED25519_KEY = /^06032b6570$/;
+const NIST_KEY_OID_PATTERN = /^06072a8648ce3d0201(?:06082a8648ce3d030107|06052b8104002[123])$/;
+const ED25519_KEY_OID_PATTERN = /^06032b6570$/;
 
 const REFUSED_ALGORITHMS: Readonly<Record<string, RegExp>> = {
   MD5: /^06092a864886f70d010104/,
@@ -42,7 +42,7 @@ const MIN_RSA_BITS = 1024;
 /** Larger keys make a handshake expensive. The limit does not apply to trusted CAs. */
 const MAX_RSA_BITS = 8192;
 const MAX_EXPONENT_BITS = 31;
-const UNCOMPRESSED_POINT = 4;
+const UNCOMPRESSED_POINT_PREFIX = 4;
 
 /**
  * Describes the first disallowed key or signature algorithm in a chain, or returns null. The last certificate is the
@@ -50,13 +50,13 @@ const UNCOMPRESSED_POINT = 4;
  */
 export function algorithmProblem(chain: readonly X509Certificate[]): string | null {
   for (const [at, certificate] of chain.entries()) {
-    const { algorithm, publicKey } = parseCertificateFields(certificate);
+    const { signatureAlgorithm, publicKey } = parseCertificateFields(certificate);
     const isTrusted = at === chain.length - 1;
     const key = keyProblem(publicKey, isTrusted && at > 0 ? Infinity : MAX_RSA_BITS);
     if (key !== null)
       return `${describeCertificate(certificate)} has ${key}: issue it again with a key for P-256 or RSA-2048`;
-    if (!isTrusted && !ALLOWED_SIGNATURES.some((pattern) => pattern.test(algorithm)))
-      return `${describeCertificate(certificate)} is signed with ${refusedAlgorithmName(algorithm)}: issue it again with SHA-256 and RSA or ECDSA`;
+    if (!isTrusted && !ALLOWED_SIGNATURE_OID_PATTERNS.some((pattern) => pattern.test(signatureAlgorithm)))
+      return `${describeCertificate(certificate)} is signed with ${refusedAlgorithmName(signatureAlgorithm)}: issue it again with SHA-256 and RSA or ECDSA`;
   }
   return null;
 }
@@ -69,9 +69,10 @@ function keyProblem(publicKey: DerElement | undefined, maxRsaBits: number): stri
   const [identifier, bitString] = parseDerChildren(publicKey);
   const algorithm = identifier?.content.toString("hex") ?? "";
   const content = bitString?.content.subarray(1) ?? Buffer.alloc(0);
-  if (ED25519_KEY.test(algorithm)) return null;
-  if (NIST_KEY.test(algorithm)) return content[0] === UNCOMPRESSED_POINT ? null : "a compressed ECDSA key";
-  if (!RSA_KEY.test(algorithm)) return `a key for ${refusedAlgorithmName(algorithm)}`;
+  if (ED25519_KEY_OID_PATTERN.test(algorithm)) return null;
+  if (NIST_KEY_OID_PATTERN.test(algorithm))
+    return content[0] === UNCOMPRESSED_POINT_PREFIX ? null : "a compressed ECDSA key";
+  if (!RSA_KEY_OID_PATTERN.test(algorithm)) return `a key for ${refusedAlgorithmName(algorithm)}`;
   const [bits = 0, exponentBits = 0] = parseDerChildren(parseDerChildren({ tag: 0, content })[0]).map(
     bitLength,
   );

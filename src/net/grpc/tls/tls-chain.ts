@@ -14,12 +14,12 @@ import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import { MISSING_SIGNATURE_USAGE_MESSAGE, UNTRUSTED_CA_MESSAGE } from "../socket-problem.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
-import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
+import { hasIpNameConstraints, constraintProblem } from "./tls-constraints.ts";
 import {
   parseDerChildren,
   EXTENSION_OID,
   parseCertificateFields,
-  forbidsSignatures,
+  lacksDigitalSignatureUsage,
   type CertificateFields,
 } from "./tls-der.ts";
 
@@ -30,7 +30,7 @@ export type CertificatePurpose = "server" | "client";
 export type Chain = readonly X509Certificate[];
 
 export interface ChainPolicy {
-  readonly trusted: Chain;
+  readonly trustedCas: Chain;
   /**
    * The intermediate CAs from this process's own certificate file. They are not trust anchors, but may complete the
    * peer's chain. That is needed if the peer sends both an expired CA and its renewal, because the TLS library exposes
@@ -78,7 +78,7 @@ const MAX_SIGNATURE_CHECKS = 32;
  * costs a tenth of a connection's CPU time, and its result never changes. The TLS library still verifies each
  * handshake.
  */
-const strongChainCache = new WeakMap<Chain, Set<string>>();
+const chainsWithStrongAlgorithms = new WeakMap<Chain, Set<string>>();
 const MAX_CACHED_CHAINS = 1024;
 
 /** Returns the peer's certificate, followed by the issuers that the TLS library has linked to it. */
@@ -97,20 +97,20 @@ export function presentedChain(certificate: DetailedPeerCertificate | undefined)
 export function verifiedChain(
   presented: Chain,
   libraryError: string | null,
-  { trusted, intermediates = [], allowsWeak }: ChainPolicy,
+  { trustedCas, intermediates = [], allowsWeak }: ChainPolicy,
   purpose: CertificatePurpose,
 ): Chain | string {
   if (presented.length === 0) return "there was no certificate";
   const isAccepted = libraryError === null || libraryError === HOST_MISMATCH_CODE;
   if (isAccepted && allowsWeak) return presented;
   try {
-    const strong = strongChainCache.getOrInsertComputed(trusted, () => new Set());
+    const strong = chainsWithStrongAlgorithms.getOrInsertComputed(trustedCas, () => new Set());
     const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
     if (isAccepted && strong.has(fingerprints)) return presented;
     const considered = isAccepted
       ? presented
       : unionOf(presented.slice(0, MAX_PEER_CERTIFICATES), intermediates);
-    const { chains, deadEnd } = buildCandidateChains(considered, trusted);
+    const { chains, deadEnd } = buildCandidateChains(considered, trustedCas);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
     // The TLS library does not reveal which chain it verified. Its result is therefore trusted only if no candidate
     // chain uses a weak algorithm. Otherwise a strong chain must pass the checks below.
@@ -124,7 +124,7 @@ export function verifiedChain(
     if (!isAccepted && valid.length === 0) return problems[0] ?? deadEnd;
     const isAllowed = (chain: Chain): boolean =>
       algorithmProblem(chain) === null &&
-      (isAccepted || isFalseRejection(libraryError, chain, [...trusted, ...considered]));
+      (isAccepted || isFalseRejection(libraryError, chain, [...trustedCas, ...considered]));
     const cause =
       weakness ?? (isAccepted ? deadEnd : `the TLS library refuses the certificate (${libraryError})`);
     return valid.find((chain) => allowsWeak || isAllowed(chain)) ?? `${cause}; ${ALLOW_WEAK_HINT}`;
@@ -185,7 +185,7 @@ function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boo
       (each) => extendedKeyUsages(parseCertificateFields(each))?.has(ANY_KEY_USAGE_OID) === true,
     );
   // The TLS library reports a violation of name constraints as "UNSPECIFIED".
-  if (libraryError === "UNSPECIFIED") return chain.map(parseCertificateFields).some(constrainsAddresses);
+  if (libraryError === "UNSPECIFIED") return chain.map(parseCertificateFields).some(hasIpNameConstraints);
   const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
     known.some((other) => other.subject === subject && !other.raw.equals(raw));
   return WRONG_CA_ERROR_CODES.has(libraryError) && chain.slice(1).some(hasNamesake);
@@ -196,7 +196,7 @@ function chainProblem(chain: Chain, purpose: CertificatePurpose): string | null 
   const all = chain.map(parseCertificateFields);
   for (const [at, certificate] of chain.entries()) {
     const fields = parseCertificateFields(certificate);
-    if (at === 0 && forbidsSignatures(certificate)) return MISSING_SIGNATURE_USAGE_MESSAGE;
+    if (at === 0 && lacksDigitalSignatureUsage(certificate)) return MISSING_SIGNATURE_USAGE_MESSAGE;
     const problem =
       validityPeriodProblem(certificate) ??
       extensionProblem(fields, purpose) ??

@@ -6,7 +6,7 @@ export interface ClientWithCertificate {
   readonly certificate: X509Certificate;
   readonly address: string;
   /** When the certificate expires, in milliseconds since the epoch. */
-  readonly endMs: number;
+  readonly expiresAtMs: number;
 }
 
 const clients = new Set<ClientWithCertificate>();
@@ -15,7 +15,7 @@ const clients = new Set<ClientWithCertificate>();
 export function trackClient(connection: TcpSocket, certificate: X509Certificate): void {
   if (connection.destroyed) return;
   const address = connection.remoteAddress?.replace(/^::ffff:/, "") ?? "";
-  const client = { certificate, address, endMs: Date.parse(certificate.validTo) };
+  const client = { certificate, address, expiresAtMs: Date.parse(certificate.validTo) };
   clients.add(client);
   connection.once("close", () => clients.delete(client));
 }
@@ -23,5 +23,7 @@ export function trackClient(connection: TcpSocket, certificate: X509Certificate)
 /** Returns the connected clients whose certificates expire within `durationMs`, sorted by expiry. */
 export function clientsExpiringWithin(durationMs: number): readonly ClientWithCertificate[] {
   const timeMs = Date.now() + durationMs;
-  return [...clients].filter(({ endMs }) => endMs < timeMs).toSorted((a, b) => a.endMs - b.endMs);
+  return [...clients]
+    .filter(({ expiresAtMs }) => expiresAtMs < timeMs)
+    .toSorted((a, b) => a.expiresAtMs - b.expiresAtMs);
 }

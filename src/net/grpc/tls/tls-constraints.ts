@@ -11,12 +11,12 @@ const EXCLUDED_SUBTREES_TAG = 0xa1;
 const DNS_NAME_TAG = 0x82;
 const DIRECTORY_NAME_TAG = 0xa4;
 const IP_ADDRESS_TAG = 0x87;
-const TYPE_BITS = 0x1f;
+const TAG_NUMBER_MASK = 0x1f;
 
 const WELL_FORMED_HOST = /^(?:\*\.)?[\w-]+(?:\.[\w-]+)*$/;
 
 const VIOLATION_MESSAGE = "a certificate has a name that the name constraints of its CA do not allow";
-const UNSUPPORTED_MESSAGE =
+const UNSUPPORTED_CONSTRAINT_MESSAGE =
   "the name constraints of a CA cannot be checked: constrain only host names and IP addresses";
 
 /** Checks the certificates `below` a CA against its name constraints. Returns the violation, or null if there is none. */
@@ -35,11 +35,12 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
       subtrees.some(({ length }) => length !== 1) ||
       bases.some(({ tag }) => tag === DIRECTORY_NAME_TAG)
     )
-      return UNSUPPORTED_MESSAGE;
+      return UNSUPPORTED_CONSTRAINT_MESSAGE;
     for (const name of names) {
-      const ofType = bases.filter(({ tag }) => (tag & TYPE_BITS) === (name.tag & TYPE_BITS));
+      const ofType = bases.filter(({ tag }) => (tag & TAG_NUMBER_MASK) === (name.tag & TAG_NUMBER_MASK));
       if (ofType.length === 0) continue;
-      if (!isSupportedName(name) || ofType.some(({ tag }) => tag !== name.tag)) return UNSUPPORTED_MESSAGE;
+      if (!isIpOrWellFormedDnsName(name) || ofType.some(({ tag }) => tag !== name.tag))
+        return UNSUPPORTED_CONSTRAINT_MESSAGE;
       const isExclusion = list.tag === EXCLUDED_SUBTREES_TAG;
       if (ofType.some((base) => matchesConstraint(base, name, isExclusion)) === isExclusion)
         return VIOLATION_MESSAGE;
@@ -48,7 +49,7 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
   return null;
 }
 
-export function constrainsAddresses({ extensions }: CertificateFields): boolean {
+export function hasIpNameConstraints({ extensions }: CertificateFields): boolean {
   const lists = parseDerChildren(extensions.get(EXTENSION_OID.nameConstraints)?.value);
   return lists
     .flatMap(parseDerChildren)
@@ -56,7 +57,7 @@ export function constrainsAddresses({ extensions }: CertificateFields): boolean 
     .some(({ tag }) => tag === IP_ADDRESS_TAG);
 }
 
-function isSupportedName({ tag, content }: DerElement): boolean {
+function isIpOrWellFormedDnsName({ tag, content }: DerElement): boolean {
   return (
     tag === IP_ADDRESS_TAG || (tag === DNS_NAME_TAG && WELL_FORMED_HOST.test(content.toString("latin1")))
   );

@@ -3,9 +3,9 @@ import { createSecureContext, type SecureContext, type SecureContextOptions } fr
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { readPem } from "./tls-pem.ts";
 import { MISSING_SIGNATURE_USAGE_MESSAGE } from "../socket-problem.ts";
-import { HANDSHAKE_SIGNATURES } from "./tls-algorithms.ts";
+import { HANDSHAKE_SIGNATURE_ALGORITHMS } from "./tls-algorithms.ts";
 import type { Chain, ChainPolicy } from "./tls-chain.ts";
-import { forbidsSignatures } from "./tls-der.ts";
+import { lacksDigitalSignatureUsage } from "./tls-der.ts";
 
 /** The paths of PEM files. */
 export interface TlsFiles {
@@ -24,7 +24,7 @@ export interface TlsFiles {
  * The allowed TLS versions and algorithms. The default is TLS 1.2 and later with the runtime's ciphers. `ciphers`
  * affects only TLS 1.2.
  */
-export type TlsProtocol = Pick<
+export type TlsProtocolOptions = Pick<
   SecureContextOptions,
   "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve" | "sigalgs" | "secureOptions"
 >;
@@ -38,7 +38,7 @@ export interface CertificateExpiry {
 /** The minimum interval between reloads of the certificate files. */
 const RELOAD_INTERVAL_MS = 1000;
 
-const PEM_CERTIFICATES = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/gm;
+const PEM_CERTIFICATE_PATTERN = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/gm;
 
 /**
  * The certificate of this process and the CAs that it trusts. New connections use the present content of the files, so
@@ -47,12 +47,12 @@ const PEM_CERTIFICATES = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-
 export class TlsCredentials implements ChainPolicy {
   readonly allowsWeak: boolean;
   readonly #files: TlsFiles;
-  readonly #onProblem: (message: string) => void;
-  readonly #protocol: TlsProtocol;
+  readonly #onReloadFailed: (message: string) => void;
+  readonly #protocolOptions: TlsProtocolOptions;
   #pemTexts: readonly string[];
   #context: SecureContext;
   /** These three are parsed on first use, and reset to null when the files change. */
-  #trusted: Chain | null = null;
+  #trustedCas: Chain | null = null;
   #intermediates: Chain | null = null;
   #expiries: readonly CertificateExpiry[] | null = null;
   #nextReloadAtMs: number;
@@ -66,15 +66,15 @@ export class TlsCredentials implements ChainPolicy {
   constructor(
     files: TlsFiles,
     onProblem: (message: string) => void,
-    protocol: TlsProtocol = {},
+    protocol: TlsProtocolOptions = {},
     allowsWeak: boolean = false,
   ) {
     this.allowsWeak = allowsWeak;
     this.#files = files;
-    this.#protocol = allowsWeak ? protocol : { sigalgs: HANDSHAKE_SIGNATURES, ...protocol };
-    this.#onProblem = onProblem;
+    this.#protocolOptions = allowsWeak ? protocol : { sigalgs: HANDSHAKE_SIGNATURE_ALGORITHMS, ...protocol };
+    this.#onReloadFailed = onProblem;
     this.#pemTexts = readPemFiles(files);
-    this.#context = buildSecureContext(files, this.#pemTexts, this.#protocol);
+    this.#context = buildSecureContext(files, this.#pemTexts, this.#protocolOptions);
     this.#nextReloadAtMs = performance.now() + RELOAD_INTERVAL_MS;
   }
 
@@ -93,9 +93,9 @@ export class TlsCredentials implements ChainPolicy {
   }
 
   /** The trusted CA certificates currently in use. */
-  get trusted(): Chain {
-    this.#trusted ??= certificatesIn(this.#pemTexts[0]);
-    return this.#trusted;
+  get trustedCas(): Chain {
+    this.#trustedCas ??= certificatesIn(this.#pemTexts[0]);
+    return this.#trustedCas;
   }
 
   get intermediates(): Chain {
@@ -112,12 +112,12 @@ export class TlsCredentials implements ChainPolicy {
     if (performance.now() >= this.#nextReloadAtMs) this.#reload();
     if (this.#expiries !== null) return this.#expiries;
     const chain = certificatesIn(this.#pemTexts[1]);
-    const issuers = this.trusted.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
+    const issuers = this.trustedCas.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
     this.#expiries = [
-      { file: this.#files.cert ?? "", expiresAtMs: Math.min(...chain.map(expiryOf)) },
+      { file: this.#files.cert ?? "", expiresAtMs: Math.min(...chain.map(expiryTimeMs)) },
       {
         file: this.#files.ca,
-        expiresAtMs: Math.max(...(issuers.length > 0 ? issuers : this.trusted).map(expiryOf)),
+        expiresAtMs: Math.max(...(issuers.length > 0 ? issuers : this.trustedCas).map(expiryTimeMs)),
       },
     ].filter(({ expiresAtMs }) => Number.isFinite(expiresAtMs));
     return this.#expiries;
@@ -128,9 +128,9 @@ export class TlsCredentials implements ChainPolicy {
     try {
       const texts = readPemFiles(this.#files);
       if (texts.some((text, at) => text !== this.#pemTexts[at])) {
-        this.#context = buildSecureContext(this.#files, texts, this.#protocol);
+        this.#context = buildSecureContext(this.#files, texts, this.#protocolOptions);
         this.#pemTexts = texts;
-        this.#trusted = null;
+        this.#trustedCas = null;
         this.#intermediates = null;
         this.#expiries = null;
       }
@@ -138,14 +138,14 @@ export class TlsCredentials implements ChainPolicy {
     } catch (error) {
       this.#reloadFailures += 1;
       // Report only the second failure in a row: one is normal if the certificate is replaced just before its key.
-      if (this.#reloadFailures === 2) this.#onProblem(describeError(error));
+      if (this.#reloadFailures === 2) this.#onReloadFailed(describeError(error));
     }
   }
 }
 
 /** Returns the texts of ca, cert and key. */
 function readPemFiles({ ca, cert, key }: TlsFiles): readonly string[] {
-  return [ca, cert, key].map((path) => (path === null ? "" : withFileError(path, () => readPem(path))));
+  return [ca, cert, key].map((path) => (path === null ? "" : wrapTlsFileErrors(path, () => readPem(path))));
 }
 
 /**
@@ -155,36 +155,36 @@ function readPemFiles({ ca, cert, key }: TlsFiles): readonly string[] {
 function buildSecureContext(
   files: TlsFiles,
   [ca = "", cert = "", key = ""]: readonly string[],
-  protocol: TlsProtocol,
+  protocol: TlsProtocolOptions,
 ): SecureContext {
-  withFileError(files.ca, () => new X509Certificate(ca));
+  wrapTlsFileErrors(files.ca, () => new X509Certificate(ca));
   // Trust every certificate in the CA file, even an intermediate CA whose root is missing.
   const options = { ca, allowPartialTrustChain: true, minVersion: "TLSv1.2", ...protocol } as const;
   if (files.cert === null || files.key === null) return createSecureContext(options);
-  const certificate = withFileError(files.cert, () => new X509Certificate(cert));
-  const privateKey = withFileError(files.key, () => createPrivateKey(key));
+  const certificate = wrapTlsFileErrors(files.cert, () => new X509Certificate(cert));
+  const privateKey = wrapTlsFileErrors(files.key, () => createPrivateKey(key));
   if (!certificate.checkPrivateKey(privateKey)) {
     throw new RaftKvError("failedPrecondition", `${files.key} is not the key of ${files.cert}`);
   }
   // Reject early: without the digitalSignature usage, the TLS library can serve only with an RSA key.
   if (
     privateKey.asymmetricKeyType !== "rsa" &&
-    withFileError(files.cert, () => forbidsSignatures(certificate))
+    wrapTlsFileErrors(files.cert, () => lacksDigitalSignatureUsage(certificate))
   ) {
     throw new RaftKvError(
       "failedPrecondition",
       `${files.cert} cannot be used: ${MISSING_SIGNATURE_USAGE_MESSAGE}`,
     );
   }
-  return withFileError(files.cert, () => createSecureContext({ ...options, cert, key }));
+  return wrapTlsFileErrors(files.cert, () => createSecureContext({ ...options, cert, key }));
 }
 
-function expiryOf({ validTo }: X509Certificate): number {
+function expiryTimeMs({ validTo }: X509Certificate): number {
   return Date.parse(validTo);
 }
 
 function certificatesIn(text: string = ""): Chain {
-  return (text.match(PEM_CERTIFICATES) ?? []).flatMap(parseCertificateOrSkip);
+  return (text.match(PEM_CERTIFICATE_PATTERN) ?? []).flatMap(parseCertificateOrSkip);
 }
 
 function parseCertificateOrSkip(pem: string): Chain {
@@ -195,7 +195,7 @@ function parseCertificateOrSkip(pem: string): Chain {
   }
 }
 
-function withFileError<T>(path: string, use: () => T): T {
+function wrapTlsFileErrors<T>(path: string, use: () => T): T {
   try {
     return use();
   } catch (error) {

@@ -2,8 +2,8 @@
 import type { X509Certificate } from "node:crypto";
 import { pemText } from "./tls-pem.ts";
 
-const INTEGER = 0x02;
-const SEQUENCE = 0x30;
+const INTEGER_TAG = 0x02;
+const SEQUENCE_TAG = 0x30;
 const TIME_TAGS: ReadonlySet<number> = new Set([0x17, 0x18]);
 const EXTENSIONS_TAG = 0xa3;
 const DIGITAL_SIGNATURE_BIT = 0x80;
@@ -31,7 +31,7 @@ interface Extension {
 
 export interface CertificateFields {
   /** The content of the signature's AlgorithmIdentifier, in hexadecimal digits. */
-  readonly algorithm: string;
+  readonly signatureAlgorithm: string;
   /** The issuer's name, normalized for comparison with `RevokedSerials.issuer`. */
   readonly issuer: string;
   /** The SubjectPublicKeyInfo. */
@@ -52,8 +52,8 @@ export interface RevokedSerials {
 
 /** Parses the fields that `X509Certificate` does not expose. Throws if the certificate is malformed. */
 export function parseCertificateFields({ raw }: X509Certificate): CertificateFields {
-  const fields = signedFields(parseDerElements(raw)[0]);
-  const [algorithm, issuer, , , publicKey] = fields.filter(({ tag }) => tag === SEQUENCE);
+  const fields = parseToBeSignedFields(parseDerElements(raw)[0]);
+  const [algorithm, issuer, , , publicKey] = fields.filter(({ tag }) => tag === SEQUENCE_TAG);
   const [list] = parseDerChildren(fields.find(({ tag }) => tag === EXTENSIONS_TAG));
   const extensions = new Map<string, Extension>();
   for (const [id, ...rest] of parseDerChildren(list).map(parseDerChildren)) {
@@ -68,7 +68,7 @@ export function parseCertificateFields({ raw }: X509Certificate): CertificateFie
     });
   }
   return {
-    algorithm: algorithm?.content.toString("hex") ?? "",
+    signatureAlgorithm: algorithm?.content.toString("hex") ?? "",
     issuer: normalizeIssuerName(issuer),
     publicKey,
     extensions,
@@ -76,7 +76,7 @@ export function parseCertificateFields({ raw }: X509Certificate): CertificateFie
 }
 
 /** Returns whether a certificate has a key usage, and `digitalSignature` is not part of it. */
-export function forbidsSignatures(certificate: X509Certificate): boolean {
+export function lacksDigitalSignatureUsage(certificate: X509Certificate): boolean {
   const bits = parseCertificateFields(certificate).extensions.get(EXTENSION_OID.keyUsage)?.value;
   return bits !== undefined && ((bits.content[1] ?? 0) & DIGITAL_SIGNATURE_BIT) === 0;
 }
@@ -85,9 +85,9 @@ export function forbidsSignatures(certificate: X509Certificate): boolean {
 export function parseRevocationLists(file: Buffer): readonly RevokedSerials[] {
   const blocks = [...pemText(file).matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
   const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
-  if (encoded.some((bytes) => bytes[0] !== SEQUENCE)) throw new Error(NOT_A_CRL);
+  if (encoded.some((bytes) => bytes[0] !== SEQUENCE_TAG)) throw new Error(NOT_A_CRL_MESSAGE);
   return encoded.flatMap(parseDerElements).map((list) => {
-    const [, issuer] = signedFields(list).filter(({ tag }) => tag === SEQUENCE);
+    const [, issuer] = parseToBeSignedFields(list).filter(({ tag }) => tag === SEQUENCE_TAG);
     return { serials: new Set(serialsOf(list)), issuer: normalizeIssuerName(issuer) };
   });
 }
@@ -97,18 +97,18 @@ export function normalizeSerialNumber(digits: string): string {
   return digits.toUpperCase().replace(/^0+/, "");
 }
 
-const NOT_A_CRL = "it is no certificate revocation list";
+const NOT_A_CRL_MESSAGE = "it is no certificate revocation list";
 
 function serialsOf(list: DerElement): readonly string[] {
-  const fields = signedFields(list);
+  const fields = parseToBeSignedFields(list);
   // The revoked entries follow the CRL's last timestamp. If no top-level field is a timestamp, the file is not a CRL;
   // it may be a certificate.
   const lastTime = fields.findLastIndex(({ tag }) => TIME_TAGS.has(tag));
-  if (lastTime < 0) throw new Error(NOT_A_CRL);
+  if (lastTime < 0) throw new Error(NOT_A_CRL_MESSAGE);
   const entries = fields[lastTime + 1];
-  return parseDerChildren(entries?.tag === SEQUENCE ? entries : undefined).map((entry) => {
+  return parseDerChildren(entries?.tag === SEQUENCE_TAG ? entries : undefined).map((entry) => {
     const [serial] = parseDerChildren(entry);
-    if (serial?.tag !== INTEGER) throw new Error(NOT_A_CRL);
+    if (serial?.tag !== INTEGER_TAG) throw new Error(NOT_A_CRL_MESSAGE);
     return normalizeSerialNumber(serial.content.toString("hex"));
   });
 }
@@ -122,7 +122,7 @@ function normalizeIssuerName(name: DerElement | undefined): string {
   return values.toSorted().join("\n");
 }
 
-function signedFields(signed: DerElement | undefined): readonly DerElement[] {
+function parseToBeSignedFields(signed: DerElement | undefined): readonly DerElement[] {
   return parseDerChildren(parseDerChildren(signed)[0]);
 }
 

@@ -1,7 +1,7 @@
 /** Accepts TLS connections, and verifies client certificates. */
 import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
-import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
+import { listenTcp, throwError, TcpSocket, type ByteStream } from "../tcp-socket.ts";
 import { allowedNamesViolation, type AllowedNames, type RevocationList } from "./tls-admission.ts";
 import { presentedChain, verifiedChain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
@@ -38,7 +38,7 @@ export const TLS_HANDSHAKE_BYTE = 0x16;
 const ALPN_PROTOCOLS = Buffer.from("\x02h2\x08http/1.1", "latin1");
 
 /** The limit on bytes buffered before the handshake starts. A ClientHello is about 2 KB, and the client then waits. */
-const MAX_HELLO_BYTES = 16_384;
+const MAX_CLIENT_HELLO_BYTES = 16_384;
 
 /**
  * Spreads TLS handshakes over turns of the event loop. Anyone can start one, and 1,000 at once would delay heartbeats
@@ -55,10 +55,10 @@ const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
  */
 const MAX_REJECTED_CLIENT_BYTES = 4096;
 
-const rejectedClientQueue = new TurnQueue();
+const rejectedClientInputQueue = new TurnQueue();
 
 /** How many bytes refused connections have sent. */
-const bytesFromRejectedClients = new WeakMap<TcpSocket, number>();
+const byteCountByRejectedClient = new WeakMap<TcpSocket, number>();
 
 /** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
 const bytesAwaitingSourceCheck = new WeakMap<TcpSocket, Buffer[]>();
@@ -80,13 +80,13 @@ export function listenTls(
       ...plain,
       data(socket, bytes) {
         const { data: connection } = socket;
-        if (connection.hasReceivedBytes) return deliver(connection, bytes);
+        if (connection.hasReceivedBytes) return emitReceivedBytes(connection, bytes);
         if (bytes[0] === TLS_HANDSHAKE_BYTE || pendingClientHellos.has(connection)) {
           return queueHandshake(connection, bytes, (hello) => startTls(socket, hello, tls, encrypted));
         }
         connection.hasReceivedBytes = true;
         connection.refusal = tls.allowsPlain ? null : "this port accepts only connections with TLS";
-        deliver(connection, bytes);
+        emitReceivedBytes(connection, bytes);
       },
     };
   });
@@ -96,15 +96,15 @@ export function listenTls(
  * Emits received bytes as a "data" event. The input of a rejected client is truncated and goes through a queue, so that
  * malformed frames cannot stall the server.
  */
-function deliver(connection: TcpSocket, bytes: Buffer): void {
+function emitReceivedBytes(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
   const waiting = bytesAwaitingSourceCheck.get(connection);
   if (waiting !== undefined) return void waiting.push(Buffer.from(bytes));
-  const before = bytesFromRejectedClients.get(connection) ?? 0;
+  const before = byteCountByRejectedClient.get(connection) ?? 0;
   if (before >= MAX_REJECTED_CLIENT_BYTES) return;
-  bytesFromRejectedClients.set(connection, before + bytes.length);
+  byteCountByRejectedClient.set(connection, before + bytes.length);
   const start = Buffer.from(bytes.subarray(0, MAX_REJECTED_CLIENT_BYTES - before));
-  rejectedClientQueue.add({
+  rejectedClientInputQueue.add({
     run() {
       if (!connection.destroyed) connection.emit("data", start);
     },
@@ -115,7 +115,7 @@ function deliver(connection: TcpSocket, bytes: Buffer): void {
 function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buffer) => void): void {
   const earlier = pendingClientHellos.get(connection);
   const hello = earlier === undefined ? bytes : Buffer.concat([earlier, bytes]);
-  if (hello.length > MAX_HELLO_BYTES) return connection.destroy();
+  if (hello.length > MAX_CLIENT_HELLO_BYTES) return connection.destroy();
   pendingClientHellos.set(connection, hello);
   if (earlier !== undefined) return;
   handshakeQueue.add({
@@ -162,7 +162,7 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
   return {
     ...plain,
     open() {},
-    data: ({ data }, bytes) => deliver(data, bytes),
+    data: ({ data }, bytes) => emitReceivedBytes(data, bytes),
     handshake(socket, isComplete, error) {
       if (isComplete) verifyClient(socket, tls);
       else if (error !== null && !isConnectionReset(error)) socket.data.emit("error", error);
@@ -170,7 +170,7 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
     error(socket, error) {
       // An error other than a TLS protocol error is a bug in a handler, and must end the process.
       if (isTlsProtocolError(error)) socket.data.emit("error", error);
-      else setImmediate(() => raise(error));
+      else setImmediate(() => throwError(error));
     },
   };
 }
@@ -188,7 +188,7 @@ function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
   connection.certificate = certificate;
   trackClient(connection, certificate);
   // A Unix socket has no source address.
-  if (tls.sourceRefusal === undefined || connection.localPath !== null)
+  if (tls.sourceRefusal === undefined || connection.unixSocketPath !== null)
     return void (connection.refusal = null);
   const waiting: Buffer[] = [];
   bytesAwaitingSourceCheck.set(connection, waiting);
@@ -197,7 +197,7 @@ function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
     bytesAwaitingSourceCheck.delete(connection);
     connection.refusal = verdict;
     connection.resume();
-    for (const bytes of waiting) if (!connection.destroyed) deliver(connection, bytes);
+    for (const bytes of waiting) if (!connection.destroyed) emitReceivedBytes(connection, bytes);
   };
   void tls.sourceRefusal(certificate, connection.remoteAddress ?? "").then(release);
 }

@@ -10,7 +10,7 @@ import type { Handlers } from "../../../api/rpc-server.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { invalid } from "../../../base/received.ts";
+import { invalidArgumentError } from "../../../base/received.ts";
 import type { Addresses } from "../../../net/member-addresses.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
@@ -33,7 +33,7 @@ export class IncomingClusterCalls {
    * Counts the calls that may change how this member starts: accepted Claim RPCs, and Raft messages from any cluster
    * other than the last one that sent a Claim.
    */
-  receivedCallCount = 0;
+  relevantCallCount = 0;
   readonly #clock: Clock;
   readonly #resolver: Resolver;
   #lastRaftMessage: { readonly clusterId: string; readonly atMs: number } | null = null;
@@ -47,7 +47,7 @@ export class IncomingClusterCalls {
   }
 
   /** The id of the last cluster that has sent a Raft message here; null if none has. */
-  get lastCallingClusterId(): string | null {
+  get lastRaftSenderClusterId(): string | null {
     return this.#lastRaftMessage?.clusterId ?? null;
   }
 
@@ -61,7 +61,7 @@ export class IncomingClusterCalls {
   clusterBlockingBootstrap(intent: Intent): string | null {
     const call = this.#lastRaftMessage;
     if (call === null || call.clusterId === this.#lastNoticeClusterId) return null;
-    const creation = intent.kind === "manual" ? intent.creation : null;
+    const creation = intent.kind === "manual" ? intent.creationMethod : null;
     const restoresAlone =
       creation?.kind === "bootstrap" && creation.members.length === 1 && creation.origin?.backupPath;
     return restoresAlone || this.#clock.nowMs() < call.atMs + MEMBERSHIP_NOTICE_TIMEOUT_MS
@@ -83,14 +83,14 @@ export class IncomingClusterCalls {
   acceptMembershipNotice(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
     const claimed = memberOf(claim.members, claim.id);
     if (claimed === null || claim.members.length < 2)
-      throw invalid("a claim lists the claimed member and its sender");
+      throw invalidArgumentError("a claim lists the claimed member and its sender");
     this.#lastNoticeClusterId = claim.clusterId;
     const { host } = splitAddress(claimed.address);
     const isOwn =
       ownAddresses.length === 0 || ownAddresses.some((address) => splitAddress(address).host === host);
     if (!isOwn && !this.#resolver.isAddress(host)) return false;
     this.#membershipNotice = claim;
-    this.receivedCallCount += 1;
+    this.relevantCallCount += 1;
     return true;
   }
 
@@ -101,7 +101,7 @@ export class IncomingClusterCalls {
     const called = async ({ clusterId }: Recipient): Promise<never> => {
       if (clusterId !== "" && clusterId !== this.#lastNoticeClusterId) {
         this.#lastRaftMessage = { clusterId, atMs: this.#clock.nowMs() };
-        this.receivedCallCount += 1;
+        this.relevantCallCount += 1;
       }
       throw new RaftKvError("unavailable", "the server is being created");
     };
@@ -140,7 +140,12 @@ export function membershipNoticeHandler(
     if (clusterId === identity.clusterId || identity.formerClusters?.includes(clusterId) === true) return;
     report(sender, `server ${id} of cluster ${clusterId}`);
     const self = memberOf(node.status().configuration, identity.serverId);
-    if (incomingClusterCalls.acceptMembershipNotice(claim, self === null ? [] : [addresses.advertised(self)]))
+    if (
+      incomingClusterCalls.acceptMembershipNotice(
+        claim,
+        self === null ? [] : [addresses.advertisedAddress(self)],
+      )
+    )
       incidents.recordAddressConflict(claim);
   };
 }

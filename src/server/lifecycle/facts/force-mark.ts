@@ -45,7 +45,7 @@ export class ForcedStartMarker {
   }
 
   /** Saves the reason for refusing --force-new-cluster in the marker file, and then rejects with "failedPrecondition". */
-  async refuse(why: string): Promise<never> {
+  async saveRefusalAndThrow(why: string): Promise<never> {
     await this.set(why);
     throw this.#refusalError(why);
   }
@@ -60,7 +60,7 @@ export class ForcedStartMarker {
     return (await this.readRefusalReason()) === "" ? "done" : "refused";
   }
 
-  logIgnored(log: Logger): void {
+  warnFlagIgnored(log: Logger): void {
     const how = `Remove the flag. To force a new cluster again, run ${quotedCommand("rm", this.path)}, and restart with the flag`;
     log.warn(`--force-new-cluster is ignored, because the previous start had it, too. ${how}`);
   }

@@ -1,6 +1,6 @@
 /** Gathers the facts from which a member decides its next step, and remembers those that later decisions need. */
 import { assert } from "../../../base/assert.ts";
-import { RaftKvError, expectedError } from "../../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import type { Clock } from "../../../base/clock.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberOptions } from "../../options.ts";
@@ -26,7 +26,7 @@ import { isActiveMembership, ownPeerState } from "../model/own-peer-state.ts";
 import {
   type Platform,
   type PlatformState,
-  type PollOptions,
+  type PlatformReadOptions,
   peersInOrdinalRange,
 } from "../model/platform.ts";
 import type { Step } from "../model/step.ts";
@@ -34,17 +34,17 @@ import { confirmLeader } from "../steps/joining.ts";
 import type { IncomingClusterCalls } from "./callers.ts";
 import { type SurveyQuery, type SurveyDependencies, surveyPeers } from "./survey.ts";
 
-const ANSWER_TIMEOUT_MS = 2000;
+const SURVEY_TIMEOUT_MS = 2000;
 /** The timeout for reading the platform (Kubernetes). A member with files must be able to start and stop without it. */
 const PLATFORM_TIMEOUT_MS = 3000;
-const UNCACHED_READ: PollOptions = { maxAgeMs: 0 };
+const UNCACHED_READ: PlatformReadOptions = { maxAgeMs: 0 };
 
 export interface Decision {
   readonly step: Step;
   readonly facts: Facts;
 }
 
-type DesiredMembers = Pick<PeerSurvey, "platformState" | "desiredMembers" | "lookupFailure">;
+type DesiredMembersLookup = Pick<PeerSurvey, "platformState" | "desiredMembers" | "memberLookupFailure">;
 
 export class FactCollector {
   readonly #options: MemberOptions;
@@ -52,7 +52,7 @@ export class FactCollector {
   readonly #incomingCalls: IncomingClusterCalls;
   readonly #clock: Clock;
   #rememberedFacts: RememberedFacts = NO_REMEMBERED_FACTS;
-  #waitingSinceMs: number | null = null;
+  #startupWaitBeganAtMs: number | null = null;
   #leaderSeenAtMs: number;
 
   constructor(options: MemberOptions, surveyor: () => SurveyDependencies, callers: IncomingClusterCalls) {
@@ -63,9 +63,9 @@ export class FactCollector {
     this.#leaderSeenAtMs = this.#clock.nowMs();
   }
 
-  /** Starts the clock for `Facts.waitedMs`, unless it is already running. */
-  startWaitTimer(): void {
-    this.#waitingSinceMs ??= this.#clock.nowMs();
+  /** Starts the clock for `Facts.startupWaitedMs`, unless it is already running. */
+  markStartupWaitBegun(): void {
+    this.#startupWaitBeganAtMs ??= this.#clock.nowMs();
   }
 
   /** Decides the next step, and surveys the peers first if the decision needs that. */
@@ -90,19 +90,19 @@ export class FactCollector {
       intent,
       local,
       survey,
-      rememberedFacts: this.#factsWithIncomingCalls(),
-      waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
+      rememberedFacts: this.#mergeIncomingCalls(),
+      startupWaitedMs: nowMs - (this.#startupWaitBeganAtMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
     // A Claim RPC, in which another cluster lists this address as its member, counts for one decision only. That
     // cluster sends the RPC again as long as it lists the address.
     if (local.kind === "files" && local.phase === "serving")
-      this.#rememberedFacts = { ...this.#rememberedFacts, addressListedByCluster: null };
+      this.#rememberedFacts = { ...this.#rememberedFacts, ownAddressInOtherCluster: null };
     return { step: decide(facts), facts };
   }
 
   /** Resolves to the desired members: from the platform, or else from the list of initial members. */
-  async readDesiredMembers(poll?: PollOptions): Promise<DesiredMembers> {
+  async readDesiredMembers(poll?: PlatformReadOptions): Promise<DesiredMembersLookup> {
     const { intent } = this.#options;
     if (intent.kind === "manual") return EMPTY_SURVEY;
     try {
@@ -110,23 +110,27 @@ export class FactCollector {
         return {
           platformState: null,
           desiredMembers: await intent.peers.initialMembers(),
-          lookupFailure: "",
+          memberLookupFailure: "",
         };
       const view = await readPlatformWithTimeout(intent.platform, this.#clock, poll);
       return {
         platformState: view,
         desiredMembers: peersInOrdinalRange(intent.peers, 0, view.wantedSize),
-        lookupFailure: "",
+        memberLookupFailure: "",
       };
     } catch (error) {
-      return { platformState: null, desiredMembers: [], lookupFailure: expectedError(error).message };
+      return {
+        platformState: null,
+        desiredMembers: [],
+        memberLookupFailure: raftKvErrorOrRethrow(error).message,
+      };
     }
   }
 
   /** Surveys the peers. `changes` overrides the default query, which suits a member that is not serving yet. */
   async survey(
     local: NoFiles | OwnFiles,
-    wanted: DesiredMembers,
+    wanted: DesiredMembersLookup,
     changes: Partial<SurveyQuery> = {},
   ): Promise<PeerSurvey> {
     const { intent } = this.#options;
@@ -134,26 +138,30 @@ export class FactCollector {
       ...this.#buildSurveyQuery(local, wanted),
       ...changes,
     });
-    if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
+    if (intent.kind === "manual") return { ...wanted, peers: answers, isOwnRemovalConfirmed: false };
     // On a platform, an empty peer always reports `waitingAt`. If that field is missing, the peer only looks empty
     // because it is still converting etcd's files.
     const peers = answers.map((answer): SurveyedPeer => {
       const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
       return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;
     });
-    return { ...wanted, peers, isRemoved: local.kind === "files" && (await this.#isRemoved(local, peers)) };
+    return {
+      ...wanted,
+      peers,
+      isOwnRemovalConfirmed: local.kind === "files" && (await this.#isOwnRemovalConfirmed(local, peers)),
+    };
   }
 
-  #buildSurveyQuery(local: NoFiles | OwnFiles, wanted: DesiredMembers): SurveyQuery {
-    const { intent, contacts } = this.#options;
-    const rememberedFacts = this.#factsWithIncomingCalls();
+  #buildSurveyQuery(local: NoFiles | OwnFiles, wanted: DesiredMembersLookup): SurveyQuery {
+    const { intent, contactAddresses } = this.#options;
+    const rememberedFacts = this.#mergeIncomingCalls();
     const own = local.kind === "files" && isActiveMembership(local) ? local : null;
-    const query = { ownId: own?.id ?? null, timeoutMs: ANSWER_TIMEOUT_MS };
+    const query = { ownId: own?.id ?? null, timeoutMs: SURVEY_TIMEOUT_MS };
     if (intent.kind === "manual") {
       const all = [
-        ...(intent.rejoinsIfListed ? intent.addresses : []),
-        ...contacts,
-        ...(rememberedFacts.cluster?.addresses ?? []),
+        ...(intent.rejoinsIfListed ? intent.ownAddresses : []),
+        ...contactAddresses,
+        ...(rememberedFacts.lastSeenCluster?.addresses ?? []),
       ];
       const members = ownReplicaState(local)?.members ?? [];
       return {
@@ -161,7 +169,7 @@ export class FactCollector {
         clusterId: own?.clusterId ?? "",
         contacts: all,
         members,
-        aliases: intent.addresses,
+        aliases: intent.ownAddresses,
         detailLevel: "status",
       };
     }
@@ -171,8 +179,8 @@ export class FactCollector {
       own ??
       wanted.platformState?.record ??
       former ??
-      rememberedFacts.cluster ??
-      parseRecoveryOrder(intent.order);
+      rememberedFacts.lastSeenCluster ??
+      parseRecoveryOrder(intent.recoveryOrderText);
     return {
       ...query,
       clusterId: meant?.clusterId ?? "",
@@ -187,9 +195,9 @@ export class FactCollector {
    * Resolves to whether this member was removed from its cluster. Only a leader that a majority confirms is trusted,
    * because a deposed leader may have an outdated member list, and an uncommitted removal can be undone.
    */
-  async #isRemoved(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
+  async #isOwnRemovalConfirmed(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
     const cluster = groupPeersByCluster(peers).find(({ clusterId }) => clusterId === local.clusterId);
-    const leader = cluster?.members.find(({ address }) => address === cluster.leader);
+    const leader = cluster?.members.find(({ address }) => address === cluster.leaderAddress);
     if (!cluster || !leader || !isActiveMembership(local) || memberOf(cluster.members, local.id) !== null)
       return false;
     const confirmed = await confirmLeader(
@@ -210,12 +218,12 @@ export class FactCollector {
     );
   }
 
-  #factsWithIncomingCalls(): RememberedFacts {
+  #mergeIncomingCalls(): RememberedFacts {
     const claim = this.#incomingCalls.takeMembershipNotice();
     if (claim !== null) this.#rememberedFacts = rememberMembershipNotice(this.#rememberedFacts, claim);
     return {
       ...this.#rememberedFacts,
-      callingClusterId: this.#incomingCalls.clusterBlockingBootstrap(this.#options.intent),
+      raftSenderClusterId: this.#incomingCalls.clusterBlockingBootstrap(this.#options.intent),
     };
   }
 }
@@ -224,7 +232,7 @@ export class FactCollector {
 export function readPlatformWithTimeout(
   platform: Platform,
   clock: Clock,
-  poll?: PollOptions,
+  poll?: PlatformReadOptions,
 ): Promise<PlatformState> {
   const late = Promise.withResolvers<never>();
   const timer = clock.setTimer(PLATFORM_TIMEOUT_MS, () =>

@@ -16,20 +16,23 @@ import {
 } from "../../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { moveFile, removeFile, renameOver } from "../../../engine/storage/fs/removal.ts";
-import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
+import {
+  deleteSetAsideDirectory,
+  listSetAsideDirectories,
+} from "../../../engine/storage/rebuild/set-aside.ts";
 import {
   listServers,
   DIVERGED_MARKER_FILE,
-  serverFiles,
-  type ServerFiles,
+  serverPaths,
+  type ServerPaths,
 } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { KnownCluster, MembershipRecord } from "../model/facts.ts";
 
 const MEMBERSHIP_STATUS_FILE = "raftkv-standing.json";
 const MEMBER_FILE_PATTERN = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
-const SET_ASIDE_NAME = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
-const UNFINISHED_MOVE_NAME = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
+const SET_ASIDE_DIRECTORY_PATTERN = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
+const UNFINISHED_SET_ASIDE_PATTERN = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
 
 export interface StateLocation {
   readonly fs: FileSystem;
@@ -76,7 +79,7 @@ export async function setMemberFilesAside(
   const { fs, stateDirectory } = location;
   const isCovered =
     own?.standing === "removed" &&
-    !fs.exists(`${serverFiles(stateDirectory, own.id).directory}/${DIVERGED_MARKER_FILE}`);
+    !fs.exists(`${serverPaths(stateDirectory, own.id).directory}/${DIVERGED_MARKER_FILE}`);
   const prefix = setAsideDirectoryPrefix(isCovered ? "removed" : "replaced", own?.clusterId || "unknown");
   const number = 1 + ((await setAsideDirectoryNumbers(location, prefix)).at(-1) ?? 0);
   const target = `${stateDirectory}/${prefix}${number}`;
@@ -95,7 +98,7 @@ export async function findSetAsideCluster({
   let clusterId: string | null = null;
   const addresses: string[] = [];
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
-    const owner = SET_ASIDE_NAME.exec(name)?.[1];
+    const owner = SET_ASIDE_DIRECTORY_PATTERN.exec(name)?.[1];
     if (owner === undefined) continue;
     clusterId = owner;
     addresses.push(
@@ -109,7 +112,7 @@ export async function findSetAsideCluster({
 /** Finishes a `setMemberFilesAside` that was interrupted. */
 export async function finishSettingAside(location: StateLocation): Promise<void> {
   for (const name of (await location.fs.listDirectory(location.stateDirectory)) ?? []) {
-    const target = UNFINISHED_MOVE_NAME.exec(name)?.[1];
+    const target = UNFINISHED_SET_ASIDE_PATTERN.exec(name)?.[1];
     if (target !== undefined) await moveMemberFiles(location, `${location.stateDirectory}/${target}`);
   }
 }
@@ -117,8 +120,8 @@ export async function finishSettingAside(location: StateLocation): Promise<void>
 async function moveMemberFiles({ fs, stateDirectory }: StateLocation, target: string): Promise<void> {
   await using locks = new AsyncDisposableStack();
   for (const id of await listServers(fs, stateDirectory)) {
-    const files = serverFiles(stateDirectory, id);
-    if (fs.exists(files.lock)) locks.adopt(await takeLock(fs, files, id), (lock) => lock.release());
+    const files = serverPaths(stateDirectory, id);
+    if (fs.exists(files.lockFile)) locks.adopt(await takeLock(fs, files, id), (lock) => lock.release());
   }
   const unfinished = temporaryPath(target);
   await makeDirectoryDurably(fs, unfinished);
@@ -137,22 +140,23 @@ async function moveMemberFiles({ fs, stateDirectory }: StateLocation, target: st
 export async function listRemovedMemberFiles(
   location: StateLocation,
   clusterId: string,
-): Promise<readonly ServerFiles[]> {
+): Promise<readonly ServerPaths[]> {
   const prefix = setAsideDirectoryPrefix("removed", clusterId);
-  const found: ServerFiles[] = [];
+  const found: ServerPaths[] = [];
   for (const number of await setAsideDirectoryNumbers(location, prefix)) {
     const directory = `${location.stateDirectory}/${prefix}${number}`;
-    found.push(...(await listServers(location.fs, directory)).map((id) => serverFiles(directory, id)));
+    found.push(...(await listServers(location.fs, directory)).map((id) => serverPaths(directory, id)));
   }
   return found;
 }
 
 /** Deletes a removed member's set-aside files. The caller must have verified that the cluster has their data. */
-export async function deleteRemovedMemberFiles(fs: FileSystem, files: ServerFiles): Promise<void> {
-  for (const nested of await listSetAside(fs, files)) await discardSetAside(fs, nested, "verifiedCopy");
+export async function deleteRemovedMemberFiles(fs: FileSystem, files: ServerPaths): Promise<void> {
+  for (const nested of await listSetAsideDirectories(fs, files))
+    await deleteSetAsideDirectory(fs, nested, "verifiedCopy");
   for (const name of (await fs.listDirectory(files.stateDir)) ?? [])
     if (name.includes(".")) await removeFile(fs, `${files.stateDir}/${name}`, "verifiedCopy");
-  await discardSetAside(fs, files, "verifiedCopy");
+  await deleteSetAsideDirectory(fs, files, "verifiedCopy");
 }
 
 function setAsideDirectoryPrefix(kind: "removed" | "replaced", clusterId: string): string {

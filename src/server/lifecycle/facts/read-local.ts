@@ -11,7 +11,7 @@
  *
  * server_N/corrupt makes every reader of the data fail, so it shows as damage that is beyond repair.
  */
-import { RaftKvError, expectedError } from "../../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
@@ -23,13 +23,13 @@ import {
 } from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
-import { rankingFromFiles, readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
+import { rankCriteriaFromFiles, readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
 import {
   LISTED_BY_OTHER_CLUSTER_FILE,
   DIVERGED_MARKER_FILE,
-  type ServerFiles,
+  type ServerPaths,
   listServers,
-  serverFiles,
+  serverPaths,
 } from "../../../engine/storage/server-files.ts";
 import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import { decodeStateFile, readIdentities } from "../../../engine/storage/state-file.ts";
@@ -49,9 +49,11 @@ export const REFUSED_ORDER_FILE = "raftkv-refused-order";
 export async function readLocalState(location: StateLocation, intent: Intent): Promise<NoFiles | OwnFiles> {
   const { fs, stateDirectory } = location;
   const isAutomatic = intent.kind === "automatic";
-  const refusedOrder = isAutomatic ? await readText(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`) : "";
+  const refusedOrder = isAutomatic
+    ? await readTextOrEmpty(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`)
+    : "";
   const id = (isAutomatic ? null : intent.id) ?? (await findServerIdInDirectory(fs, stateDirectory));
-  const files = id === null ? null : serverFiles(stateDirectory, id);
+  const files = id === null ? null : serverPaths(stateDirectory, id);
   const isStateDamaged = files !== null && (await hasDamagedStateFile(fs, files));
   if (files === null || (!isStateDamaged && !fs.exists(files.stateFile)))
     return {
@@ -74,14 +76,14 @@ export async function readLocalState(location: StateLocation, intent: Intent): P
     savedMemberAddresses: [...members.map(({ address }) => address), ...hinted],
     formerClusters,
     yieldsToClaims,
-    log: "unread",
+    logSummary: "unread",
     phase: "closed",
   };
 }
 
 function detectFilesCondition(
   fs: FileSystem,
-  files: ServerFiles,
+  files: ServerPaths,
   intent: Intent,
   isStateDamaged: boolean,
 ): FilesCondition {
@@ -92,7 +94,7 @@ function detectFilesCondition(
   return isStateDamaged || isMarkedDamaged(fs, files) ? "damaged" : "intact";
 }
 
-async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise<ServerIdentity> {
+async function readIdentity(fs: FileSystem, { stateFile }: ServerPaths): Promise<ServerIdentity> {
   const bytes = await readRequiredFile(fs, stateFile);
   return (decodeFormat1State(stateFile, bytes) ?? decodeStateFile(stateFile, bytes)).identity;
 }
@@ -101,14 +103,14 @@ async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise
  * Recovers the member's identity when the state file is damaged. This requires reading the whole log, so only a member
  * with --auto-join does it here. Other members get a blank identity until their files are repaired.
  */
-async function recoverIdentity(fs: FileSystem, files: ServerFiles, intent: Intent): Promise<ServerIdentity> {
+async function recoverIdentity(fs: FileSystem, files: ServerPaths, intent: Intent): Promise<ServerIdentity> {
   const { serverId } = files;
   const found = intent.kind === "automatic" ? await readRecoverableState(fs, files, serverId) : null;
   return { serverId, clusterId: found?.clusterId ?? "", members: found?.configuration ?? [] };
 }
 
 /** Resolves to "" if the file does not exist. */
-export async function readText(fs: FileSystem, path: string): Promise<string> {
+export async function readTextOrEmpty(fs: FileSystem, path: string): Promise<string> {
   return fs.exists(path) ? Buffer.from((await fs.readFile(path)) ?? []).toString() : "";
 }
 
@@ -120,26 +122,26 @@ export async function readLogSummary(
   { fs, stateDirectory }: StateLocation,
   { id, condition, phase }: OwnFiles,
 ): Promise<ReplicaState | "unreadable"> {
-  const stopped = await readStoppedServer(fs, stateDirectory, id, true).catch(expectedError);
+  const stopped = await readStoppedServer(fs, stateDirectory, id, true).catch(raftKvErrorOrRethrow);
   if (stopped instanceof RaftKvError) {
     if (stopped.code === "corruption" || condition === "beyondRepair") return "unreadable";
     throw stopped;
   }
-  const { identity, hardState, last, configurations, segments } = stopped;
+  const { identity, hardState, lastPosition, configurations, segments } = stopped;
   await closeSegments(segments);
   const replica = replicaStateFromStatus({
     id,
     clusterId: identity.clusterId,
     role: "follower",
     term: hardState.currentTerm,
-    lastLogIndex: last.index,
-    lastLogTerm: last.term,
+    lastLogIndex: lastPosition.index,
+    lastLogTerm: lastPosition.term,
     abstains: hardState.abstainsUntil !== null,
     members: configurations[0] ?? [],
     // The configuration's real index is at most the last log index. This estimate is enough until the files are open.
-    configurationIndex: last.index,
+    configurationIndex: lastPosition.index,
   });
-  const rank = rankingFromFiles(stopped);
+  const rank = rankCriteriaFromFiles(stopped);
   return { ...replica, ...rank, mayVote: rank.mayVote && condition === "intact" && phase !== "repairing" };
 }
 
@@ -149,7 +151,7 @@ export async function findServerIdInDirectory(fs: FileSystem, directory: string)
   if (
     id !== undefined &&
     otherIds.length === 0 &&
-    (await hasDamagedStateFile(fs, serverFiles(directory, id)))
+    (await hasDamagedStateFile(fs, serverPaths(directory, id)))
   )
     return id;
   const [identity, ...others] = await readIdentities(fs, directory);

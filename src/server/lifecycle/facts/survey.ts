@@ -3,20 +3,20 @@ import type { ServerStatus } from "../../../../proto/raft.ts";
 import { remoteFileSource } from "../../../api/peer/member-files.ts";
 import { checkPeer } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
-import { RaftKvError, expectedError, nullIfExpected } from "../../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { Addresses } from "../../../net/member-addresses.ts";
 import { startupWaitReason } from "../../../leader-proxy/server-clients.ts";
 import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import {
-  COPIED_LOG_END_FILE,
+  VIRTUAL_LOG_END_FILE,
   type FileSource,
-  STATE_FILE,
+  STATE_FILE_ALIAS,
   readLatestState,
 } from "../../../engine/storage/rebuild/file-source.ts";
 import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
-import { rankingFromStatus } from "../../../engine/storage/recovery/survivor-ranking.ts";
+import { rankCriteriaFromStatus } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import type { ServerState } from "../../../engine/storage/state-file.ts";
 import { firstRecordOf } from "../../../engine/storage/text-record.ts";
 import type { Dialer } from "../../../net/dialer.ts";
@@ -28,7 +28,7 @@ import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaSta
  * A call that fails within this time counts as a refused connection. The value is just below the connect timeout of one
  * second.
  */
-const CONNECTION_REFUSED_WITHIN_MS = 900;
+const COUNTS_AS_REFUSED_WITHIN_MS = 900;
 
 /**
  * The names of two virtual files that peers read through the ReadFile RPC: the `ReplicaState` of a waiting member, and
@@ -39,7 +39,7 @@ export const FORCE_ANNOUNCEMENT_FILE = "force-intent";
 
 export interface ForceAnnouncement {
   readonly id: MemberId;
-  readonly last: SnapshotPosition;
+  readonly last: LogPosition;
   state: NonNullable<ReplicaState["forceState"]>;
 }
 
@@ -81,7 +81,7 @@ export type SurveyAnswer = SurveyedPeer & {
    * The peer's state file, read only if `detailLevel` is "votes". For a peer that is starting from copied files,
    * `copyEnd` is the last position in the copied log.
    */
-  readonly saved?: { readonly state: ServerState; readonly copyEnd: SnapshotPosition | null };
+  readonly saved?: { readonly state: ServerState; readonly copyEnd: LogPosition | null };
 };
 
 /** Resolves to one answer for each address, in the order of the addresses. */
@@ -95,7 +95,7 @@ export async function surveyPeers(
     ownAddress,
     ...contacts,
     ...(query.aliases ?? []),
-    ...members.map((member) => addresses.advertised(member)),
+    ...members.map((member) => addresses.advertisedAddress(member)),
   ];
   const answers = new Map<string, SurveyAnswer | null>([[ownAddress, null]]);
   const enough = Promise.withResolvers<void>();
@@ -147,7 +147,7 @@ async function surveyPeer(
   const answer: SurveyAnswer = { ...(isUnrelated ? { kind: "stranger" } : found), address, status };
   if (state === null) return answer;
   const copyEnd =
-    status === null ? await readPeerJsonFile<SnapshotPosition>(remote.source, COPIED_LOG_END_FILE) : null;
+    status === null ? await readPeerJsonFile<LogPosition>(remote.source, VIRTUAL_LOG_END_FILE) : null;
   return { ...answer, saved: { state, copyEnd } };
 }
 
@@ -164,7 +164,7 @@ async function statusOrFailure(
     const status = await askStatus(dialer, address, timeoutMs);
     if (!(status instanceof RaftKvError)) return status;
     if (startupWaitReason(status) !== null) return "starting";
-    if (clock.nowMs() - askedMs < CONNECTION_REFUSED_WITHIN_MS) return "refused";
+    if (clock.nowMs() - askedMs < COUNTS_AS_REFUSED_WITHIN_MS) return "refused";
     if (detailLevel !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
   }
 }
@@ -182,13 +182,13 @@ async function peerStateFromStatus(
   }
   const replica = replicaStateFromStatus(status);
   if (status.clusterId !== clusterId || ownId === null) {
-    const peer = await checkPeer(authenticator, address).catch(nullIfExpected);
+    const peer = await checkPeer(authenticator, address).catch(nullIfRaftKvError);
     return { ...replica, formerClusters: peer?.formerClusters ?? [] };
   }
   if (replica.last.term !== undefined || detailLevel !== "patiently") return replica;
   // Releases before 0.5 do not report the last entry's term, so read it from the peer's log files. If the peer is too
   // old to serve its log files, the term stays unknown.
-  const end = await readLogEnd(files).catch(nullIfExpected);
+  const end = await readLogEnd(files).catch(nullIfRaftKvError);
   return { ...replica, last: { index: replica.last.index, term: end?.term } };
 }
 
@@ -210,19 +210,19 @@ async function peerStateFromFiles(
   const [replica, notice, stateFile] = await Promise.all([
     readPeerJsonFile<ReplicaState>(files, REPLICA_STATE_FILE),
     readPeerJsonFile<ForceAnnouncement>(files, FORCE_ANNOUNCEMENT_FILE),
-    files(STATE_FILE, 0).catch(expectedError),
+    files(STATE_FILE_ALIAS, 0).catch(raftKvErrorOrRethrow),
   ]);
   if (replica !== null) return replica;
   if (notice !== null)
     return { ...minimalReplicaState(clusterId, notice.last), id: notice.id, forceState: notice.state };
   if (stateFile instanceof RaftKvError && stateFile.code !== "permissionDenied") return unknown;
-  const last = await readLogEnd(files).catch(nullIfExpected);
+  const last = await readLogEnd(files).catch(nullIfRaftKvError);
   return last === null ? { kind: "starting", hasFiles: true } : minimalReplicaState(clusterId, last);
 }
 
 /** Reads the file `name` from a peer, and parses its first record as JSON. Resolves to null if the file cannot be read. */
 export async function readPeerJsonFile<T>(files: FileSource, name: string): Promise<T | null> {
-  return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfExpected)) ?? "null") as T | null;
+  return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfRaftKvError)) ?? "null") as T | null;
 }
 
 type ReportedStatus = Pick<
@@ -236,7 +236,7 @@ type ReportedStatus = Pick<
 
 export function replicaStateFromStatus(status: ReportedStatus): ReplicaState {
   const { id, clusterId, term, members, configurationIndex, abstains, unstarted = [] } = status;
-  const ranked = rankingFromStatus(status);
+  const ranked = rankCriteriaFromStatus(status);
   return {
     ...minimalReplicaState(clusterId, ranked.last),
     ...ranked,

@@ -37,7 +37,7 @@ import {
   parseRecoveryOrder,
 } from "./order.ts";
 import { isFromOtherInstallation, isActiveMembership, needsManualRecovery } from "./own-peer-state.ts";
-import { type DecisionContext, OBSOLETE_RECOVERY_ORDER_TEXT } from "./decision-context.ts";
+import { type DecisionContext, INVALIDATED_ORDER_REASON } from "./decision-context.ts";
 import { type SurveyedMember, type WaitReason, type Step, waitStep } from "./step.ts";
 import {
   LEADERLESS_THRESHOLD_MS,
@@ -56,14 +56,14 @@ const RECOVERY_PEER_WAIT_MS = 10_000;
  * How long a sole voter waits for the platform before it starts anyway. Its files may be an old copy from before the
  * cluster grew, and only the cluster record on the platform would reveal that.
  */
-const CLUSTER_RECORD_TIMEOUT_MS = 20_000;
+const SOLE_VOTER_PLATFORM_WAIT_MS = 20_000;
 
 export function decideAutomatic(context: DecisionContext): Step {
   const { local } = context;
   if (local.kind === "empty") return decideWithoutFiles(context, local);
   const standing = reasonToAbandonFiles(context, local);
   if (standing !== null && standing !== local.standing) return { kind: "giveUp", standing };
-  if (local.standing === "pending") return decideWithUnregisteredCluster(context, local);
+  if (local.standing === "pending") return decideWithPendingCluster(context, local);
   if (local.standing !== "replaced" && hasFilesOfOtherCluster(context, local))
     return waitStep("otherCluster");
   if (isActiveMembership(local)) return decideWithFilesInUse(context, local);
@@ -80,7 +80,9 @@ function decideWithoutFiles(context: DecisionContext, local: NoFiles): Step {
   if (clusters.length > 0 || survey.platformState?.record)
     return stepToEnterCluster(context) ?? decideWithoutLeader(context);
   const hasEvidence =
-    local.previousCluster !== null || context.rememberedFacts.cluster !== null || recoveryOrderText !== "";
+    local.previousCluster !== null ||
+    context.rememberedFacts.lastSeenCluster !== null ||
+    recoveryOrderText !== "";
   if (intent.platform === null) {
     const mayHaveFiles = (member: SurveyedMember): boolean =>
       member.kind === "stopped" || (member.kind === "starting" && !isDesiredMember(context, member));
@@ -109,15 +111,15 @@ function bootstrapStep(context: DecisionContext): Step {
   const members = survey.desiredMembers.map(({ address }, id) => ({ id, address, voter: true }));
   const id = members.findIndex(({ address }) => address === intent.self.address);
   if (id === -1) return waitStep("noCluster");
-  const bump = intent.origin.bump || (order?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
-  const origin = { ...intent.origin, bump };
+  const bump = intent.origin.revisionBump || (order?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
+  const origin = { ...intent.origin, revisionBump: bump };
   return (
     waitStepBeforeBootstrap(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
       kind: "bootstrap",
       id,
       members,
       origin,
-      matchingFlagsText: "flags",
+      flagsThatMustMatch: "flags",
     }
   );
 }
@@ -128,25 +130,26 @@ function stepToEnterCluster(context: DecisionContext): Step | null {
   const { platformState } = context.survey;
   if (platformState !== null && !isDesiredMember(context, self)) return waitStep("notWanted");
   const [cluster, second] = clusters.filter(
-    ({ clusterId, leader }) =>
-      leader !== null && clusterId === (platformState?.record?.clusterId ?? clusterId),
+    ({ clusterId, leaderAddress }) =>
+      leaderAddress !== null && clusterId === (platformState?.record?.clusterId ?? clusterId),
   );
-  if (!cluster?.leader) return null;
+  if (!cluster?.leaderAddress) return null;
   if (second !== undefined) return waitStep("severalClusters");
-  const { clusterId, leader, members, formerClusters } = cluster;
+  const { clusterId, leaderAddress, members, formerClusters } = cluster;
   const id = members.find(({ address }) => address === self.address)?.id;
   if (id !== undefined)
     return { kind: "rejoin", id, clusterId, members: members.filter(({ voter }) => voter), formerClusters };
   if (intent.platform !== null && platformState === null) return waitStep("noPlatform");
-  return { kind: "apply", clusterId, leader };
+  return { kind: "apply", clusterId, leader: leaderAddress };
 }
 
-function decideWithUnregisteredCluster(context: DecisionContext, local: OwnFiles): Step {
+function decideWithPendingCluster(context: DecisionContext, local: OwnFiles): Step {
   const { platformState } = context.survey;
   if (platformState === null) return waitStep("noPlatform");
   if (platformState.record?.clusterId === local.clusterId) return { kind: "record" };
   const hasLostSwap = platformState.record !== null && platformState.record.clusterId !== local.replaces;
-  if (hasLostSwap || context.clusters.some(({ leader }) => leader !== null)) return { kind: "putAway" };
+  if (hasLostSwap || context.clusters.some(({ leaderAddress }) => leaderAddress !== null))
+    return { kind: "putAway" };
   if (!local.replaces) {
     // Check again that all members are empty: an old volume may have returned since the files were created.
     const obstacle = reasonToDelayBootstrap(context);
@@ -157,7 +160,7 @@ function decideWithUnregisteredCluster(context: DecisionContext, local: OwnFiles
   // Release 0.5 does not store which recovery order created the new cluster. These files may be the only copy of the
   // data, so register the cluster unless the current order has been invalidated.
   if (local.order === undefined)
-    return { kind: context.invalidOrderReason === OBSOLETE_RECOVERY_ORDER_TEXT ? "putAway" : "record" };
+    return { kind: context.invalidOrderReason === INVALIDATED_ORDER_REASON ? "putAway" : "record" };
   const objection = context.order && reasonToRefuseRecovery(context.order, context);
   const isStillOrdered = context.order !== null && formatRecoveryOrder(context.order) === local.order;
   return isStillOrdered && (objection === null || objection.kind === "silence")
@@ -174,7 +177,7 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   const isNamedAsLost = order?.kind === "force" && order.lostMembers.includes(self.name);
   const needsVerdict =
     order !== null || needsManualRecovery(local) || (local.phase === "repairing" && isLeaderless);
-  if (local.log === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
+  if (local.logSummary === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
   if (isCopy) return stepForRecoveryOrder(context) ?? waitStep("copy", buildRecoveryAdvice(context));
   // Even if a recovery order declares this member lost, the member keeps serving while it has a leader. If that leader
@@ -182,7 +185,7 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   if (isNamedAsLost && (!isServing || isLeaderless)) return decideWhenDeclaredLost(context, order);
   if (intent.platform !== null && survey.platformState === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
-    if (mayBeOldCopy && context.waitedMs < CLUSTER_RECORD_TIMEOUT_MS) return waitStep("noPlatform");
+    if (mayBeOldCopy && context.startupWaitedMs < SOLE_VOTER_PLATFORM_WAIT_MS) return waitStep("noPlatform");
     return serveUnlessSplitBrain(context, local);
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
@@ -190,19 +193,19 @@ function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
   // Never force a new cluster from diverged files while a cluster with a leader is running. That would cause another
   // split brain.
   const hasLostToRival =
-    local.condition === "forked" && context.clusters.some(({ leader }) => leader !== null);
-  if (hasLeader || hasLostToRival || local.log === "unread" || (isServing && !isLeaderless))
+    local.condition === "forked" && context.clusters.some(({ leaderAddress }) => leaderAddress !== null);
+  if (hasLeader || hasLostToRival || local.logSummary === "unread" || (isServing && !isLeaderless))
     return serveUnlessSplitBrain(context, local);
-  return stepForRecoveryOrder(context) ?? decideWhileNoRecoveryApplies(context, local);
+  return stepForRecoveryOrder(context) ?? decideWithoutRecoveryStep(context, local);
 }
 
 function decideWithLeader(context: DecisionContext, local: OwnFiles, self: ReplicaState): Step {
-  const { order, recoveryOrderText, survey, clusterId, invalidOrderReason } = context;
+  const { order, recoveryOrderText, survey, targetClusterId, invalidOrderReason } = context;
   if (order !== null && (survey.platformState === null || isLeading(self)))
     return { kind: "refuseOrder", text: recoveryOrderText, needsRead: true };
   const advice = {
-    clusterId,
-    order: recoveryOrderText,
+    clusterId: targetClusterId,
+    orderText: recoveryOrderText,
     whyOrderIsIgnored: invalidOrderReason,
     members: [],
     isMajorityUnreachable: false,
@@ -212,7 +215,7 @@ function decideWithLeader(context: DecisionContext, local: OwnFiles, self: Repli
 }
 
 /** Returns the next step of an active member whose cluster has no leader, when it has no recovery order to carry out now. */
-function decideWhileNoRecoveryApplies(context: DecisionContext, local: OwnFiles): Step {
+function decideWithoutRecoveryStep(context: DecisionContext, local: OwnFiles): Step {
   const { intent, order, recoveryOrderText, self, members } = context;
   const objection = order && reasonToRefuseRecovery(order, context);
   const isSurvivor = order?.kind === "force" && order.survivor === self.name;
@@ -221,10 +224,10 @@ function decideWhileNoRecoveryApplies(context: DecisionContext, local: OwnFiles)
   if (isSurvivor && order.lostMembers.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
   const advice = buildRecoveryAdvice(context);
-  const cannotRun = needsManualRecovery(local) || (local.log === "unreadable" && order !== null);
+  const cannotRun = needsManualRecovery(local) || (local.logSummary === "unreadable" && order !== null);
   if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
   const wouldAct = order?.kind === "force" ? isSurvivor : intent.platform === null;
-  const mayStillWait = local.phase === "closed" && context.waitedMs < RECOVERY_PEER_WAIT_MS;
+  const mayStillWait = local.phase === "closed" && context.startupWaitedMs < RECOVERY_PEER_WAIT_MS;
   if (wouldAct && mayStillWait && objection?.kind === "silence") return waitStep("noLeader", advice);
   return serveUnlessSplitBrain(context, local, advice);
 }
@@ -253,7 +256,7 @@ function decideWhenDeclaredLost(context: DecisionContext, order: ForceRecoveryOr
 }
 
 function hasSurvivorCancelledRecovery(
-  { members, clusters, clusterId, recoveryOrderText }: DecisionContext,
+  { members, clusters, targetClusterId, recoveryOrderText }: DecisionContext,
   order: ForceRecoveryOrder,
 ): boolean {
   // A member that the order declares lost refuses the order only after the survivor has cancelled it. So one such
@@ -268,7 +271,9 @@ function hasSurvivorCancelledRecovery(
   // It is not enough that the survivor has a leader now: it could still carry out the order after losing that leader.
   if (survivor?.kind === "holder" && survivor.forceState === null)
     return hasElectedLeaderSinceOrder(survivor, order) || isOrderInvalidated(order, survivor.refusedOrder);
-  const led = clusters.find((cluster) => cluster.clusterId === clusterId && cluster.leader !== null);
+  const led = clusters.find(
+    (cluster) => cluster.clusterId === targetClusterId && cluster.leaderAddress !== null,
+  );
   // The order is also void if an operator has since removed the survivor from the cluster.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
 }
@@ -292,7 +297,7 @@ function decideWithoutLeader(context: DecisionContext): Step {
  */
 function stepForRecoveryOrder(context: DecisionContext): Step | null {
   const { intent, local, survey, order, self } = context;
-  if (order === null || survey.lookupFailure !== "" || reasonToRefuseRecovery(order, context) !== null)
+  if (order === null || survey.memberLookupFailure !== "" || reasonToRefuseRecovery(order, context) !== null)
     return null;
   const isPending = local.kind === "files" && local.standing === "pending";
   if (order.kind === "force") {
@@ -314,7 +319,7 @@ function reasonToAbandonFiles(
   if (context.replacedClusterIds.includes(local.clusterId)) return "replaced";
   if (!isActiveMembership(local)) return null;
   if (isStaleSoleVoterCopy(context, local)) return "outdated";
-  return context.survey.isRemoved ? "removed" : null;
+  return context.survey.isOwnRemovalConfirmed ? "removed" : null;
 }
 
 /**
@@ -349,7 +354,7 @@ function hasFilesOfOtherCluster(
   if (survey.platformState?.record) return survey.platformState.record.clusterId !== clusterId;
   // Ignore the clusters that this member's cluster has replaced. Their members stop when they see the replacement.
   const led = clusters.filter(
-    (cluster) => cluster.leader !== null && !formerClusters.includes(cluster.clusterId),
+    (cluster) => cluster.leaderAddress !== null && !formerClusters.includes(cluster.clusterId),
   );
   if (phase === "serving" || led.some((cluster) => cluster.clusterId === clusterId)) return false;
   return led.some(

@@ -21,7 +21,7 @@ export interface DiscoveredCluster {
   readonly clusterId: string;
   readonly formerClusters: readonly string[];
   /** The address of the member that reports being the leader; null if there is none. */
-  readonly leader: string | null;
+  readonly leaderAddress: string | null;
   /** The membership according to the leader, or else to the member with the most complete log. */
   readonly members: Configuration;
   readonly unstartedMemberIds: readonly MemberId[];
@@ -37,12 +37,12 @@ export function groupPeersByCluster(peers: readonly SurveyedPeer[]): readonly Di
     return {
       clusterId,
       formerClusters: [...new Set(holders.flatMap((holder) => holder.formerClusters))],
-      leader: members.find(({ id }) => id === leading?.id)?.address ?? null,
+      leaderAddress: members.find(({ id }) => id === leading?.id)?.address ?? null,
       members,
       unstartedMemberIds: unstarted,
     };
   });
-  return clusters.toSorted((a, b) => Number(a.leader === null) - Number(b.leader === null));
+  return clusters.toSorted((a, b) => Number(a.leaderAddress === null) - Number(b.leaderAddress === null));
 }
 
 /**
@@ -50,11 +50,11 @@ export function groupPeersByCluster(peers: readonly SurveyedPeer[]): readonly Di
  * contact this member, even if the flags name none of that cluster's members.
  */
 export function waitStepBeforeBootstrap(
-  { rememberedFacts, waitedMs }: Facts,
+  { rememberedFacts, startupWaitedMs }: Facts,
   listenMs: number,
 ): WaitStep | null {
-  if (rememberedFacts.callingClusterId !== null) return waitStep("called");
-  return waitedMs < listenMs ? waitStep("listening") : null;
+  if (rememberedFacts.raftSenderClusterId !== null) return waitStep("called");
+  return startupWaitedMs < listenMs ? waitStep("listening") : null;
 }
 
 /**
@@ -76,9 +76,9 @@ export function serveUnlessSplitBrain(
     if (
       local.yieldsToClaims &&
       prefersExistingCluster(intent) &&
-      rememberedFacts.addressListedByCluster !== null
+      rememberedFacts.ownAddressInOtherCluster !== null
     )
-      return { kind: "fence", why: "claimed", address: rememberedFacts.addressListedByCluster };
+      return { kind: "fence", why: "claimed", address: rememberedFacts.ownAddressInOtherCluster };
     const ahead = rivals.find((rival) => competingClusterWins(rival, log));
     if (ahead !== undefined) return { kind: "fence", why: "rival", address: ahead.address };
   }

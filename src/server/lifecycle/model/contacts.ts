@@ -12,7 +12,7 @@ import {
 import type { AutomaticIntent } from "./intent.ts";
 import { parseRecoveryOrder } from "./order.ts";
 import { isActiveMembership } from "./own-peer-state.ts";
-import { type PeerName, addressForMemberName, peersInOrdinalRange } from "./platform.ts";
+import { type NamedPeer, addressForMemberName, peersInOrdinalRange } from "./platform.ts";
 
 /** How many peers to contact by a name pattern such as kv-{n}, if the cluster's size is unknown. */
 const ASSUMED_CLUSTER_SIZE = 5;
@@ -30,7 +30,7 @@ export function addressesToSurvey(
   rememberedFacts: RememberedFacts,
 ): readonly string[] {
   const guessed = platformState === null ? guessedPeers(intent, local, desiredMembers) : [];
-  const order = parseRecoveryOrder(platformState?.order || intent.order);
+  const order = parseRecoveryOrder(platformState?.recoveryOrderText || intent.recoveryOrderText);
   // Once a recovery order has been carried out, stop contacting the survivor that it names. That member may no longer
   // exist, and waiting for it would delay every restart.
   const isPast = local.kind === "files" && isActiveMembership(local) && local.clusterId !== order?.clusterId;
@@ -43,7 +43,7 @@ export function addressesToSurvey(
     // Ignore saved addresses on a platform. The platform already lists all members, and the saved addresses may have
     // been copied from another installation.
     ...(intent.platform === null ? (saved ?? []) : []),
-    ...(rememberedFacts.cluster?.addresses ?? []),
+    ...(rememberedFacts.lastSeenCluster?.addresses ?? []),
   ].filter((address) => address !== intent.self.address);
 }
 
@@ -54,8 +54,8 @@ export function addressesToSurvey(
 function guessedPeers(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
-  initialMembers: readonly PeerName[],
-): readonly PeerName[] {
+  initialMembers: readonly NamedPeer[],
+): readonly NamedPeer[] {
   const first = peersInOrdinalRange(
     intent.peers,
     0,
@@ -79,11 +79,22 @@ export function rememberSurvey(
   const [seen] = groupPeersByCluster(peers);
   const running = peersWithData(peers).filter(({ clusterId }) => clusterId === seen?.clusterId);
   const earlier =
-    rememberedFacts.cluster?.clusterId === seen?.clusterId ? (rememberedFacts.cluster?.addresses ?? []) : [];
-  const addresses = new Set([...(seen?.leader ? [] : earlier), ...running.map(({ address }) => address)]);
+    rememberedFacts.lastSeenCluster?.clusterId === seen?.clusterId
+      ? (rememberedFacts.lastSeenCluster?.addresses ?? [])
+      : [];
+  const addresses = new Set([
+    ...(seen?.leaderAddress ? [] : earlier),
+    ...running.map(({ address }) => address),
+  ]);
   const cluster =
-    seen === undefined ? rememberedFacts.cluster : { clusterId: seen.clusterId, addresses: [...addresses] };
-  return { ...rememberedFacts, cluster, platformState: platformState ?? rememberedFacts.platformState };
+    seen === undefined
+      ? rememberedFacts.lastSeenCluster
+      : { clusterId: seen.clusterId, addresses: [...addresses] };
+  return {
+    ...rememberedFacts,
+    lastSeenCluster: cluster,
+    platformState: platformState ?? rememberedFacts.platformState,
+  };
 }
 
 /** Updates the remembered facts after a Claim RPC, in which a cluster says that it lists this server as member `id`. */
@@ -98,7 +109,7 @@ export function rememberMembershipNotice(
   const addresses = members.filter((member) => member.id !== id).map(({ address }) => address);
   return {
     ...rememberedFacts,
-    cluster: { clusterId, addresses },
-    addressListedByCluster: memberOf(members, id)?.address ?? null,
+    lastSeenCluster: { clusterId, addresses },
+    ownAddressInOtherCluster: memberOf(members, id)?.address ?? null,
   };
 }

@@ -57,7 +57,7 @@ function assertValidStep(step: Step, local: NoFiles | OwnFiles): Step {
       assert(local.kind === "files" && local.standing === "pending", "only pending files get the record");
       break;
     case "examine":
-      assert(local.kind === "files" && local.log === "unread", "a log is read once");
+      assert(local.kind === "files" && local.logSummary === "unread", "a log is read once");
       break;
     default:
   }

@@ -21,10 +21,10 @@ import {
   parseRecoveryOrder,
 } from "./order.ts";
 import { isActiveMembership, ownPeerState } from "./own-peer-state.ts";
-import { addressForMemberName, memberNameForRecovery } from "./platform.ts";
+import { addressForMemberName, memberNameInOrders } from "./platform.ts";
 import type { SurveyedMember } from "./step.ts";
 
-export const OBSOLETE_RECOVERY_ORDER_TEXT =
+export const INVALIDATED_ORDER_REASON =
   "it is void, because the cluster has been able to go on since. Remove it";
 
 export interface DecisionContext extends Facts {
@@ -35,7 +35,7 @@ export interface DecisionContext extends Facts {
   readonly clusters: readonly DiscoveredCluster[];
   readonly replacedClusterIds: readonly string[];
   /** The cluster that this member belongs to, or would join; NO_CLUSTER_ID if none is known. */
-  readonly clusterId: string;
+  readonly targetClusterId: string;
   /** The target cluster's actual and desired members, sorted by name. */
   readonly members: readonly SurveyedMember[];
   readonly self: SurveyedMember;
@@ -68,7 +68,7 @@ export function buildDecisionContext(
     ...(local.kind === "files" && local.standing === "replaced" ? [local.clusterId] : []),
   ];
   const clusters = seen.filter((cluster) => !replaced.includes(cluster.clusterId));
-  const given = view?.order || intent.order;
+  const given = view?.recoveryOrderText || intent.recoveryOrderText;
   const parsed = parseRecoveryOrder(given);
   const base = {
     ...facts,
@@ -88,14 +88,14 @@ export function buildDecisionContext(
     members.find(({ address }) => address === intent.self.address),
     "a member counts itself",
   );
-  const others = clusters.filter((other) => other.clusterId !== clusterId && other.leader !== null);
+  const others = clusters.filter((other) => other.clusterId !== clusterId && other.leaderAddress !== null);
   const taken = intent.platform === null ? others.flatMap((other) => other.members) : [];
   const inOtherCluster = members.filter(
     ({ kind, address }) => kind === "stranger" && taken.some((member) => member.address === address),
   );
   return {
     ...base,
-    clusterId,
+    targetClusterId: clusterId,
     members,
     self,
     membersInOtherCluster: inOtherCluster,
@@ -117,7 +117,7 @@ function targetClusterId(
   if (clusters[0] !== undefined) return clusters[0].clusterId;
   if (local.kind === "files") return local.clusterId || NO_CLUSTER_ID;
   if (intent.platform !== null) return NO_CLUSTER_ID;
-  return (rememberedFacts.cluster ?? order ?? local.previousCluster)?.clusterId ?? NO_CLUSTER_ID;
+  return (rememberedFacts.lastSeenCluster ?? order ?? local.previousCluster)?.clusterId ?? NO_CLUSTER_ID;
 }
 
 function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
@@ -126,7 +126,7 @@ function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused
     return clusterId === NO_CLUSTER_ID
       ? "no cluster is recorded"
       : `the cluster is ${clusterId} now. Remove it`;
-  return isOrderInvalidated(order, refused) ? OBSOLETE_RECOVERY_ORDER_TEXT : "";
+  return isOrderInvalidated(order, refused) ? INVALIDATED_ORDER_REASON : "";
 }
 
 /**
@@ -140,7 +140,7 @@ function collectMembers(
 ): readonly SurveyedMember[] {
   const { intent, local, survey, rememberedFacts } = base;
   const own = { ...ownPeerState(intent, local, survey.platformState), address: intent.self.address };
-  const found = [own, ...survey.peers.map((peer) => markUnrelatedPeer(clusterId, peer))];
+  const found = [own, ...survey.peers.map((peer) => markPeerIfUnrelated(clusterId, peer))];
   const replicas = peersWithData(found);
   const ownId = own.kind === "holder" ? own.id : null;
   const listed = replicas.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
@@ -154,14 +154,14 @@ function collectMembers(
     const survivor =
       order?.kind === "force" ? addressForMemberName(intent, survey.desiredMembers, order.survivor) : null;
     const known = [
-      ...(rememberedFacts.cluster?.addresses ?? []),
+      ...(rememberedFacts.lastSeenCluster?.addresses ?? []),
       ...(local.kind === "files" ? (local.contacts ?? []) : []),
     ];
     for (const address of survivor === null ? known : [...known, survivor]) addresses.add(address);
   }
   return Array.from(addresses, (address): SurveyedMember => ({
     ...(found.find((peer) => peer.address === address) ?? { kind: "silent", address }),
-    name: memberNameForRecovery(intent, survey.desiredMembers, address),
+    name: memberNameInOrders(intent, survey.desiredMembers, address),
     ordinal: intent.peers.ordinalOf(address),
   })).toSorted((a, b) => (a.name < b.name ? -1 : 1));
 }
@@ -170,7 +170,7 @@ function collectMembers(
  * Marks a peer as a "stranger" if it belongs to another cluster or was reached through stale DNS. This keeps its answer
  * from being attributed to the member that should be at that address.
  */
-function markUnrelatedPeer(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
+function markPeerIfUnrelated(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
   if (peer.kind !== "holder") return peer;
   const { address } = peer;
   const listedAt = peer.members.find(({ id }) => id === peer.id)?.address ?? address;

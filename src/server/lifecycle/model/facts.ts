@@ -3,9 +3,9 @@ import { assert } from "../../../base/assert.ts";
 import type { ArchiveProgressReport } from "../../../health/archive-choice.ts";
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { LogEnd, SurvivorRanking } from "../../../engine/storage/recovery/survivor-ranking.ts";
+import type { LogEnd, SurvivorRankCriteria } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import type { Intent } from "./intent.ts";
-import type { PeerName, PlatformState } from "./platform.ts";
+import type { NamedPeer, PlatformState } from "./platform.ts";
 
 export interface Facts {
   readonly intent: Intent;
@@ -14,7 +14,7 @@ export interface Facts {
   readonly survey: PeerSurvey | null;
   readonly rememberedFacts: RememberedFacts;
   /** How long the process has been waiting with open ports, or for its platform. */
-  readonly waitedMs: number;
+  readonly startupWaitedMs: number;
   /** How long the process has seen no leader of its cluster. */
   readonly leaderlessMs: number;
 }
@@ -48,7 +48,7 @@ export interface OwnFiles extends MembershipRecord {
    */
   readonly yieldsToClaims: boolean;
   /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
-  readonly log: ReplicaState | "unread" | "unreadable";
+  readonly logSummary: ReplicaState | "unread" | "unreadable";
   /**
    * How far the member has started. In "repairing", it waits for peers to supply data. In "opened", it has read its
    * files but sent no message yet.
@@ -105,11 +105,11 @@ export interface PeerSurvey {
   /** The platform's state; null if there is no platform or it does not respond. */
   readonly platformState: PlatformState | null;
   /** The desired members according to the platform, or else the initial members. */
-  readonly desiredMembers: readonly PeerName[];
+  readonly desiredMembers: readonly NamedPeer[];
   /** Why the lookup of `desiredMembers` failed; "" if it succeeded. */
-  readonly lookupFailure: string;
+  readonly memberLookupFailure: string;
   /** Whether a majority has confirmed that this member is removed. */
-  readonly isRemoved: boolean;
+  readonly isOwnRemovalConfirmed: boolean;
 }
 
 export type SurveyedPeer = PeerState & { readonly address: string };
@@ -127,7 +127,7 @@ export type PeerState =
   | { readonly kind: "silent" };
 
 /** The state of a member that has a cluster's files. A waiting member sends it to peers as JSON, so fields may only be added. */
-export interface ReplicaState extends SurvivorRanking {
+export interface ReplicaState extends SurvivorRankCriteria {
   readonly kind: "holder";
   readonly clusterId: string;
   /** The member's id; null if its files are too damaged to tell. */
@@ -160,11 +160,11 @@ export interface ReplicaState extends SurvivorRanking {
 /** What the process remembers from earlier surveys and calls. It is not stored. */
 export interface RememberedFacts {
   /** The last cluster that has answered a survey, or has reported by a Claim RPC that it lists this member. */
-  readonly cluster: KnownCluster | null;
+  readonly lastSeenCluster: KnownCluster | null;
   /** The address under which another cluster lists this member, according to its Claim RPC; null if none was received. */
-  readonly addressListedByCluster: string | null;
+  readonly ownAddressInOtherCluster: string | null;
   /** The id of a cluster that has recently sent Raft messages here, but not yet its membership in a Claim RPC. */
-  readonly callingClusterId: string | null;
+  readonly raftSenderClusterId: string | null;
   /** The last answer of the platform. */
   readonly platformState: PlatformState | null;
 }
@@ -176,9 +176,9 @@ export interface KnownCluster {
 }
 
 export const NO_REMEMBERED_FACTS: RememberedFacts = {
-  cluster: null,
-  addressListedByCluster: null,
-  callingClusterId: null,
+  lastSeenCluster: null,
+  ownAddressInOtherCluster: null,
+  raftSenderClusterId: null,
   platformState: null,
 };
 
@@ -186,8 +186,8 @@ export const EMPTY_SURVEY: PeerSurvey = {
   peers: [],
   platformState: null,
   desiredMembers: [],
-  lookupFailure: "",
-  isRemoved: false,
+  memberLookupFailure: "",
+  isOwnRemovalConfirmed: false,
 };
 
 /** Returns the state of a replica whose last log entry is all that is known. It counts as unable to vote. */
@@ -218,7 +218,7 @@ export function peersWithData<T extends PeerState>(peers: readonly T[]): readonl
 
 /** Returns the summary of this member's log; null unless the log has been read. */
 export function ownReplicaState(local: LocalState): ReplicaState | null {
-  return local.kind === "files" && typeof local.log !== "string" ? local.log : null;
+  return local.kind === "files" && typeof local.logSummary !== "string" ? local.logSummary : null;
 }
 
 export function isLeading({ id, leaderId }: ReplicaState): boolean {

@@ -19,10 +19,10 @@ import {
 } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import { type ReplicaState, type SurveyedPeer, peersWithData, isLeading } from "./facts.ts";
 
-export interface ForcedMember {
+export interface ForcingMember {
   readonly clusterId: string;
   readonly id: MemberId;
-  readonly last: LogEnd;
+  readonly logEnd: LogEnd;
 }
 
 /** Whether a new cluster may be forced. A refusal's `why` ends with what the operator should do instead. */
@@ -33,7 +33,7 @@ type SurveyedReplica = SurveyedPeer & ReplicaState;
 
 const JOIN_FORCED_CLUSTER_ADVICE = "Remove the flag, and add this member there with an empty directory";
 
-export function checkForceNewCluster(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
+export function checkForceNewCluster(own: ForcingMember, peers: readonly SurveyedPeer[]): ForceVerdict {
   // With stale DNS, this member may have surveyed itself. Ignore that answer.
   const others = peersWithData(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
   const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
@@ -41,29 +41,29 @@ export function checkForceNewCluster(own: ForcedMember, peers: readonly Surveyed
     ({ forceState, formerClusters }) => forceState === "decided" || formerClusters.includes(own.clusterId),
   );
   if (forced !== undefined)
-    return refusal(
+    return refusalVerdict(
       `the member at ${forced.address} has already forced a new cluster. ${JOIN_FORCED_CLUSTER_ADVICE}`,
     );
   const alive = liveClusterEvidence(own.id, members);
-  if (alive !== null) return refusal(`${alive}, so two clusters would accept writes. Remove the flag`);
+  if (alive !== null) return refusalVerdict(`${alive}, so two clusters would accept writes. Remove the flag`);
   const rivals = members.filter(({ forceState }) => forceState === "asking");
   const winner = rivals.find(({ id, last }) =>
-    (id ?? Infinity) < own.id ? !isLessComplete(last, own.last) : isLessComplete(own.last, last),
+    (id ?? Infinity) < own.id ? !isLessComplete(last, own.logEnd) : isLessComplete(own.logEnd, last),
   );
   if (winner !== undefined)
-    return refusal(
+    return refusalVerdict(
       `${describePeer(winner)} is being forced, too, and its log is at least as complete. ${JOIN_FORCED_CLUSTER_ADVICE}`,
     );
-  const best = rankSurvivors(members).find(({ last }) => isLessComplete(own.last, last));
+  const best = rankSurvivors(members).find(({ last }) => isLessComplete(own.logEnd, last));
   if (best !== undefined) {
-    const ends = `it ends with ${entryText(best.last)}, and this member's with ${entryText(own.last)}`;
-    return refusal(
+    const ends = `it ends with ${logPositionText(best.last)}, and this member's with ${logPositionText(own.logEnd)}`;
+    return refusalVerdict(
       `${describePeer(best)} has a more complete log: ${ends}. Remove the flag here. If no leader is elected then, force that member`,
     );
   }
   const unknown = peers.find((peer) => peer.kind === "starting" && peer.hasFiles);
   if (unknown !== undefined)
-    return refusal(
+    return refusalVerdict(
       `the member at ${unknown.address} is running, and its log cannot be read from here. Compare both directories with "raftkv inspect"`,
     );
   return { kind: rivals.length > 0 ? "askAgain" : "allow" };
@@ -84,7 +84,7 @@ function liveClusterEvidence(ownId: MemberId, members: readonly SurveyedReplica[
   return canElect ? `a majority of the voters is running (servers ${[...ids].join(", ")})` : null;
 }
 
-function refusal(why: string): ForceVerdict {
+function refusalVerdict(why: string): ForceVerdict {
   return { kind: "refuse", why };
 }
 
@@ -92,6 +92,6 @@ function describePeer({ address, id }: SurveyedReplica): string {
   return `${id === null ? "the member" : `server ${id}`} at ${address}`;
 }
 
-function entryText({ index, term }: LogEnd): string {
+function logPositionText({ index, term }: LogEnd): string {
   return term === undefined ? `entry ${index}` : `entry ${index} of term ${term}`;
 }

@@ -3,7 +3,7 @@ import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { assert } from "../../../base/assert.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { AutoJoin } from "./platform.ts";
+import type { AutoJoinSettings } from "./platform.ts";
 
 export type Intent = ManualIntent | AutomaticIntent;
 
@@ -13,27 +13,27 @@ export interface ManualIntent {
   /** The member id from the flags. If null, it comes from the only member in the data directory, or from the cluster. */
   readonly id: MemberId | null;
   /** The addresses under which a cluster may list this member, "host:port". */
-  readonly addresses: readonly string[];
+  readonly ownAddresses: readonly string[];
   /** How to create the files if there are none; null if they must exist. */
-  readonly creation: MemberCreationMethod | null;
-  /** Whether the member ignores `creation` and rejoins if a running cluster lists its address. */
+  readonly creationMethod: MemberCreationMethod | null;
+  /** Whether the member ignores `creationMethod` and rejoins if a running cluster lists its address. */
   readonly rejoinsIfListed: boolean;
   /** Set by --force-new-cluster, which makes the member a cluster of one unless the previous start had the flag too. */
-  readonly force: ForcedStart | null;
+  readonly forceNewCluster: ForcedStart | null;
 }
 
 /**
  * With --auto-join, members add themselves, and only a recovery order replaces their cluster. A member that cannot
  * start waits.
  */
-export interface AutomaticIntent extends AutoJoin {
+export interface AutomaticIntent extends AutoJoinSettings {
   readonly kind: "automatic";
   readonly origin: ClusterOrigin;
 }
 
 export interface ForcedStart {
   /** The amount added to the revision (--bump-revision). */
-  readonly bump: number;
+  readonly revisionBump: number;
 }
 
 /** How a member with an empty data directory creates its files. */
@@ -83,7 +83,7 @@ export interface ClusterOrigin {
   /** Set if `backupPath` is an archive. */
   readonly archive?: ArchiveSource | null;
   /** The amount added to the backup's revision. */
-  readonly bump: number;
+  readonly revisionBump: number;
 }
 
 /** A cluster that is to be created. */
@@ -95,19 +95,19 @@ export interface NewCluster {
   /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;
   /** The text that error messages use to name the flags which must be the same at all members. */
-  readonly matchingFlagsText: string;
+  readonly flagsThatMustMatch: string;
 }
 
-export const EMPTY_ORIGIN: ClusterOrigin = { token: null, backupPath: null, bump: 0 };
+export const EMPTY_ORIGIN: ClusterOrigin = { token: null, backupPath: null, revisionBump: 0 };
 
 /** Allows nothing but a start from existing files. */
 export const EXISTING_FILES_ONLY_INTENT: ManualIntent = {
   kind: "manual",
   id: null,
-  addresses: [],
-  creation: null,
+  ownAddresses: [],
+  creationMethod: null,
   rejoinsIfListed: false,
-  force: null,
+  forceNewCluster: null,
 };
 
 /** Returns whether a cluster that lists this member's address takes precedence over its flags. */

@@ -12,7 +12,7 @@
  *   none              rejoinsIfListed         a cluster lists this address           rejoin, or join if never started
  *   none              rejoinsIfListed         a cluster has sent Raft messages       wait
  *   none              added, lost             a cluster lists this address           join if added, rejoin if lost
- *   none              `creation` is set                                              the step in `creation`
+ *   none              `creationMethod` is set                                              the step in `creationMethod`
  *   none                                                                             refuse
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -37,9 +37,10 @@ interface ListedMembership {
 
 export function decideManual(intent: ManualIntent, local: NoFiles | OwnFiles, facts: Facts): Step {
   if (local.kind === "empty") return decideWithoutFiles(intent, facts);
-  if (intent.force !== null && local.previousForceOutcome === "refused")
+  if (intent.forceNewCluster !== null && local.previousForceOutcome === "refused")
     return { kind: "refuse", why: "forceRefused" };
-  if (intent.force !== null && local.previousForceOutcome === "none") return { kind: "force", isCopy: false };
+  if (intent.forceNewCluster !== null && local.previousForceOutcome === "none")
+    return { kind: "force", isCopy: false };
   const successor = peersWithData(facts.survey?.peers ?? []).find(({ formerClusters }) =>
     formerClusters.includes(local.clusterId),
   );
@@ -48,23 +49,23 @@ export function decideManual(intent: ManualIntent, local: NoFiles | OwnFiles, fa
 }
 
 function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
-  const { creation, rejoinsIfListed } = intent;
-  if (creation === null) return { kind: "refuse", why: "noFiles" };
+  const { creationMethod, rejoinsIfListed } = intent;
+  if (creationMethod === null) return { kind: "refuse", why: "noFiles" };
   const overruling = rejoinsIfListed ? joinOrRejoinIfListed(intent, facts) : null;
   if (overruling !== null) return overruling;
-  switch (creation.kind) {
+  switch (creationMethod.kind) {
     case "bootstrap": {
       // With several initial members, a survey of them reveals an existing cluster. A single member has no peers to
       // ask, so it waits in case such a cluster contacts it.
-      const listenMs = creation.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
-      return (rejoinsIfListed ? waitStepBeforeBootstrap(facts, listenMs) : null) ?? creation;
+      const listenMs = creationMethod.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
+      return (rejoinsIfListed ? waitStepBeforeBootstrap(facts, listenMs) : null) ?? creationMethod;
     }
     case "join":
     case "rejoin":
-      return creation;
+      return creationMethod;
     case "added":
     case "lost":
-      return findOwnId(intent, creation.kind, facts);
+      return decideJoinByOwnAddress(intent, creationMethod.kind, facts);
     case "invalid":
       return { kind: "refuse", why: "invalidFlags" };
   }
@@ -76,15 +77,15 @@ function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
  */
 function joinOrRejoinIfListed(intent: ManualIntent, { survey, rememberedFacts }: Facts): Step | null {
   if (survey === null) return { kind: "survey" };
-  const { addressListedByCluster } = rememberedFacts;
+  const { ownAddressInOtherCluster } = rememberedFacts;
   const listing = findMembershipByAddress(
     survey,
-    addressListedByCluster === null ? intent.addresses : [addressListedByCluster],
+    ownAddressInOtherCluster === null ? intent.ownAddresses : [ownAddressInOtherCluster],
   );
   if (listing === null) {
     const mayHaveFiles = (address: string): boolean =>
       survey.peers.find((peer) => peer.address === address)?.kind !== "empty";
-    return rememberedFacts.cluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
+    return rememberedFacts.lastSeenCluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
   }
   const { cluster, id } = listing;
   // Refuse to start if this member is already running on another machine. A free local port does not rule that out.
@@ -94,14 +95,18 @@ function joinOrRejoinIfListed(intent: ManualIntent, { survey, rememberedFacts }:
   return cluster.unstartedMemberIds.includes(id) ? buildJoinStep(listing, survey) : buildRejoinStep(listing);
 }
 
-function findOwnId({ addresses }: ManualIntent, kind: "added" | "lost", { survey, waitedMs }: Facts): Step {
+function decideJoinByOwnAddress(
+  { ownAddresses }: ManualIntent,
+  kind: "added" | "lost",
+  { survey, startupWaitedMs }: Facts,
+): Step {
   if (survey === null) return { kind: "survey" };
-  const listing = findMembershipByAddress(survey, addresses);
+  const listing = findMembershipByAddress(survey, ownAddresses);
   if (listing !== null && kind === "lost") return buildRejoinStep(listing);
   if (listing?.cluster.unstartedMemberIds.includes(listing.id)) return buildJoinStep(listing, survey);
   const clusters = groupPeersByCluster(survey.peers);
-  const isFinal = clusters.length > 0 && clusters.every(({ leader }) => leader !== null);
-  if (!isFinal && waitedMs < CLUSTER_SEARCH_TIMEOUT_MS) return waitStep("searching");
+  const isFinal = clusters.length > 0 && clusters.every(({ leaderAddress }) => leaderAddress !== null);
+  if (!isFinal && startupWaitedMs < CLUSTER_SEARCH_TIMEOUT_MS) return waitStep("searching");
   if (listing === null) return { kind: "refuse", why: "notListed" };
   return { kind: "refuse", why: "hasRunBefore", listedId: listing.id };
 }

@@ -58,7 +58,7 @@ export function ownPeerState(
   view: PlatformState | null,
 ): PeerState {
   if (local.kind === "empty") return { kind: "empty" };
-  const { log, replaces, forcedAt, clusterId } = local;
+  const { logSummary, replaces, forcedAt, clusterId } = local;
   if (local.standing === "pending") {
     // Until a forced cluster is registered on the platform, report its files as a replica of the former cluster.
     return replaces && forcedAt
@@ -66,9 +66,9 @@ export function ownPeerState(
       : { kind: "starting", hasFiles: true };
   }
   const isUnrecorded = clusterId !== "" && clusterId !== (view?.record?.clusterId ?? clusterId);
-  if (!isActiveMembership(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
-  if (log === "unread") return { kind: "starting", hasFiles: true };
-  const replica = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
+  if (!isActiveMembership(local) || isUnrecorded || logSummary === "unreadable") return { kind: "stopped" };
+  if (logSummary === "unread") return { kind: "starting", hasFiles: true };
+  const replica = { ...logSummary, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
   // Report no members if the files were copied from another installation. Otherwise peers would follow the copied
   // addresses, and survey the original cluster.
   if (isFromOtherInstallation(intent, local))
@@ -85,13 +85,13 @@ export const UNKNOWN_PEER_STATE: PeerState = { kind: "starting", hasFiles: false
  */
 export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: WaitStep | null): PeerState {
   if (local.kind === "etcd") return UNKNOWN_PEER_STATE;
-  if (step?.obstacle === "otherCluster") return { kind: "stopped" };
+  if (step?.waitReason === "otherCluster") return { kind: "stopped" };
   if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.platformState ?? null);
   // While waiting for an existing cluster to make contact, answer Status requests as an empty server. A cluster sends
   // its member list (the Claim RPC) only to a server that answers them.
   const awaitsClaim =
-    step?.obstacle === "listening" ||
-    step?.obstacle === "called" ||
-    (step?.obstacle === "searching" && intent.rejoinsIfListed);
+    step?.waitReason === "listening" ||
+    step?.waitReason === "called" ||
+    (step?.waitReason === "searching" && intent.rejoinsIfListed);
   return awaitsClaim ? { kind: "empty" } : UNKNOWN_PEER_STATE;
 }

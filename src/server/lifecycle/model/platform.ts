@@ -8,7 +8,7 @@
 import { parseHostAndPort } from "../../../base/config/peers.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 
-export interface PeerName {
+export interface NamedPeer {
   readonly name: string;
   /** The peer's "host:port". */
   readonly address: string;
@@ -21,9 +21,9 @@ export interface PeerList {
    * Resolves to the members that bootstrap the cluster when there is no platform. Every member gets them in the same
    * order. Rejects with RaftKvError if a lookup fails.
    */
-  initialMembers(): Promise<readonly PeerName[]>;
+  initialMembers(): Promise<readonly NamedPeer[]>;
   /** Returns the peer with this ordinal in the name pattern; null if there is no pattern. */
-  at(ordinal: number): PeerName | null;
+  at(ordinal: number): NamedPeer | null;
   /** Returns an address's ordinal in the name pattern; null if it does not match, or there is no pattern. */
   ordinalOf(address: string): number | null;
 }
@@ -49,7 +49,7 @@ export interface PlatformState {
   readonly wantedSize: number;
   readonly record: PlatformClusterRecord | null;
   /** The operator's recovery order (order.ts); "" if there is none. */
-  readonly order: string;
+  readonly recoveryOrderText: string;
   /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
   readonly archive?: readonly string[];
   /** The names of the pods that still have old settings, because the rolling update is waiting for a pod to become ready. */
@@ -57,7 +57,7 @@ export interface PlatformState {
 }
 
 /** Options for a periodic read. After a failure, the platform may back off, and reject such reads for some seconds. */
-export interface PollOptions {
+export interface PlatformReadOptions {
   /** How long a cached answer may be reused, provided that a watch has seen no change. */
   readonly maxAgeMs: number;
 }
@@ -68,7 +68,7 @@ export interface PollOptions {
  */
 export interface Platform {
   /** Reads the desired size, the cluster record and the recovery order. Uses a cache only as far as `poll` allows. */
-  read(poll?: PollOptions): Promise<PlatformState>;
+  read(poll?: PlatformReadOptions): Promise<PlatformState>;
   /** Replaces the cluster record by compare-and-swap. Resolves to false if it is no longer `former`. */
   compareAndSwapRecord(
     former: PlatformClusterRecord | null,
@@ -76,23 +76,23 @@ export interface Platform {
   ): Promise<boolean>;
 }
 
-export interface AutoJoin {
-  readonly self: PeerName;
+export interface AutoJoinSettings {
+  readonly self: NamedPeer;
   readonly peers: PeerList;
   /** The orchestrator. If null, a bootstrap needs all initial members, and only an operator removes members. */
   readonly platform: Platform | null;
   /** The recovery order from --replace-cluster (order.ts); "" if there is none. */
-  readonly order: string;
+  readonly recoveryOrderText: string;
 }
 
 /** Returns the peers that the name pattern gives for the ordinals from `first` up to, but excluding, `end`. */
-export function peersInOrdinalRange(peers: PeerList, first: number, end: number): readonly PeerName[] {
+export function peersInOrdinalRange(peers: PeerList, first: number, end: number): readonly NamedPeer[] {
   const length = Math.min(end - first, MAX_MEMBERS);
   return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
 }
 
 /** Returns the peer with this name in the name pattern; null if it does not match, or there is no pattern. */
-export function peerNamed(peers: PeerList, name: string): PeerName | null {
+export function peerNamed(peers: PeerList, name: string): NamedPeer | null {
   const candidates = candidateOrdinals(name).map((ordinal) => peers.at(ordinal));
   return candidates.find((peer) => peer?.name === name) ?? null;
 }
@@ -111,9 +111,9 @@ export function candidateOrdinals(text: string): readonly number[] {
  * Returns the name by which recovery orders refer to a member. All members must agree on it, so a member that is not in
  * the configured peer list is named by its address.
  */
-export function memberNameForRecovery(
-  { peers }: AutoJoin,
-  wanted: readonly PeerName[],
+export function memberNameInOrders(
+  { peers }: AutoJoinSettings,
+  wanted: readonly NamedPeer[],
   address: string,
 ): string {
   const ordinal = peers.ordinalOf(address);
@@ -123,8 +123,8 @@ export function memberNameForRecovery(
 
 /** Returns the address of the member that a recovery order calls `name`; null if the name is unknown. */
 export function addressForMemberName(
-  { peers }: AutoJoin,
-  wanted: readonly PeerName[],
+  { peers }: AutoJoinSettings,
+  wanted: readonly NamedPeer[],
   name: string,
 ): string | null {
   const peer = wanted.find((each) => each.name === name) ?? peerNamed(peers, name);

@@ -67,7 +67,7 @@ export interface ServeStep {
 
 export interface WaitStep {
   readonly kind: "wait";
-  readonly obstacle: WaitReason;
+  readonly waitReason: WaitReason;
   readonly advice: RecoveryAdvice | null;
 }
 
@@ -93,7 +93,7 @@ export type WaitReason =
 export interface RecoveryAdvice {
   readonly clusterId: string;
   /** The recovery order's text; "" if there is none. */
-  readonly order: string;
+  readonly orderText: string;
   /** Why the recovery order is ignored; "" if it is not. */
   readonly whyOrderIsIgnored: string;
   readonly members: readonly SurveyedMember[];
@@ -116,5 +116,5 @@ export type Remedy =
 export type SurveyedMember = SurveyedPeer & { readonly name: string; readonly ordinal: number | null };
 
 export function waitStep(obstacle: WaitReason, advice: RecoveryAdvice | null = null): WaitStep {
-  return { kind: "wait", obstacle, advice };
+  return { kind: "wait", waitReason: obstacle, advice };
 }

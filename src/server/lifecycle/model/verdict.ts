@@ -4,7 +4,7 @@ import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLessComplete, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import { type ReplicaState, type PeerState, peersWithData } from "./facts.ts";
 import { type RecoveryOrder, minRecoveryOrderTerm } from "./order.ts";
-import { type DecisionContext, OBSOLETE_RECOVERY_ORDER_TEXT } from "./decision-context.ts";
+import { type DecisionContext, INVALIDATED_ORDER_REASON } from "./decision-context.ts";
 import type { RecoveryAdvice, SurveyedMember, Remedy } from "./step.ts";
 
 /** A cluster counts as leaderless after this time, which is longer than an election. */
@@ -31,7 +31,7 @@ export function reasonToRefuseRecovery(
 ): RecoveryRefusal | null {
   const replicas = rankedForceCandidates(members);
   if (replicas.some((holder) => hasElectedLeaderSinceOrder(holder, order)))
-    return { kind: "goesOn", why: OBSOLETE_RECOVERY_ORDER_TEXT };
+    return { kind: "goesOn", why: INVALIDATED_ORDER_REASON };
   if (hasOrCanElectLeader(members))
     return { kind: "goesOn", why: "the cluster has a leader, or a majority of its voters is running" };
   if (order.kind === "force" && membersInOtherCluster.length > 0)
@@ -68,11 +68,11 @@ export function hasElectedLeaderSinceOrder({ last }: ReplicaState, { term }: Rec
 
 /** Returns what to tell the operator of a cluster without a leader. */
 export function buildRecoveryAdvice(context: DecisionContext): RecoveryAdvice {
-  const { order, members, clusterId, recoveryOrderText } = context;
+  const { order, members, targetClusterId, recoveryOrderText } = context;
   const objection = order && reasonToRefuseRecovery(order, context);
   const advice = {
-    clusterId,
-    order: recoveryOrderText,
+    clusterId: targetClusterId,
+    orderText: recoveryOrderText,
     members,
     isMajorityUnreachable: isMajorityUnreachable(members),
   };
@@ -111,7 +111,7 @@ function isRecoveryInProgress(order: RecoveryOrder, actor: SurveyedMember): bool
 
 /** Returns what the operator should do; null if nothing is needed, or the answer depends on unreachable members. */
 function chooseRemedy({
-  clusterId,
+  targetClusterId,
   members,
   survey,
   lastInvalidatedOrder,
@@ -122,12 +122,13 @@ function chooseRemedy({
   const replicas = peersWithData(members);
   const refusals = [lastInvalidatedOrder, ...replicas.map(({ refusedOrder }) => refusedOrder)];
   const term = Math.max(
-    ...refusals.map((text) => minRecoveryOrderTerm(clusterId, text)),
+    ...refusals.map((text) => minRecoveryOrderTerm(targetClusterId, text)),
     ...replicas.map((each) => each.term),
   );
   const [best] = rankedForceCandidates(members);
   const lost = namesWithUnknownDiskState(members);
-  if (best === undefined) return lost.length > 0 ? null : { kind: "restore", clusterId, term: term || null };
+  if (best === undefined)
+    return lost.length > 0 ? null : { kind: "restore", clusterId: targetClusterId, term: term || null };
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
@@ -135,7 +136,7 @@ function chooseRemedy({
   // as during a repair, assume so whenever any member is unreachable.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : isMajorityUnreachable(members);
   if (mayBeCutOff && leaderlessMs < PARTITION_GRACE_MS) return null;
-  return { kind: "force", clusterId, term, survivor: best.name, lostMembers: lost };
+  return { kind: "force", clusterId: targetClusterId, term, survivor: best.name, lostMembers: lost };
 }
 
 /** Returns whether nothing is known about the files at an address. */

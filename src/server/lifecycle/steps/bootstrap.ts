@@ -19,7 +19,7 @@
  * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
  * joined the old cluster later do not mix with it (rule P10).
  */
-import { successfulAnswers, askAll, type Outcome } from "../../../base/ask-all.ts";
+import { successfulAnswers, askAll, type MemberCallOutcome } from "../../../base/ask-all.ts";
 import { defined } from "../../../base/assert.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { formatPeers } from "../../../base/config/peers.ts";
@@ -31,7 +31,7 @@ import { RpcClient } from "../../../net/rpc-client.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import type { RestoreSource } from "../../../backup/restore-source.ts";
-import { isServerData, serverFiles } from "../../../engine/storage/server-files.ts";
+import { isServerDataFile, serverPaths } from "../../../engine/storage/server-files.ts";
 import {
   createServerStorage,
   eraseServer,
@@ -42,7 +42,11 @@ import { callMemberOnce } from "../../../net/probe.ts";
 import { logRestored, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
 import { whileHoldingPort, type NewServer, checkDiskIsWritable } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
-import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import {
+  MAX_SUPPORTED_VERSION,
+  reportedVersion,
+  MIN_VERSION_FOR_LONG_MEMBER_IDS,
+} from "../../../engine/kv/cluster-version.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
@@ -51,21 +55,21 @@ import type { BootstrapArgs, ServerStatus } from "../../../../proto/raft.ts";
 import { EMPTY_ORIGIN, type NewCluster } from "../model/intent.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
-const CREATE_TIMEOUT_MS = 10_000;
-const POLL_MS = 50;
+const BOOTSTRAP_RPC_TIMEOUT_MS = 10_000;
+const PEER_POLL_INTERVAL_MS = 50;
 /**
  * How often to ask the other members whether the cluster already runs. Applies only while the bootstrap's coordinator,
  * the server with the lowest id, is unreachable.
  */
 const CLUSTER_SEARCH_INTERVAL_MS = 500;
-const LOG_INTERVAL_MS = 5000;
+const WAIT_MESSAGE_INTERVAL_MS = 5000;
 
 const ALL_MEMBERS_NEEDED_ADVICE =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
   "Start them, or leave them out of the first members and add them later";
 
 /** Lets a bootstrapping server notice calls from an existing cluster, which takes precedence (facts/callers.ts). */
-interface ExistingClusterCalls {
+interface ExistingClusterDetector {
   readonly handlers: Partial<Handlers<"KeyValueStore">>;
   /**
    * Returns whether an existing cluster has contacted this server. The server may then still accept a new cluster's id
@@ -84,22 +88,22 @@ export async function bootstrap(
   server: NewServer,
   cluster: NewCluster,
   stop: AbortSignal,
-  calls: ExistingClusterCalls | null = null,
+  calls: ExistingClusterDetector | null = null,
 ): Promise<void> {
   await checkDiskIsWritable(server);
   const {
-    origin: { backupPath: path, archive = null, bump } = EMPTY_ORIGIN,
+    origin: { backupPath: path, archive = null, revisionBump } = EMPTY_ORIGIN,
     clusterId = server.system.randomId(),
   } = cluster;
-  await using backup = path === null ? null : await openBackup(server, archive ?? path, bump, stop);
+  await using backup = path === null ? null : await openBackup(server, archive ?? path, revisionBump, stop);
   const waiting = new BootstrappingServer(server, cluster, backup, calls);
   await whileHoldingPort(
     server,
-    () => waiting.untilCreated(stop, clusterId),
+    () => waiting.runUntilFilesCreated(stop, clusterId),
     waiting.handlers(),
     () => waiting.whyWaiting,
   );
-  if (path !== null && backup !== null) logRestored(server, path, backup, bump);
+  if (path !== null && backup !== null) logRestored(server, path, backup, revisionBump);
 }
 
 /**
@@ -111,8 +115,8 @@ export async function createFilesOrRollBack(
   identity: ServerIdentity,
   beginning: InitialServerState,
 ): Promise<void> {
-  const { directory, stateFile } = serverFiles(stateDirectory, id);
-  const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerData);
+  const { directory, stateFile } = serverPaths(stateDirectory, id);
+  const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerDataFile);
   try {
     await createServerStorage(fs, stateDirectory, identity, beginning);
   } catch (error) {
@@ -148,7 +152,7 @@ export async function absentMembers(
  * unrelated cluster, and may have been reached through stale DNS.
  */
 function isUnrelatedServer({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
-  const known = members.flatMap((member) => [member.address, addresses.advertised(member)]);
+  const known = members.flatMap((member) => [member.address, addresses.advertisedAddress(member)]);
   if (status.clusterId !== "") return hasNoMemberAt(status, known);
   const listed = Array.from(status.peers.matchAll(/(?:^|,)\d+=([^,]*)/g), ([, address = ""]) => address);
   return listed.length > 0 && !listed.some((address) => known.includes(address));
@@ -157,13 +161,13 @@ function isUnrelatedServer({ addresses }: NewServer, members: Configuration, sta
 function askStatuses(
   { addresses, authenticator }: NewServer,
   members: Configuration,
-): Promise<readonly Outcome<Member, ServerStatus>[]> {
+): Promise<readonly MemberCallOutcome<Member, ServerStatus>[]> {
   return askAll(members, (member) =>
     callMemberOnce(authenticator.dialer, addresses.dialAddress(member), "Status", {}, STATUS_TIMEOUT_MS),
   );
 }
 
-type NewClusterIds = Omit<BootstrapArgs, "peers">;
+type NewClusterIdentity = Omit<BootstrapArgs, "peers">;
 
 class BootstrappingServer {
   readonly #server: NewServer;
@@ -171,46 +175,46 @@ class BootstrappingServer {
   readonly #cluster: NewCluster;
   readonly #backup: RestoreSource | null;
   /** The members, token and backup as text, which must be equal at all initial members. */
-  readonly #bootstrapSettings: string;
+  readonly #bootstrapSettingsText: string;
   readonly #log: Logger;
-  readonly #existingClusterCalls: ExistingClusterCalls | null;
+  readonly #existingClusterDetector: ExistingClusterDetector | null;
   /** Resolves when this server's files have been created. Null until the cluster id is known. */
-  #fileCreation: Promise<void> | null = null;
+  #filesCreatedPromise: Promise<void> | null = null;
   /** A description of each missing member, as last logged. */
-  #absenceReasons: readonly string[] = [];
+  #missingMemberReasons: readonly string[] = [];
   #nextClusterSearchAtMs = -Infinity;
   /**
    * When this server first found itself listed in a running cluster. Reset to null when the bootstrap's coordinator
    * (the lowest id) is ready.
    */
   #existingClusterSeenAtMs: number | null = null;
-  #advice: string = ALL_MEMBERS_NEEDED_ADVICE;
+  #adviceWhileWaiting: string = ALL_MEMBERS_NEEDED_ADVICE;
 
   constructor(
     server: NewServer,
     cluster: NewCluster,
     backup: RestoreSource | null,
-    calls: ExistingClusterCalls | null,
+    calls: ExistingClusterDetector | null,
   ) {
-    const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
+    const { members, origin: { token, revisionBump } = EMPTY_ORIGIN } = cluster;
     this.#server = server;
     this.#members = members;
-    this.#bootstrapSettings = [
+    this.#bootstrapSettingsText = [
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
-      ...(backup === null ? [] : [backup.name]),
-      ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
+      ...(backup === null ? [] : [backup.stateIdentity]),
+      ...(revisionBump === 0 ? [] : [`--bump-revision ${revisionBump}`]),
       // Release 0.1 does not add this text, so its settings differ and a mixed bootstrap fails. That is intended:
       // release 0.1 would keep the backup's token signing key, and so start with a different state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
-    this.#existingClusterCalls = calls;
+    this.#existingClusterDetector = calls;
     this.#backup = backup;
     this.#log = server.system.createLogger("server", String(server.id));
   }
 
-  async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
+  async runUntilFilesCreated(stop: AbortSignal, clusterId: string): Promise<void> {
     const { id, system } = this.#server;
     const isLowest = this.#members[0]?.id === id;
     // The server with the lowest id coordinates the bootstrap, and the others poll only the coordinator. The
@@ -220,17 +224,17 @@ class BootstrappingServer {
     let logAtMs = system.clock.nowMs();
     for (;;) {
       const outcomes = await askStatuses(this.#server, polled);
-      if (this.#fileCreation !== null) return this.#fileCreation;
+      if (this.#filesCreatedPromise !== null) return this.#filesCreatedPromise;
       const missing = outcomes.filter(({ member, answer }) => !this.#isPeerReadyToBootstrap(member, answer));
       if (isLowest || missing.length === 0) this.#existingClusterSeenAtMs = null;
       else await this.#throwIfAlreadyMember();
-      if (this.#fileCreation !== null) return this.#fileCreation;
-      if (isLowest && missing.length === 0 && this.#existingClusterCalls?.isBootstrapPaused() !== true) {
+      if (this.#filesCreatedPromise !== null) return this.#filesCreatedPromise;
+      if (isLowest && missing.length === 0 && this.#existingClusterDetector?.isBootstrapPaused() !== true) {
         const versions = successfulAnswers(outcomes).map((status) =>
           reportedVersion(status.supportedVersion),
         );
-        const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
-        const hasLongIds = firstVersion >= LONG_IDS_VERSION;
+        const firstVersion = Math.min(MAX_SUPPORTED_VERSION, ...versions);
+        const hasLongIds = firstVersion >= MIN_VERSION_FOR_LONG_MEMBER_IDS;
         return this.#createCluster(polled, {
           clusterId,
           hasLongIds,
@@ -240,56 +244,59 @@ class BootstrappingServer {
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
       if (system.clock.nowMs() >= logAtMs) {
         void this.#logMissingMembers(stop);
-        logAtMs += LOG_INTERVAL_MS;
+        logAtMs += WAIT_MESSAGE_INTERVAL_MS;
       }
-      await pause(system.clock, POLL_MS);
+      await pause(system.clock, PEER_POLL_INTERVAL_MS);
     }
   }
 
   /**
    * Rejects if a running cluster already lists this server, which means that the server was added later or has lost its
-   * files. For an initial member, it rejects only after `CREATE_TIMEOUT_MS`, because the Bootstrap RPC may still be in
+   * files. For an initial member, it rejects only after `BOOTSTRAP_RPC_TIMEOUT_MS`, because the Bootstrap RPC may still be in
    * flight.
    */
   async #throwIfAlreadyMember(): Promise<void> {
     const { id, addresses } = this.#server;
     const { clock } = this.#server.system;
     if (clock.nowMs() < this.#nextClusterSearchAtMs) return;
-    const own = addresses.advertised(defined(memberOf(this.#members, id), "a server is a first member"));
-    const isOwn = (member: Member): boolean => addresses.advertised(member) === own;
+    const own = addresses.advertisedAddress(
+      defined(memberOf(this.#members, id), "a server is a first member"),
+    );
+    const isOwn = (member: Member): boolean => addresses.advertisedAddress(member) === own;
     const others = this.#members.slice(1).filter((member) => member.id !== id);
     const listing = (await askStatuses(this.#server, others)).flatMap(({ member, answer }) =>
       answer instanceof RaftKvError || !answer.members.some(isOwn) ? [] : { member, status: answer },
     );
     this.#nextClusterSearchAtMs = clock.nowMs() + CLUSTER_SEARCH_INTERVAL_MS;
-    if (this.#fileCreation !== null || listing.length === 0) return;
+    if (this.#filesCreatedPromise !== null || listing.length === 0) return;
     this.#existingClusterSeenAtMs ??= clock.nowMs();
-    const isOverdue = clock.nowMs() > this.#existingClusterSeenAtMs + CREATE_TIMEOUT_MS;
+    const isOverdue = clock.nowMs() > this.#existingClusterSeenAtMs + BOOTSTRAP_RPC_TIMEOUT_MS;
     const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
     if (found !== undefined) throw this.#missedBootstrapError(found.status.clusterId, found.member);
   }
 
   get #yieldsToExistingCluster(): boolean {
-    return this.#existingClusterCalls !== null && this.#members.length === 1 && this.#backup === null;
+    return this.#existingClusterDetector !== null && this.#members.length === 1 && this.#backup === null;
   }
 
   get whyWaiting(): string {
-    const absent = this.#absenceReasons.length === 0 ? "" : `: ${this.#absenceReasons.join("; ")}`;
-    return `waits for the other members of a new cluster${absent}. ${this.#advice}`;
+    const absent =
+      this.#missingMemberReasons.length === 0 ? "" : `: ${this.#missingMemberReasons.join("; ")}`;
+    return `waits for the other members of a new cluster${absent}. ${this.#adviceWhileWaiting}`;
   }
 
   async #logMissingMembers(stop: AbortSignal): Promise<void> {
     const absent = await absentMembers(this.#server, this.#members);
-    this.#absenceReasons = absent.map(({ id, why }) => `server ${id} at ${why}`);
+    this.#missingMemberReasons = absent.map(({ id, why }) => `server ${id} at ${why}`);
     const { id: own } = this.#server;
     const running = absent.flatMap(({ runsAt }) => runsAt ?? []);
     const situation = await surveyRunningCluster(this.#server, running, own);
-    this.#advice =
+    this.#adviceWhileWaiting =
       situation === null
         ? ALL_MEMBERS_NEEDED_ADVICE
         : `But the cluster exists. ${noFilesAdvice(situation, own)}`;
-    if (absent.length === 0 || this.#fileCreation !== null || stop.aborted) return;
-    this.#log.warn(`waiting for other servers to create the cluster. ${this.#advice}`, {
+    if (absent.length === 0 || this.#filesCreatedPromise !== null || stop.aborted) return;
+    this.#log.warn(`waiting for other servers to create the cluster. ${this.#adviceWhileWaiting}`, {
       servers: absent.map(({ id }) => id),
       reasons: absent.map(({ why }) => why),
     });
@@ -302,8 +309,8 @@ class BootstrappingServer {
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);
-    const flags = this.#cluster.matchingFlagsText;
-    if (peers === this.#bootstrapSettings) return id === member.id;
+    const flags = this.#cluster.flagsThatMustMatch;
+    if (peers === this.#bootstrapSettingsText) return id === member.id;
     throw this.#bootstrapError(
       `server ${id} was started with other ${flags}: ${peers}${restorePointMismatchAdvice(this.#backup, peers)}`,
     );
@@ -316,7 +323,7 @@ class BootstrappingServer {
     );
   }
 
-  async #createCluster(others: Configuration, ids: NewClusterIds): Promise<void> {
+  async #createCluster(others: Configuration, ids: NewClusterIdentity): Promise<void> {
     const { clusterId } = ids;
     this.#server.system.secretFile.create(this.#server.secretPath);
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
@@ -328,18 +335,18 @@ class BootstrappingServer {
    * Sends the new cluster's id to a member. A call is retried only if it certainly did not arrive. Otherwise the member
    * could receive the id, lose its disk, and then bootstrap a second time.
    */
-  async #sendClusterId(member: Member, ids: NewClusterIds): Promise<void> {
+  async #sendClusterId(member: Member, ids: NewClusterIdentity): Promise<void> {
     const { addresses, authenticator, system } = this.#server;
     const client = new RpcClient(
       "KeyValueStore",
       addresses.dialAddress(member),
       authenticator.privilegedDialer,
     );
-    const deadlineMs = system.clock.nowMs() + CREATE_TIMEOUT_MS;
+    const deadlineMs = system.clock.nowMs() + BOOTSTRAP_RPC_TIMEOUT_MS;
     try {
       for (;;) {
         const error = await client
-          .call("Bootstrap", { ...ids, peers: this.#bootstrapSettings }, CREATE_TIMEOUT_MS)
+          .call("Bootstrap", { ...ids, peers: this.#bootstrapSettingsText }, BOOTSTRAP_RPC_TIMEOUT_MS)
           .then(
             () => null,
             (reason: unknown) => reason,
@@ -350,14 +357,18 @@ class BootstrappingServer {
           const fields = { id: member.id, error: describeError(error) };
           return this.#log.warn("a server may have missed the id of the new cluster", fields);
         }
-        await pause(system.clock, POLL_MS);
+        await pause(system.clock, PEER_POLL_INTERVAL_MS);
       }
     } finally {
       client.close();
     }
   }
 
-  #createOwnFiles({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: NewClusterIds): Promise<void> {
+  #createOwnFiles({
+    clusterId,
+    hasLongIds,
+    firstVersion = MIN_VERSION_FOR_LONG_MEMBER_IDS,
+  }: NewClusterIdentity): Promise<void> {
     const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
     const identity: ServerIdentity = {
@@ -368,29 +379,29 @@ class BootstrappingServer {
       ...(this.#yieldsToExistingCluster ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredInitialState(this.#backup, identity);
-    this.#fileCreation = fetchSecret(this.#server, addresses.dialAddress(lowest)).then(() =>
+    this.#filesCreatedPromise = fetchSecret(this.#server, addresses.dialAddress(lowest)).then(() =>
       createFilesOrRollBack(this.#server, identity, beginning),
     );
-    return this.#fileCreation;
+    return this.#filesCreatedPromise;
   }
 
   handlers(): Partial<Handlers<"KeyValueStore">> {
     const { id, secretPath } = this.#server;
     return {
-      ...this.#existingClusterCalls?.handlers,
+      ...this.#existingClusterDetector?.handlers,
       CheckPeer: async () => ({ secretPath }),
       Status: async () => ({
         id,
         role: "waiting",
-        peers: this.#bootstrapSettings,
-        ...(this.#existingClusterCalls?.isBootstrapPaused() === true && {
+        peers: this.#bootstrapSettingsText,
+        ...(this.#existingClusterDetector?.isBootstrapPaused() === true && {
           waitingAt: memberOf(this.#members, id)?.address ?? "",
         }),
         pid: process.pid,
-        supportedVersion: SUPPORTED_VERSION,
+        supportedVersion: MAX_SUPPORTED_VERSION,
       }),
       Bootstrap: async ({ peers, ...ids }) => {
-        if (this.#fileCreation !== null || peers !== this.#bootstrapSettings) {
+        if (this.#filesCreatedPromise !== null || peers !== this.#bootstrapSettingsText) {
           throw this.#bootstrapError("it has received an id already, or was started with other --peers");
         }
         await this.#createOwnFiles(ids);

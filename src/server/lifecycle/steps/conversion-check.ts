@@ -15,14 +15,14 @@ import { inspectEtcdDirectory, type EtcdDirectory } from "../../../etcd-files/da
 import { ETCD_MEMBER_DIRECTORY, readDataFilesId } from "../../../etcd-files/member-directory.ts";
 import { listWalFiles } from "../../../etcd-files/wal.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { isLocked, requirePeerAuthentication } from "./conversion.ts";
+import { isLocked, requireSoleOrLocalMembers } from "./conversion.ts";
 import { systemClock } from "../../system.ts";
 
-const MAX_ATTEMPTS = 3;
+const MAX_CHECK_ATTEMPTS = 3;
 /** How long to wait before checking whether etcd has written. It commits its database every 100 ms. */
 const ETCD_COMMIT_WAIT_MS = 300;
 
-export interface CheckedDirectory {
+export interface EtcdDirectoryToCheck {
   readonly fs: FileSystem;
   /** etcd's data directory. */
   readonly path: string;
@@ -51,20 +51,20 @@ export interface ConversionPlan {
 
 /** Does a dry run of the conversion, and adds its refusals and warnings to `findings`. */
 export function checkConversion(
-  directory: CheckedDirectory,
+  directory: EtcdDirectoryToCheck,
   findings: ConversionFindings,
 ): Promise<ConversionPlan> {
   return new ConversionCheck(directory, findings).run();
 }
 
 class ConversionCheck {
-  readonly #directory: CheckedDirectory;
+  readonly #directory: EtcdDirectoryToCheck;
   readonly #findings: ConversionFindings;
   readonly #databasePath: string;
   readonly #logDirectory: string;
-  #isIncomplete = false;
+  #hasSkippedCheck = false;
 
-  constructor(directory: CheckedDirectory, findings: ConversionFindings) {
+  constructor(directory: EtcdDirectoryToCheck, findings: ConversionFindings) {
     this.#directory = directory;
     this.#findings = findings;
     this.#databasePath = `${directory.path}/${ETCD_MEMBER_DIRECTORY}/snap/db`;
@@ -82,10 +82,10 @@ class ConversionCheck {
         this.#findings.warnings.push("etcd is fenced; RaftKV would drop the fence, and accept writes");
       return { cluster: convertedMembers(etcd, forcesNewCluster), isAuthEnabled: etcd.isAuthEnabled };
     });
-    if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
+    if (found === null) return { cluster: null, data: null, isIncomplete: this.#hasSkippedCheck };
     try {
       if (found.isAuthEnabled && this.#directory.provesMembers !== true)
-        requirePeerAuthentication(this.#directory, found.cluster.members);
+        requireSoleOrLocalMembers(this.#directory, found.cluster.members);
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
@@ -97,10 +97,10 @@ class ConversionCheck {
     });
     const data = await this.#checkWithRetries("the keys", async (etcd) => {
       const { store } = await etcd.readState(() => {});
-      return { revision: store.revision, keys: store.size, bytes: store.segments.size };
+      return { revision: store.revision, keys: store.keyCount, bytes: store.segments.totalBytes };
     });
     if (data !== null) await this.#checkSpace(data.bytes);
-    return { cluster: found.cluster, data, isIncomplete: this.#isIncomplete };
+    return { cluster: found.cluster, data, isIncomplete: this.#hasSkippedCheck };
   }
 
   async #checkDirectory(): Promise<void> {
@@ -144,8 +144,8 @@ class ConversionCheck {
           this.#findings.refusals.push(error.message);
           return null;
         }
-        if (attempts < MAX_ATTEMPTS) continue;
-        this.#isIncomplete = true;
+        if (attempts < MAX_CHECK_ATTEMPTS) continue;
+        this.#hasSkippedCheck = true;
         this.#findings.warnings.push(
           `not checked, because etcd kept writing: ${what}. Check again without clients`,
         );

@@ -23,7 +23,7 @@ import type { Authenticator } from "../../../auth/identity.ts";
 import { defined } from "../../../base/assert.ts";
 import { isLocalAddress } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { reportLongWork } from "../../../base/long-work.ts";
+import { reportLongWorkProgress } from "../../../base/long-work.ts";
 import { createLogger, type Logger } from "../../../base/observability/logger.ts";
 import { authSectionItems } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
@@ -39,7 +39,7 @@ import {
 import { notConvertedError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { askStatus } from "../../../net/probe.ts";
-import { acceptsOnlyCertificates } from "../../../net/tls.ts";
+import { requiresClientCertificates } from "../../../net/tls.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { decodeUsers, fetchAndSaveUsers } from "./first-users.ts";
@@ -48,19 +48,19 @@ import { whileHoldingPort, usesEtcdStyleMemberIds, type NewServer } from "./new-
 import { rejoin } from "./rejoin.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { systemClock } from "../../system.ts";
-import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { longIdsField } from "../../../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import type { PendingEtcdConversion } from "../../options.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
-const POLL_MS = 50;
+const VOTER_POLL_INTERVAL_MS = 50;
 /**
  * How long a converting member keeps answering status requests after its own comparison of the voters' data. This lets
  * the other voters finish their comparisons.
  */
-const KEEP_ANSWERING_PEERS_MS = 300;
-const LOG_INTERVAL_MS = 5000;
+const LINGER_AFTER_COMPARISON_MS = 300;
+const WAIT_MESSAGE_INTERVAL_MS = 5000;
 
 /**
  * Creates the server's files from etcd's. After a failure, etcd can still start from its own files. Rejects with
@@ -72,7 +72,7 @@ export async function convert(
   conversion: PendingEtcdConversion,
   stop: AbortSignal,
 ): Promise<void> {
-  await using etcd = conversion.etcd;
+  await using etcd = conversion.etcdDirectory;
   if (await isLocked(etcd.databasePath))
     throw new RaftKvError("failedPrecondition", `etcd is running on ${etcd.path}: stop it first`);
   const log = createLogger("server", String(server.id));
@@ -89,28 +89,28 @@ class ConvertingServer {
   readonly #server: NewServer;
   readonly #conversion: PendingEtcdConversion;
   readonly #log: Logger;
-  readonly #stop: AbortSignal;
+  readonly #stopSignal: AbortSignal;
   readonly #voters: readonly Member[];
   /** The converted cluster; null while etcd's files are being read. */
-  #cluster: ConvertedCluster | null = null;
+  #convertedCluster: ConvertedCluster | null = null;
   #keepsEtcdIds = true;
 
   constructor(server: NewServer, conversion: PendingEtcdConversion, log: Logger, stop: AbortSignal) {
     this.#server = server;
     this.#conversion = conversion;
     this.#log = log;
-    this.#stop = stop;
+    this.#stopSignal = stop;
     this.#voters = conversion.members.filter(({ voter }) => voter);
   }
 
   /** Runs the conversion. Resolves to the path where etcd's files were set aside. */
   async run(): Promise<string> {
-    const [server, { etcd }] = [this.#server, this.#conversion];
+    const [server, { etcdDirectory }] = [this.#server, this.#conversion];
     const setAside = await whileHoldingPort(server, () => this.#convertOwnData(), this.#handlers());
     if (setAside !== null) return setAside;
     const identity = this.#identity();
     const { clusterId } = identity;
-    return replaceEtcdFiles(server.fs, etcd, async () => {
+    return replaceEtcdFiles(server.fs, etcdDirectory, async () => {
       if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
       await fetchAndSaveUsers(server, clusterId, server.addresses.dialAddress(this.#firstVoter()));
       await createServerStorage(server.fs, server.stateDirectory, identity);
@@ -123,16 +123,16 @@ class ConvertingServer {
    */
   async #convertOwnData(): Promise<string | null> {
     const { fs, stateDirectory, id, secretPath } = this.#server;
-    const { etcd, members } = this.#conversion;
-    const state = await etcd.readState(createImportProgressLogger(this.#log));
-    const cluster = convertedCluster(etcd, this.#conversion, state, reportLongWork);
-    const hasSecret = this.#server.authenticator.secret.isGiven === true;
-    if (cluster.state.auth.isEnabled && !hasSecret && !acceptsOnlyCertificates(this.#server))
-      requirePeerAuthentication(etcd, members);
-    await etcd.requireUnchanged();
+    const { etcdDirectory, members } = this.#conversion;
+    const state = await etcdDirectory.readState(createImportProgressLogger(this.#log));
+    const cluster = convertedCluster(etcdDirectory, this.#conversion, state, reportLongWorkProgress);
+    const hasSecret = this.#server.authenticator.secretProofs.isGiven === true;
+    if (cluster.state.auth.isEnabled && !hasSecret && !requiresClientCertificates(this.#server))
+      requireSoleOrLocalMembers(etcdDirectory, members);
+    await etcdDirectory.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;
     if (isFirst) createClusterSecret(secretPath);
-    this.#cluster = cluster;
+    this.#convertedCluster = cluster;
     const hasPasswords = [...cluster.state.auth.users.values()].some(
       ({ passwordHash }) => passwordHash !== null,
     );
@@ -151,7 +151,7 @@ class ConvertingServer {
             status.clusterId === "" ? await fetchUsersFromPeer(this.#server.authenticator, address) : null;
         return true;
       },
-    ).finally(() => pause(systemClock, members.length > 1 ? KEEP_ANSWERING_PEERS_MS : 0));
+    ).finally(() => pause(systemClock, members.length > 1 ? LINGER_AFTER_COMPARISON_MS : 0));
     if (auth === null || (isLate && this.#isVoter())) return null;
     if (isFirst && hasPasswords) {
       await this.#pollVotersUntil("have converted their files", async ({ clusterId, commitIndex }) => {
@@ -162,7 +162,7 @@ class ConvertingServer {
       });
     }
     const beginning = convertedInitialState(cluster, auth);
-    return replaceEtcdFiles(fs, etcd, () =>
+    return replaceEtcdFiles(fs, etcdDirectory, () =>
       createServerStorage(fs, stateDirectory, this.#identity(), beginning),
     );
   }
@@ -190,7 +190,7 @@ class ConvertingServer {
           member,
           `${address} is not converting files of etcd, but looks for a running cluster`,
         );
-      const difference = describeDataMismatch(status, defined(this.#cluster, "the files were read"));
+      const difference = describeDataMismatch(status, defined(this.#convertedCluster, "the files were read"));
       if (difference !== null && status.clusterId !== "" && hasNoMemberAt(status, [...known, address]))
         return void mistaken.set(member, `${address} ${difference}`);
       if (difference !== null)
@@ -204,34 +204,38 @@ class ConvertingServer {
       if (done === "all") missing.clear();
       else if (done) missing.delete(member);
     };
-    for (let logAtMs = systemClock.nowMs() + STATUS_TIMEOUT_MS; ; await pause(systemClock, POLL_MS)) {
+    for (
+      let logAtMs = systemClock.nowMs() + STATUS_TIMEOUT_MS;
+      ;
+      await pause(systemClock, VOTER_POLL_INTERVAL_MS)
+    ) {
       await Promise.all(Array.from(missing, ask));
       if (missing.size === 0) return;
-      if (this.#stop.aborted)
+      if (this.#stopSignal.aborted)
         throw new RaftKvError("unavailable", "stopped before the files of etcd were converted");
       if (systemClock.nowMs() < logAtMs) continue;
       const members = Array.from(missing, ({ address }) => address);
       this.#log.info(`waiting until all voters ${what}`, { members });
       for (const reason of mistaken.values())
         this.#log.warn("another server answers for a voter", { reason });
-      logAtMs += LOG_INTERVAL_MS;
+      logAtMs += WAIT_MESSAGE_INTERVAL_MS;
     }
   }
 
   #handlers(): Pick<Handlers<"KeyValueStore">, "Status" | "CheckPeer"> {
     const { id, secretPath } = this.#server;
     const read = (): ConvertedCluster => {
-      if (this.#cluster === null)
+      if (this.#convertedCluster === null)
         throw new RaftKvError("unavailable", `server ${id} is reading etcd's files`);
-      return this.#cluster;
+      return this.#convertedCluster;
     };
     return {
       Status: async () => ({
         id,
         role: "waiting",
-        peers: read().origin,
+        peers: read().sourceDescription,
         pid: process.pid,
-        supportedVersion: SUPPORTED_VERSION,
+        supportedVersion: MAX_SUPPORTED_VERSION,
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
@@ -239,14 +243,14 @@ class ConvertingServer {
         // same caller could later download a whole snapshot from this port.
         const mayKnow =
           this.#server.authenticator.isFromServer(call) ||
-          !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
+          !(auth.isEnabled || requiresClientCertificates(this.#server));
         return { secretPath, users: mayKnow ? JSON.stringify(authSectionItems(auth)) : "" };
       },
     };
   }
 
   #identity(): ServerIdentity {
-    const { longIds, ...identity } = defined(this.#cluster, "the files were read").identity;
+    const { longIds, ...identity } = defined(this.#convertedCluster, "the files were read").identity;
     return { ...identity, ...longIdsField({ longIds: this.#keepsEtcdIds ? longIds : null }) };
   }
 
@@ -265,11 +269,14 @@ async function fetchUsersFromPeer(authenticator: Authenticator, address: string)
   throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${PEER_AUTH_HINT}`);
 }
 
-function describeDataMismatch(status: ServerStatus, { origin, identity }: ConvertedCluster): string | null {
+function describeDataMismatch(
+  status: ServerStatus,
+  { sourceDescription, identity }: ConvertedCluster,
+): string | null {
   if (status.clusterId !== "" && status.clusterId !== identity.clusterId)
-    return `runs a cluster that did not begin with this member's data (${origin})`;
-  if (status.clusterId === "" && status.peers !== origin)
-    return `has other data (${status.peers}) than this one (${origin})`;
+    return `runs a cluster that did not begin with this member's data (${sourceDescription})`;
+  if (status.clusterId === "" && status.peers !== sourceDescription)
+    return `has other data (${status.peers}) than this one (${sourceDescription})`;
   return null;
 }
 
@@ -277,7 +284,7 @@ function describeDataMismatch(status: ServerStatus, { origin, identity }: Conver
  * Throws unless there is only one member, or all members are on this machine. Called if authentication is enabled
  * without certificates or a configured secret, because remote members then cannot authenticate each other.
  */
-export function requirePeerAuthentication(
+export function requireSoleOrLocalMembers(
   { path }: Pick<EtcdDirectory, "path">,
   members: readonly Member[],
 ): void {

@@ -23,7 +23,7 @@ import { findDamage } from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { recordLostLogTail } from "../../../engine/storage/rebuild/set-aside.ts";
 import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
-import type { ServerFiles } from "../../../engine/storage/server-files.ts";
+import type { ServerPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort, type NewServer } from "./new-server.ts";
@@ -36,7 +36,7 @@ import { type TermPoll, pollTerms } from "./term-poll.ts";
  * member's entries.
  */
 const TERM_POLL_TIMEOUT_MS = 5000;
-const RETRY_MS = 100;
+const TERM_POLL_RETRY_DELAY_MS = 100;
 const COPY_WARNING =
   "the files of this member are a copy: they lack whatever the original has written since the copy began";
 const SHORT_LOG_WARNING =
@@ -44,7 +44,7 @@ const SHORT_LOG_WARNING =
   "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
 
 interface CopiedServer extends NewServer {
-  readonly files: ServerFiles;
+  readonly files: ServerPaths;
   readonly process: MemberProcess;
 }
 
@@ -62,12 +62,12 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
     const isReady = !isLive && (await findDamage(fs, files, id)) === null;
     const candidate = isReady ? null : await findUsableStateInCopy(server, copy);
     const fields = {
-      ...(candidate && { lastLogIndex: candidate.last.index }),
+      ...(candidate && { lastLogIndex: candidate.lastPosition.index }),
       syncedIndex: copy.endMark.index,
     };
     if (copy.kind === "copy" || candidate !== null) process.log.warn(COPY_WARNING, fields, "startedFromCopy");
     if (candidate === null) return false;
-    if (isLessUpToDate(candidate.last, copy.endMark)) process.log.warn(SHORT_LOG_WARNING, fields);
+    if (isLessUpToDate(candidate.lastPosition, copy.endMark)) process.log.warn(SHORT_LOG_WARNING, fields);
     await pollVotersAndAdopt(server, candidate, copy);
     return true;
   } finally {
@@ -96,7 +96,9 @@ async function findUsableStateInCopy(
   // Skip the truncation check for files of older releases, which record no `origin`. The check relies on the size of
   // log files, and their padding in those releases is unknown.
   if (copy.endMark.origin === undefined) return candidate;
-  return candidate?.isTruncated && isLessUpToDate(candidate.last, copy.endMark) ? null : candidate;
+  return candidate?.isLastLogFileTruncated && isLessUpToDate(candidate.lastPosition, copy.endMark)
+    ? null
+    : candidate;
 }
 
 /**
@@ -108,15 +110,15 @@ export async function adoptCopy(
   candidate: RecoveryCandidate,
   { highestLogPosition, highestTerm }: TermPoll,
 ): Promise<boolean> {
-  const { state, last, configuration } = candidate;
+  const { state, lastPosition, configuration } = candidate;
   // With an empty configuration, the poll had no voters to ask, and so proves nothing.
   if (highestLogPosition === null || configuration.length === 0) return false;
-  const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, last.term), id);
-  const hardState = isLessUpToDate(last, highestLogPosition)
+  const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, lastPosition.term), id);
+  const hardState = isLessUpToDate(lastPosition, highestLogPosition)
     ? hardStateAfterLostLogTail(voted, highestLogPosition)
     : voted;
   const synced = await readSyncedEnd(fs, files.directory, state);
-  if ((synced?.index ?? 0) > Math.max(last.index, highestLogPosition.index))
+  if ((synced?.index ?? 0) > Math.max(lastPosition.index, highestLogPosition.index))
     await recordLostLogTail(fs, files);
   await adoptCandidate(fs, files, candidate, hardState);
   return true;
@@ -129,14 +131,14 @@ async function pollVotersAndAdopt(
 ): Promise<void> {
   const { fs, files, id, addresses, process } = server;
   const { clock } = server.system;
-  const { configuration, state, last } = candidate;
+  const { configuration, state, lastPosition } = candidate;
   const { clusterId } = state.identity;
   const keepAsking = async (): Promise<void> => {
-    for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, RETRY_MS)) {
+    for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
       const poll = await pollTerms(server, clusterId, configuration);
       // A majority's answers are enough only if the files are certainly a copy. If changed file attributes are the only
       // evidence, the files may be a damaged original, so all voters must answer.
-      const majorityBound = copy.kind === "copy" ? poll.highestPositionInMajority : null;
+      const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajority : null;
       const isEnough =
         !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);
       if (
@@ -154,7 +156,7 @@ async function pollVotersAndAdopt(
   return whileHoldingPort(
     { ...server, authority: { ...NO_USERS, isEnabled } },
     keepAsking,
-    { ReadFile: readFileHandler(fs, files, clusterId, () => last) },
+    { ReadFile: readFileHandler(fs, files, clusterId, () => lastPosition) },
     () => "has a copy of its files, and waits for the other voters",
   );
 }

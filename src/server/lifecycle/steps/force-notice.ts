@@ -13,7 +13,7 @@ import { type NewServer, serveStartupHandlers } from "./new-server.ts";
 
 /** How long to wait for this pod's DNS name to be updated. Kubernetes caches a name for 30 s. */
 const DNS_UPDATE_TIMEOUT_MS = 35_000;
-const POLL_MS = 1000;
+const DNS_POLL_INTERVAL_MS = 1000;
 
 /**
  * Opens the ports to tell peers that this member is forcing a new cluster. If `mayBePod` is set, also waits until the
@@ -39,11 +39,11 @@ export async function announceForce(
   for (
     const endMs = clock.nowMs() + DNS_UPDATE_TIMEOUT_MS;
     clock.nowMs() < endMs;
-    await pause(clock, POLL_MS)
+    await pause(clock, DNS_POLL_INTERVAL_MS)
   ) {
     using own = remoteFileSource(
       authenticator.privilegedDialer,
-      addresses.advertised(former.localMember),
+      addresses.advertisedAddress(former.localMember),
       former.clusterId,
     );
     if ((await readPeerJsonFile<ForceAnnouncement>(own.source, FORCE_ANNOUNCEMENT_FILE))?.id === notice.id)

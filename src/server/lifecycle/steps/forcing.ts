@@ -8,7 +8,7 @@ import { ADVISED_REVISION_BUMP } from "../../../health/advice.ts";
 import { pause } from "../../../base/clock.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
-  type ForcedCluster,
+  type ForceNewClusterResult,
   type FormerCluster,
   forceNewClusterOnDisk,
 } from "../../../engine/storage/recovery/forced-cluster.ts";
@@ -19,7 +19,7 @@ import { checkForceNewCluster } from "../model/force-guard.ts";
 import type { AutomaticIntent } from "../model/intent.ts";
 
 /** A peer that does not answer within this time counts as lost. */
-const ANSWER_TIMEOUT_MS = 10_000;
+const PEER_ANSWER_TIMEOUT_MS = 10_000;
 const CONCURRENT_FORCE_POLL_MS = 200;
 
 const LOST_WRITES_WARNING =
@@ -57,9 +57,13 @@ export async function forceNewCluster(
   const { fs, stateDirectory, id, log } = server;
   const check = async (former: FormerCluster): Promise<void> => {
     const objection = await reasonToRefuseForce(server, former, announce);
-    if (objection !== null) await mark.refuse(objection);
+    if (objection !== null) await mark.saveRefusalAndThrow(objection);
   };
-  const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, { clusterId, bump, check });
+  const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, {
+    clusterId,
+    revisionBump: bump,
+    checkBeforeRewrite: check,
+  });
   await mark.set();
   logForcedCluster(
     log,
@@ -96,7 +100,12 @@ export async function forceClusterForRecovery(
         forcedAt: former.lastEntry,
       });
   };
-  const forcing = { clusterId, bump: ADVISED_REVISION_BUMP, check, ...(isCopy && { address: self.address }) };
+  const forcing = {
+    clusterId,
+    revisionBump: ADVISED_REVISION_BUMP,
+    checkBeforeRewrite: check,
+    ...(isCopy && { address: self.address }),
+  };
   const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, forcing);
   logForcedCluster(log, forced, clusterId, "The other members join by themselves");
 }
@@ -119,35 +128,40 @@ async function reasonToRefuseForce(
       members: otherMembers,
       clusterId,
       ownId: id,
-      timeoutMs: ANSWER_TIMEOUT_MS,
+      timeoutMs: PEER_ANSWER_TIMEOUT_MS,
       detailLevel: "patiently",
     });
-    const verdict = checkForceNewCluster({ clusterId, id, last: lastEntry }, peers);
+    const verdict = checkForceNewCluster({ clusterId, id, logEnd: lastEntry }, peers);
     if (verdict.kind === "askAgain") continue;
     notice.state = verdict.kind === "refuse" ? "refused" : "decided";
     return verdict.kind === "refuse" ? verdict.why : null;
   }
 }
 
-function logForcedCluster(log: Logger, forced: ForcedCluster, clusterId: string, nextStep: string): void {
-  const { former, last, keys, revision, endedAlarms } = forced;
+function logForcedCluster(
+  log: Logger,
+  forced: ForceNewClusterResult,
+  clusterId: string,
+  nextStep: string,
+): void {
+  const { formerCluster, lastPosition, keyCount, revision, endedAlarms } = forced;
   log.warn(`${LOST_WRITES_WARNING} ${nextStep}`, {
-    survivor: former.localMember.id,
+    survivor: formerCluster.localMember.id,
     clusterId,
-    formerClusterId: former.clusterId,
-    removed: former.otherMembers.map((member) => member.id),
-    lastLogIndex: last.index,
-    keys,
+    formerClusterId: formerCluster.clusterId,
+    removed: formerCluster.otherMembers.map((member) => member.id),
+    lastLogIndex: lastPosition.index,
+    keys: keyCount,
     revision,
     ...(endedAlarms.length === 0 ? {} : { endedAlarms }),
   });
-  if (forced.lostEnd !== null)
+  if (forced.lostLogTailMessage !== null)
     log.warn("the loss of the last writes of this server is accepted, and its log is set aside", {
-      lost: forced.lostEnd,
+      lost: forced.lostLogTailMessage,
     });
-  if (forced.stateDamage !== null)
+  if (forced.stateFileDamage !== null)
     log.warn("the state file was not used, because it does not fit the other files", {
-      why: forced.stateDamage,
+      why: forced.stateFileDamage,
     });
   for (const why of forced.skippedTransactions) log.warn(SKIPPED_TXN_WARNING, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");

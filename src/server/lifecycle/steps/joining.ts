@@ -19,7 +19,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import {
   reportedVersion,
-  SUPPORTED_VERSION,
+  MAX_SUPPORTED_VERSION,
   programTooOldError,
 } from "../../../engine/kv/cluster-version.ts";
 import { pause } from "../../../base/clock.ts";
@@ -27,7 +27,7 @@ import { memberOf, incarnationField } from "../../../engine/raft/configuration.t
 import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateOfJoiner } from "../../../engine/raft/hard-state.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
-import { sharedIdentity } from "../../../engine/storage/storage.ts";
+import { clusterWideIdentityFields } from "../../../engine/storage/storage.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../../net/wire/wire.ts";
 import { PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
@@ -41,8 +41,8 @@ import { NoFilesError } from "../../../engine/storage/refusal.ts";
 
 /** How long a joining server searches for the leader. This is long enough for a running majority to elect one. */
 const FIND_LEADER_TIMEOUT_MS = 10_000;
-const ANSWER_TIMEOUT_MS = 1000;
-const RETRY_MS = 50;
+const PEER_ANSWER_TIMEOUT_MS = 1000;
+const FIND_LEADER_RETRY_DELAY_MS = 50;
 
 interface ConfirmedLeader {
   readonly address: string;
@@ -82,7 +82,7 @@ export async function join(
       serverId: id,
       members: [],
       ...incarnationField(readIndex),
-      ...sharedIdentity(status),
+      ...clusterWideIdentityFields(status),
     };
     const hardState = hardStateOfJoiner(term, id, readIndex);
     await createServerStorage(fs, stateDirectory, identity, { hardState });
@@ -100,7 +100,7 @@ async function findLeader(
     const found = await tryFindLeader(server, contacts, knownId);
     if (typeof found !== "string") return found;
     if (stop.aborted || server.system.clock.nowMs() > giveUpAtMs) throw cannotJoinError(server.id, found);
-    await pause(server.system.clock, RETRY_MS);
+    await pause(server.system.clock, FIND_LEADER_RETRY_DELAY_MS);
   }
 }
 
@@ -111,7 +111,7 @@ async function tryFindLeader(
   knownId: string | null,
 ): Promise<ConfirmedLeader | string> {
   const { id, addresses } = server;
-  const statuses = await statusesAt(server.authenticator.dialer, contacts, ANSWER_TIMEOUT_MS);
+  const statuses = await statusesAt(server.authenticator.dialer, contacts, PEER_ANSWER_TIMEOUT_MS);
   const running = statuses.filter(
     (each) => each.members.length > 0 && (knownId === null || each.clusterId === knownId),
   );
@@ -153,10 +153,10 @@ export async function confirmLeader(
   try {
     const { code, index: readIndex } = await client.call(
       "ReadIndex",
-      { clusterId, supportedVersion: SUPPORTED_VERSION },
-      ANSWER_TIMEOUT_MS,
+      { clusterId, supportedVersion: MAX_SUPPORTED_VERSION },
+      PEER_ANSWER_TIMEOUT_MS,
     );
-    const status = await client.call("Status", {}, ANSWER_TIMEOUT_MS);
+    const status = await client.call("Status", {}, PEER_ANSWER_TIMEOUT_MS);
     if (code !== "OK" || status.id !== leaderId || status.role !== "leader") {
       return `${leader} cannot confirm that it leads`;
     }

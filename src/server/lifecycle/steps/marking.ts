@@ -2,14 +2,14 @@
  * Stores three kinds of decision: to abandon the member's files, to stop in favour of another cluster, and to
  * invalidate a recovery order. None of them changes the data files, so they can be stored while the member serves.
  */
-import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import { offlineBackupCommand } from "../../../health/command-text.ts";
 import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
-import { LeftBehindError } from "../../../engine/storage/refusal.ts";
+import { LeftOutOfForcedClusterError } from "../../../engine/storage/refusal.ts";
 import {
   LISTED_BY_OTHER_CLUSTER_FILE,
   DIVERGED_MARKER_FILE,
-  serverFiles,
+  serverPaths,
 } from "../../../engine/storage/server-files.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
 import { REFUSED_ORDER_FILE } from "../facts/read-local.ts";
@@ -34,7 +34,7 @@ export async function persistDecision(
   if (step.kind === "giveUp") {
     const contacts = peersWithData(facts.survey?.peers ?? []).map(({ address }) => address);
     await writeMembershipRecord(location, { clusterId, id, standing: step.standing, contacts }).catch(
-      nullIfExpected,
+      nullIfRaftKvError,
     );
   } else if (step.kind === "refuseOrder") {
     const record = facts.survey?.platformState?.record;
@@ -45,14 +45,14 @@ export async function persistDecision(
       });
     else await replaceFile(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`, Buffer.from(step.text));
   } else {
-    const { directory } = serverFiles(stateDirectory, id);
+    const { directory } = serverPaths(stateDirectory, id);
     const path = `${directory}/${step.why === "claimed" ? LISTED_BY_OTHER_CLUSTER_FILE : DIVERGED_MARKER_FILE}`;
     const why = step.why === "claimed" ? "" : clusterReplacedText(step, requireOwnFiles(facts), path);
     await fs
       .writeFile(path, Buffer.from(why))
       .then(() => Promise.all([fs.syncFile(path), fs.syncDirectory(directory)]))
-      .catch(nullIfExpected);
-    throw why === "" ? conflictingClusterError(stateDirectory) : new LeftBehindError(why);
+      .catch(nullIfRaftKvError);
+    throw why === "" ? conflictingClusterError(stateDirectory) : new LeftOutOfForcedClusterError(why);
   }
 }
 

@@ -5,7 +5,7 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../../net/wire/definition.ts";
 import { AuthGuard, NO_USERS, type UserAuthView } from "../../../auth/guard.ts";
 import type { Handlers, RpcServer } from "../../../api/rpc-server.ts";
-import type { TlsPorts } from "../../../net/tls.ts";
+import type { PortTlsSettings } from "../../../net/tls.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Addresses } from "../../../net/member-addresses.ts";
@@ -14,14 +14,14 @@ import { EMPTY_SITE_ALLOWLIST } from "../../../api/http/other-sites.ts";
 import { NO_LEADER_PROBLEM } from "../../../health/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
 import type { ClientPort, PeerListenOptions, ServerOptions } from "../../options.ts";
-import { LONG_IDS_VERSION, reportedVersion } from "../../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LONG_MEMBER_IDS, reportedVersion } from "../../../engine/kv/cluster-version.ts";
 import { OpenPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
 import type { System } from "../../system.ts";
 import { clientPortGuard, portAccessRules, type PortPolicy } from "../../port-guard.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
-import { serverFiles } from "../../../engine/storage/server-files.ts";
+import { serverPaths } from "../../../engine/storage/server-files.ts";
 import { methodPathsWhere } from "../../../net/methods.ts";
 import type { Journal } from "../../../api/journal/journal.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../../leader-proxy/server-clients.ts";
@@ -33,7 +33,7 @@ const STATUS_URL_PATH = "/v3/raftkv/Status";
 type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
 /** A server whose files do not exist yet. */
-export interface NewServer extends TlsPorts {
+export interface NewServer extends PortTlsSettings {
   readonly system: System;
   readonly fs: FileSystem;
   readonly stateDirectory: string;
@@ -55,7 +55,10 @@ export interface NewServer extends TlsPorts {
   readonly authority?: UserAuthView;
   /** Settings for the calls that are answered before the files exist. */
   readonly options?: PortPolicy &
-    Pick<ServerOptions, "clientPorts" | "sites" | "version" | "intent" | "requestLimits" | "servesJson">;
+    Pick<
+      ServerOptions,
+      "clientPorts" | "siteAllowlist" | "releaseVersion" | "intent" | "requestLimits" | "servesJson"
+    >;
 }
 
 /**
@@ -107,7 +110,7 @@ export async function serveStartupHandlers(
   const log = system.createLogger("server", String(id));
   const retriedPaths = [...methodPathsWhere(({ isNative, service }) => !isNative || service === "Standby")];
   const guard = new AuthGuard({
-    ...portAccessRules(newServer, options ?? { isOpen: false, trustsClients: false }),
+    ...portAccessRules(newServer, options ?? { allowsRemotePlaintext: false, allowsAnonymousAdmin: false }),
     authenticator,
     getAuthState: () => newServer.authority ?? NO_USERS,
     onRefused: throttledConnectionLogger(log, "call refused", null),
@@ -122,8 +125,8 @@ export async function serveStartupHandlers(
       guard: clientPortGuard(guard, at),
     });
     if (at.serves !== "metrics") {
-      server.addMethods(retriedPaths.map((path) => [path, refuseWithoutLeader]));
-      server.add("FrontEnd", {
+      server.addMethods(retriedPaths.map((path) => [path, throwNoLeaderError]));
+      server.addService("FrontEnd", {
         ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),
         Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),
       });
@@ -132,8 +135,14 @@ export async function serveStartupHandlers(
   };
   for (const [position, { hosts, port, tls }] of [newServer, ...further].entries()) {
     const open = ports.portAt("peer", position);
-    const server = newRpcServer(open, { hosts, port, tls, serves: "all", trustsServerCertificates: true });
-    server.add("KeyValueStore", {
+    const server = newRpcServer(open, {
+      hosts,
+      port,
+      tls,
+      serves: "all",
+      grantsPeerRightsToMemberCerts: true,
+    });
+    server.addService("KeyValueStore", {
       ...refusals("KeyValueStore"),
       Claim: async () => ({}),
       Status: () =>
@@ -155,14 +164,14 @@ export async function serveStartupHandlers(
 function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
     httpService({
-      version: options?.version ?? "",
-      hosts: at.hosts,
+      version: options?.releaseVersion ?? "",
+      listenHosts: at.hosts,
       isEncrypted: at.tls?.allowsPlain === false,
-      sites: (at.serves !== "metrics" ? options?.sites : null) ?? EMPTY_SITE_ALLOWLIST,
+      sites: (at.serves !== "metrics" ? options?.siteAllowlist : null) ?? EMPTY_SITE_ALLOWLIST,
       problems: () => [NO_LEADER_PROBLEM],
       isBehind: () => true,
       metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
-      serve: (connection) => server().serve(connection),
+      serveGrpc: (connection) => server().serve(connection),
       servesJson,
     });
   const withJson = serviceWith(true);
@@ -176,13 +185,13 @@ function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () =
  * starts to rely on this member.
  */
 export async function checkDiskIsWritable({ fs, stateDirectory, id }: NewServer): Promise<void> {
-  const { stateFileTemporary } = serverFiles(stateDirectory, id);
+  const { temporaryStateFile } = serverPaths(stateDirectory, id);
   await makeDirectoryDurably(fs, stateDirectory);
   // Remove the temporary name first: after a power loss during a rename, it may still link to the state file.
-  await removeFile(fs, stateFileTemporary, "noData");
-  await fs.writeFile(stateFileTemporary, Buffer.alloc(4096));
-  await fs.syncFile(stateFileTemporary);
-  await removeFile(fs, stateFileTemporary, "noData");
+  await removeFile(fs, temporaryStateFile, "noData");
+  await fs.writeFile(temporaryStateFile, Buffer.alloc(4096));
+  await fs.syncFile(temporaryStateFile);
+  await removeFile(fs, temporaryStateFile, "noData");
 }
 
 /**
@@ -191,10 +200,12 @@ export async function checkDiskIsWritable({ fs, stateDirectory, id }: NewServer)
  * etcd id is its server id plus one.
  */
 export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
-  return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);
+  return clusterId === ""
+    ? reportedVersion(supportedVersion) >= MIN_VERSION_FOR_LONG_MEMBER_IDS
+    : Boolean(longIds);
 }
 
 /** Throws "no leader", which etcd's clients retry. After UNIMPLEMENTED they would give up. */
-function refuseWithoutLeader(): never {
+function throwNoLeaderError(): never {
   throw etcdError("no leader");
 }

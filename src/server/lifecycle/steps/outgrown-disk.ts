@@ -9,12 +9,12 @@ import { majority } from "../../../engine/raft/quorum.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 
-const POLL_MS = 1000;
+const DISK_FULL_POLL_MS = 1000;
 /**
  * How long a follower with a full disk must make no progress before it may discard its files. Until then, a checkpoint
  * or garbage collection may free space.
  */
-const STUCK_TIMEOUT_MS = 10_000;
+const STALL_BEFORE_DISCARD_MS = 10_000;
 /**
  * A member that started without data keeps its new files for at least this long, because every discard costs a full
  * snapshot transfer.
@@ -38,7 +38,7 @@ export type OtherVoterStatus = Pick<
 
 export interface FullDiskFollower {
   readonly clock: Clock;
-  readonly diskSpace: Pick<DiskSpace, "isFull" | "hasRefusedSnapshot">;
+  readonly diskSpace: Pick<DiskSpace, "isFull" | "lackedSpaceForSnapshot">;
   readonly startedWithoutData: boolean;
   readonly appliedIndex: () => number;
   readonly voterCount: () => number;
@@ -68,11 +68,11 @@ export async function waitUntilDiscardNeeded(
   const notBeforeMs = clock.nowMs() + (follower.startedWithoutData ? MIN_DISCARD_INTERVAL_MS : 0);
   let stuck: { readonly index: number; readonly sinceMs: number } | null = null;
   let reason = "";
-  for (; !stop.aborted; await waitForNextPoll(clock, POLL_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, DISK_FULL_POLL_MS)) {
     const index = follower.appliedIndex();
-    if (!diskSpace.isFull && !diskSpace.hasRefusedSnapshot) continue;
+    if (!diskSpace.isFull && !diskSpace.lackedSpaceForSnapshot) continue;
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
-    if (clock.nowMs() < stuck.sinceMs + STUCK_TIMEOUT_MS) continue;
+    if (clock.nowMs() < stuck.sinceMs + STALL_BEFORE_DISCARD_MS) continue;
     const others = await follower.askOtherVoters();
     // Read the snapshot's size from the leader's status instead of waiting for a transfer. The leader retains its log
     // for a follower with a full disk, and so may never send that follower a snapshot.

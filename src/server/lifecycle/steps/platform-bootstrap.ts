@@ -13,7 +13,7 @@ import { writeMembershipRecord } from "../facts/own-files.ts";
 import { type Facts, requireOwnFiles } from "../model/facts.ts";
 import type { AutomaticIntent, ClusterOrigin } from "../model/intent.ts";
 import { NO_CLUSTER_ID, type RecoveryOrder, formatRecoveryOrder } from "../model/order.ts";
-import type { PeerName } from "../model/platform.ts";
+import type { NamedPeer } from "../model/platform.ts";
 import { createFilesOrRollBack } from "./bootstrap.ts";
 import { type NewServer, checkDiskIsWritable } from "./new-server.ts";
 import { logRestored, openBackup } from "./restoring.ts";
@@ -24,9 +24,9 @@ import { logRestored, openBackup } from "./restoring.ts";
  */
 export async function bootstrapAlone(
   server: NewServer & MemberProcess,
-  { address }: PeerName,
+  { address }: NamedPeer,
   order: RecoveryOrder | null,
-  { backupPath, archive, bump }: ClusterOrigin,
+  { backupPath, archive, revisionBump }: ClusterOrigin,
   inEmptyDirectory: (create: () => Promise<void>) => Promise<void>,
 ): Promise<void> {
   const { id, system, options, log } = server;
@@ -41,7 +41,7 @@ export async function bootstrapAlone(
   };
   await checkDiskIsWritable(server);
   await using backup =
-    backupPath === null ? null : await openBackup(server, archive ?? backupPath, bump, options.stop);
+    backupPath === null ? null : await openBackup(server, archive ?? backupPath, revisionBump, options.stop);
   await inEmptyDirectory(async () => {
     await writeMembershipRecord(server, {
       clusterId,
@@ -56,7 +56,7 @@ export async function bootstrapAlone(
       backup === null ? {} : restoredInitialState(backup, identity),
     );
   });
-  if (backupPath !== null && backup !== null) logRestored(server, backupPath, backup, bump);
+  if (backupPath !== null && backup !== null) logRestored(server, backupPath, backup, revisionBump);
   else if (order !== null) log.warn("began an empty cluster, as ordered", { replaces });
 }
 
@@ -70,9 +70,9 @@ export async function registerClusterOnPlatform(
   facts: Facts,
 ): Promise<void> {
   const platform = defined(intent.platform, "only a platform has a record");
-  const { record, order } = defined(facts.survey?.platformState, "the platform has answered");
+  const { record, recoveryOrderText } = defined(facts.survey?.platformState, "the platform has answered");
   const { clusterId, id, replaces } = requireOwnFiles(facts);
-  const former = replaces ?? (order === `${NO_CLUSTER_ID}:restore` ? NO_CLUSTER_ID : null);
+  const former = replaces ?? (recoveryOrderText === `${NO_CLUSTER_ID}:restore` ? NO_CLUSTER_ID : null);
   const replaced = [...(record?.replaced ?? []), ...(former ? [former] : [])];
   if (
     record?.clusterId !== clusterId &&

@@ -24,14 +24,14 @@ import {
   type StorageDamage,
   RetiredFilesError,
 } from "../../../engine/storage/rebuild/damage.ts";
-import { keepDamagedFile, readDamagedFile } from "../../../engine/storage/rebuild/damaged-files.ts";
+import { saveDamagedCopy, readDamagedFile } from "../../../engine/storage/rebuild/damaged-files.ts";
 import { resetFilesForRejoin, rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
 import {
   readRecoverableState,
   type RecoverableState,
 } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { pathOfFileError, withoutAdvice } from "../../../engine/storage/refusal.ts";
-import { listServers, type ServerFiles } from "../../../engine/storage/server-files.ts";
+import { listServers, type ServerPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
 import { freeDiskBytes } from "../../disk-sizes.ts";
@@ -45,7 +45,7 @@ import { PeerAddressFile } from "../../peer-hint.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { RecoveryCandidate } from "../../../engine/storage/copies/recovery-candidate.ts";
-import { replaceLostState } from "../../../engine/storage/rebuild/lost-state.ts";
+import { replaceLostStateFile } from "../../../engine/storage/rebuild/lost-state.ts";
 import { adoptCopy, findUnadoptedCopy } from "./copied-member.ts";
 import { damagedFilesAdvice, salvageAdvice } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
@@ -59,15 +59,15 @@ const REPAIR_RETRY_BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
  * cluster may be unable to elect a leader without this member. The member must then go back to repairing its files.
  */
 const FIND_LEADER_TIMEOUT_MS = 2000;
-const RETIRED_MESSAGE =
+const FILES_RETIRED_MESSAGE =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
-const DAMAGED_MESSAGE =
+const FILES_DAMAGED_MESSAGE =
   "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
 /** The advice for members with --auto-join, which ignore --force-new-cluster and need a recovery order. */
 const RECOVERY_ORDER_ADVICE = "run the command that the members log when they have no leader";
 
 export interface DamagedServer extends NewServer {
-  readonly files: ServerFiles;
+  readonly files: ServerPaths;
   readonly process: MemberProcess;
   /** Called after each repair attempt for which the other members could not supply the data. */
   readonly onWaiting?: () => void;
@@ -86,7 +86,7 @@ export async function replaceRetiredFiles(server: DamagedServer): Promise<void> 
  * Repairs damaged files. Resolves to false if there is no damage. Rejects with the original corruption error if no
  * other member is known that could supply the data.
  */
-export async function rebuild(server: DamagedServer): Promise<boolean> {
+export async function rebuildIfDamaged(server: DamagedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
   const damage = await findDamage(fs, files, id);
   if (damage === null) return false;
@@ -104,7 +104,7 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
     if (left !== null) await rebuildFromOthers(server, left);
     const maxCopyBytes =
       ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_DISK_FRACTION;
-    const kept = await keepDamagedFile(fs, files, {
+    const kept = await saveDamagedCopy(fs, files, {
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
@@ -118,7 +118,7 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
     // Remove the empty directory that this repair has created. Otherwise, if an operator restored the original
     // directory with `mv`, it would end up inside the empty one.
     if (!hadDirectory) {
-      await removeFile(fs, files.lock, "noData");
+      await removeFile(fs, files.lockFile, "noData");
       await fs.removeDirectory(files.directory);
     }
     throw error;
@@ -149,12 +149,12 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
     process.options.intent.kind === "manual"
       ? damagedFilesAdvice(files.stateDir, files.stateFile)
       : `If their files are lost for good, ${RECOVERY_ORDER_ADVICE}. ${salvageAdvice(files.stateFile)}`;
-  const message = isRetired ? RETIRED_MESSAGE : `${DAMAGED_MESSAGE} ${advice}`;
+  const message = isRetired ? FILES_RETIRED_MESSAGE : `${FILES_DAMAGED_MESSAGE} ${advice}`;
   let reason = "";
   let copy = isRetired ? null : await findUnadoptedCopy(server);
   const keepTrying = async (): Promise<void> => {
     for (let attempts = 1; ; attempts++) {
-      const unanswered = copy === null ? "" : await tryStartFromCopy(server, copy);
+      const unanswered = copy === null ? "" : await tryStartFromCopiedFiles(server, copy);
       if (unanswered === null) return;
       const failure = await attemptRebuild(server, recoverable, clusterId, contacts, isRetired);
       if (failure === null) return;
@@ -182,7 +182,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
     { ...server, authority },
     keepTrying,
     {
-      ReadFile: readFileHandler(fs, files, clusterId, () => copy?.last ?? null),
+      ReadFile: readFileHandler(fs, files, clusterId, () => copy?.lastPosition ?? null),
       FetchValues: fetchValuesHandler(fs, files, clusterId),
     },
     () => `has ${fault} files, and waits for the other members: ${reason}`,
@@ -243,7 +243,10 @@ async function attemptRebuild(
 }
 
 /** Tries once to start from copied files. Resolves to null on success, or else to what the member waits for. */
-async function tryStartFromCopy(server: DamagedServer, copy: RecoveryCandidate): Promise<string | null> {
+async function tryStartFromCopiedFiles(
+  server: DamagedServer,
+  copy: RecoveryCandidate,
+): Promise<string | null> {
   const poll = await pollTerms(server, copy.state.identity.clusterId, copy.configuration);
   if (await adoptCopy(server, copy, poll)) return null;
   const silent = poll.unreachableVoters.map(
@@ -265,7 +268,7 @@ async function tryReplaceLostStateFile(
   if (state !== null || !configuration.some((member) => member.voter && member.id !== id)) return false;
   const { unreachableVoters, hasLeader, highestTerm } = await pollTerms(server, clusterId, configuration);
   if (unreachableVoters.length > 0 || hasLeader) return false;
-  if (!(await replaceLostState(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
+  if (!(await replaceLostStateFile(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
   const repair = `${files.stateFile}: replaced it, after all voters have reported their terms`;
   process.log.warn("repaired", { repair }, "repaired");
   await truncateDamagedLogTail(fs, files);
@@ -308,7 +311,7 @@ async function knownPeerAddresses(
   }));
   const members = configuration.length > 0 ? configuration : neighbours;
   const known = members.filter((member) => member.id !== id).map((member) => addresses.dialAddress(member));
-  return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contacts)])];
+  return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contactAddresses)])];
 }
 
 /**

@@ -5,16 +5,16 @@
 import { assert, unreachable } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { OtherHistoryError } from "../../../engine/storage/recovery/corrupt-mark.ts";
+import { DivergedHistoryError } from "../../../engine/storage/recovery/corrupt-mark.ts";
 import { requireServerFilesExist } from "../../../engine/storage/recovery/server-recovery.ts";
-import { LeftBehindError, unusableFileError } from "../../../engine/storage/refusal.ts";
-import { DIVERGED_MARKER_FILE, serverFiles } from "../../../engine/storage/server-files.ts";
+import { LeftOutOfForcedClusterError, unusableFileError } from "../../../engine/storage/refusal.ts";
+import { DIVERGED_MARKER_FILE, serverPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
 import type { MemberProcess } from "../../options.ts";
 import { ForcedStartMarker } from "../facts/force-mark.ts";
 import type { StateLocation } from "../facts/own-files.ts";
-import { readText } from "../facts/read-local.ts";
+import { readTextOrEmpty } from "../facts/read-local.ts";
 import type { Facts, OwnFiles } from "../model/facts.ts";
 import { type ManualIntent, EXISTING_FILES_ONLY_INTENT } from "../model/intent.ts";
 import type { RefuseStep } from "../model/step.ts";
@@ -29,10 +29,10 @@ export async function refuseStart(
 ): Promise<never> {
   const { fs, stateDirectory, id, options } = server;
   const { intent, survey } = facts;
-  const files = serverFiles(stateDirectory, id);
-  const { addresses, creation } = intent.kind === "manual" ? intent : EXISTING_FILES_ONLY_INTENT;
+  const files = serverPaths(stateDirectory, id);
+  const { ownAddresses, creationMethod } = intent.kind === "manual" ? intent : EXISTING_FILES_ONLY_INTENT;
   const cannotJoin = (reason: string): RaftKvError =>
-    new RaftKvError("failedPrecondition", `the member at ${addresses.join(", ")} cannot join: ${reason}`);
+    new RaftKvError("failedPrecondition", `the member at ${ownAddresses.join(", ")} cannot join: ${reason}`);
   switch (why) {
     case "noFiles":
       await requireServerFilesExist(fs, files, id);
@@ -41,20 +41,23 @@ export async function refuseStart(
       await new ForcedStartMarker(fs, stateDirectory, id).throwIfRefusedBefore();
       break;
     case "invalidFlags":
-      assert(creation?.kind === "invalid", "the flags are invalid");
-      throw creation.error;
+      assert(creationMethod?.kind === "invalid", "the flags are invalid");
+      throw creationMethod.error;
     case "notListed": {
-      const others = survey?.peers.filter(({ address }) => !addresses.includes(address)) ?? [];
+      const others = survey?.peers.filter(({ address }) => !ownAddresses.includes(address)) ?? [];
       if (!others.some(({ kind }) => kind === "holder" || kind === "stranger"))
         throw cannotJoin("no other member responds. --initial-cluster must list a member that is running");
       throw cannotJoin(
-        creation?.kind === "lost"
+        creationMethod?.kind === "lost"
           ? 'the cluster has no member with this peer URL: see "etcdctl member list"'
           : 'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags',
       );
     }
     case "hasRunBefore": {
-      const advice = noFilesAdvice(await surveyRunningCluster(server, options.contacts, listedId), listedId);
+      const advice = noFilesAdvice(
+        await surveyRunningCluster(server, options.contactAddresses, listedId),
+        listedId,
+      );
       throw cannotJoin(`it has run before, but has no files. ${advice}`);
     }
     case "otherId":
@@ -62,10 +65,10 @@ export async function refuseStart(
         `the running cluster has server ${listedId} at this address, not server ${id}: check --id`,
       );
     case "duplicate":
-      throw new DuplicateMemberError(listedId, addresses.join(", "));
+      throw new DuplicateMemberError(listedId, ownAddresses.join(", "));
     case "forked": {
-      const reason = await readText(fs, `${files.directory}/${DIVERGED_MARKER_FILE}`);
-      throw reason === "" ? new OtherHistoryError(id) : new LeftBehindError(reason);
+      const reason = await readTextOrEmpty(fs, `${files.directory}/${DIVERGED_MARKER_FILE}`);
+      throw reason === "" ? new DivergedHistoryError(id) : new LeftOutOfForcedClusterError(reason);
     }
     case "claimed":
       throw conflictingClusterError(stateDirectory);
@@ -85,29 +88,29 @@ export class MemberIdMismatchError extends Error {}
  */
 export async function checkFlagsAgainstFiles(
   { fs, stateDirectory, log }: StateLocation & { readonly log: Logger },
-  { creation, force }: ManualIntent,
+  { creationMethod, forceNewCluster }: ManualIntent,
   { id, clusterId, formerClusters, previousForceOutcome }: OwnFiles,
 ): Promise<void> {
-  const files = serverFiles(stateDirectory, id);
+  const files = serverPaths(stateDirectory, id);
   const mark = new ForcedStartMarker(fs, stateDirectory, id);
-  if (creation?.kind === "bootstrap" && creation.origin?.backupPath) {
+  if (creationMethod?.kind === "bootstrap" && creationMethod.origin?.backupPath) {
     const why = `${stateDirectory} already has data, which is served. A restore needs an empty directory`;
-    log.warn(`nothing was restored: ${why}`, { restore: creation.origin.backupPath });
+    log.warn(`nothing was restored: ${why}`, { restore: creationMethod.origin.backupPath });
   }
-  if (creation?.kind === "rejoin") {
-    if (clusterId !== "" && ![clusterId, ...formerClusters].includes(creation.clusterId)) {
+  if (creationMethod?.kind === "rejoin") {
+    if (clusterId !== "" && ![clusterId, ...formerClusters].includes(creationMethod.clusterId)) {
       const how = "check --state-dir and --cluster-id, or remove --rejoin to start that cluster's server";
       throw unusableFileError(
         files.stateFile,
-        `belongs to cluster ${clusterId}, not to ${creation.clusterId}: ${how}`,
+        `belongs to cluster ${clusterId}, not to ${creationMethod.clusterId}: ${how}`,
       );
     }
     log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);
   }
-  if (force !== null && previousForceOutcome === "done") mark.logIgnored(log);
+  if (forceNewCluster !== null && previousForceOutcome === "done") mark.warnFlagIgnored(log);
   // A start without --force-new-cluster clears the stored refusal of that flag. Opening the files clears it too, but a
   // member with damaged files may never get that far.
-  if (force === null && previousForceOutcome === "refused" && fs.exists(files.lock)) {
+  if (forceNewCluster === null && previousForceOutcome === "refused" && fs.exists(files.lockFile)) {
     const lock = await takeLock(fs, files, id);
     await mark.clear().finally(() => lock.release());
   }

@@ -19,17 +19,17 @@
  * next start treats as damage (rebuilding.ts).
  */
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
-import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import {
   reportedVersion,
   programTooOldError,
-  INCARNATIONS_VERSION,
+  MIN_VERSION_FOR_INCARNATIONS,
 } from "../../../engine/kv/cluster-version.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateAfterRejoin } from "../../../engine/raft/hard-state.ts";
 import type { ServerState } from "../../../engine/storage/state-file.ts";
-import { sharedIdentity } from "../../../engine/storage/storage.ts";
+import { clusterWideIdentityFields } from "../../../engine/storage/storage.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { probe, callMemberOnce } from "../../../net/probe.ts";
 import { fetchAndSaveUsers } from "./first-users.ts";
@@ -37,10 +37,10 @@ import { whileHoldingPort, type NewServer, checkDiskIsWritable } from "./new-ser
 import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { pause } from "../../../base/clock.ts";
-import { rejoinByTerm } from "../../legacy/rejoin-by-term.ts";
+import { legacyRejoinState } from "../../legacy/rejoin-by-term.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
 import { fetchValuesHandler } from "../../../api/peer/member-files.ts";
-import { serverFiles } from "../../../engine/storage/server-files.ts";
+import { serverPaths } from "../../../engine/storage/server-files.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
@@ -48,7 +48,7 @@ import type { ServerStatus } from "../../../../proto/raft.ts";
 const ANSWER_TIMEOUT_MS = 5000;
 /** How long a rejoining member searches for the leader. This is long enough for a running majority to elect one. */
 const FIND_LEADER_TIMEOUT_MS = 10_000;
-const RETRY_MS = 100;
+const FIND_LEADER_RETRY_MS = 100;
 
 type RejoinedServerState = Pick<ServerState, "identity" | "hardState">;
 
@@ -87,7 +87,7 @@ export async function rejoin(server: NewServer, cluster: ClusterToRejoin): Promi
   // Answer FetchValues during the rejoin. A leader that is repairing a damaged value asks every member for a copy.
   // Until all have answered, it may be unable to send a checkpoint or commit, which would block this rejoin.
   await whileHoldingPort(server, create, {
-    FetchValues: fetchValuesHandler(fs, serverFiles(stateDirectory, id), cluster.clusterId),
+    FetchValues: fetchValuesHandler(fs, serverPaths(stateDirectory, id), cluster.clusterId),
   });
 }
 
@@ -105,12 +105,12 @@ export async function planRejoin(
     system: { clock },
   } = server;
   if (!joinsAsLearner(server, cluster.members)) checkVoterCount(id, cluster.members.length);
-  for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, RETRY_MS)) {
+  for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, FIND_LEADER_RETRY_MS)) {
     const { voters, absent } = await askVoters(server, cluster);
     const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
     const unsupported = programTooOldError(version);
     if (unsupported !== null) throw cannotRejoinError(id, unsupported.message);
-    if (voters.length > 0 && version < INCARNATIONS_VERSION) {
+    if (voters.length > 0 && version < MIN_VERSION_FOR_INCARNATIONS) {
       if (absent.length > 0)
         throw cannotRejoinError(id, `${absent.join("; ")}; all other members must be running`);
       return planLegacyRejoin(server, cluster, voters);
@@ -126,7 +126,7 @@ export async function planRejoin(
     if (typeof state !== "string") return state;
     if (clock.nowMs() <= giveUpAtMs) continue;
     if (joinsAsLearner(server, cluster.members)) throw cannotRejoinError(id, state);
-    for (const { members } of voters) checkVoters(id, members, cluster.members);
+    for (const { members } of voters) checkVotersAllowRejoin(id, members, cluster.members);
     throw cannotRejoinError(id, state);
   }
 }
@@ -164,7 +164,7 @@ async function requestNewIncarnation(
 ): Promise<RejoinedServerState | string> {
   const { id, authenticator } = server;
   const { clusterId, address } = leader;
-  if (!joinsAsLearner(server, leader.members)) checkVoters(id, leader.members, leader.members);
+  if (!joinsAsLearner(server, leader.members)) checkVotersAllowRejoin(id, leader.members, leader.members);
   await checkDiskIsWritable(server);
   await fetchSecret(server, address);
   await fetchAndSaveUsers(server, clusterId, address);
@@ -182,7 +182,7 @@ async function requestNewIncarnation(
       incarnation: index,
       members,
       membersFrom: index,
-      ...sharedIdentity(leader),
+      ...clusterWideIdentityFields(leader),
     };
     return { identity, hardState: hardStateAfterRejoin({ index, term }, id) };
   } catch (error) {
@@ -198,11 +198,11 @@ async function planLegacyRejoin(
   voters: readonly RespondingVoter[],
 ): Promise<RejoinedServerState> {
   const { id, addresses, authenticator } = server;
-  const plan = rejoinByTerm(id, voters);
+  const plan = legacyRejoinState(id, voters);
   if (typeof plan === "string") throw cannotRejoinError(id, plan);
   const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
   const members = latest.members.map((member) => ({ ...member, address: addresses.storedAddress(member) }));
-  checkVoters(id, members, named);
+  checkVotersAllowRejoin(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
   await fetchAndSaveUsers(server, clusterId, latest.address);
   // This member rejoins with a term above the leader's, which would depose the leader and stop writes for an election
@@ -217,10 +217,13 @@ async function planLegacyRejoin(
       "TransferLeadership",
       { to: successor.id },
       ANSWER_TIMEOUT_MS,
-    ).catch(nullIfExpected);
+    ).catch(nullIfRaftKvError);
   const { hardState, membersFrom } = plan;
   const since = membersFrom === 0 ? {} : { membersFrom };
-  return { identity: { clusterId, serverId: id, members, ...since, ...sharedIdentity(latest) }, hardState };
+  return {
+    identity: { clusterId, serverId: id, members, ...since, ...clusterWideIdentityFields(latest) },
+    hardState,
+  };
 }
 
 /**
@@ -237,7 +240,7 @@ function joinsAsLearner({ id, options }: NewServer, members: Configuration): boo
  * - This server is still a member.
  * - There are at least three voters.
  */
-function checkVoters(id: MemberId, configuration: Configuration, named: Configuration): void {
+function checkVotersAllowRejoin(id: MemberId, configuration: Configuration, named: Configuration): void {
   const voters = configuration.filter(({ voter }) => voter);
   const missing = voters.find((voter) => memberOf(named, voter.id) === null);
   if (missing !== undefined)

@@ -13,9 +13,9 @@ import type { RestoreArgs } from "../../../../proto/raft.ts";
 
 const CHUNK_BYTES = 256 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
-const POLL_MS = 2000;
+const RECEIVER_POLL_MS = 2000;
 /** The pause after a transfer. It is long because reading the backup may be expensive. */
-const RETRY_MS = 15_000;
+const RESEND_DELAY_MS = 15_000;
 
 export interface RestoreSender {
   /** The peer address of the member that restores the backup, which is the one with ordinal 0. */
@@ -62,7 +62,7 @@ export async function sendBackupWhenRequested(sender: RestoreSender, stop: Abort
     } finally {
       client.close();
     }
-    await pause(dialer.network.clock, isWanted ? RETRY_MS : POLL_MS);
+    await pause(dialer.network.clock, isWanted ? RESEND_DELAY_MS : RECEIVER_POLL_MS);
   }
 }
 
@@ -80,7 +80,7 @@ async function* inChunks(parts: AsyncIterable<Uint8Array>): AsyncGenerator<Buffe
  * a restart.
  */
 export class RestoreReceiver {
-  readonly path: string;
+  readonly backupPath: string;
   readonly #fs: FileSystem;
   /** The recovery order whose backup is expected; "" if there is none. */
   #expectedRecoveryOrder = "";
@@ -89,7 +89,7 @@ export class RestoreReceiver {
 
   constructor(fs: FileSystem, stateDirectory: string) {
     this.#fs = fs;
-    this.path = `${stateDirectory}/received-backup`;
+    this.backupPath = `${stateDirectory}/received-backup`;
   }
 
   get isComplete(): boolean {
@@ -101,8 +101,8 @@ export class RestoreReceiver {
     return this.#enqueue(async () => {
       if (order !== this.#expectedRecoveryOrder) this.#transfer = null;
       this.#expectedRecoveryOrder = order;
-      if (this.#transfer === null && this.#fs.exists(this.path))
-        await removeFile(this.#fs, this.path, "neverUsed");
+      if (this.#transfer === null && this.#fs.exists(this.backupPath))
+        await removeFile(this.#fs, this.backupPath, "neverUsed");
     });
   }
 
@@ -120,13 +120,13 @@ export class RestoreReceiver {
       if (this.#expectedRecoveryOrder === "" || order !== this.#expectedRecoveryOrder || this.isComplete)
         throw new RaftKvError("failedPrecondition", `this member needs no backup for the order ${order}`);
       if (offset === 0) {
-        await this.#fs.writeFile(this.path, new Uint8Array());
+        await this.#fs.writeFile(this.backupPath, new Uint8Array());
         this.#transfer = { id: transferId, bytes: 0, isComplete: false };
       }
       const transfer = this.#transfer;
       if (transfer?.id !== transferId || transfer.bytes !== offset)
         throw new RaftKvError("failedPrecondition", "the transfer of the backup was interrupted");
-      const file = await this.#fs.openAppend(this.path);
+      const file = await this.#fs.openAppend(this.backupPath);
       await file.append(data).finally(() => file.close());
       transfer.bytes += data.length;
       transfer.isComplete = isComplete;

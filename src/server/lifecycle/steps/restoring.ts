@@ -15,7 +15,7 @@ import { createImportProgressLogger } from "./import-progress.ts";
 import type { NewServer } from "./new-server.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
-const LOG_INTERVAL_MS = 2000;
+const PROGRESS_LOG_INTERVAL_MS = 2000;
 
 /** Opens a backup: an archive, or the path of a snapshot. Rejects like `openSnapshotSource` and `openArchiveSource`. */
 export async function openBackup(
@@ -27,12 +27,12 @@ export async function openBackup(
   const log = createLogger("server", String(id));
   if (typeof source === "string")
     return openSnapshotSource(fs, source, bump, createImportProgressLogger(log));
-  let logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
+  let logAtMs = systemClock.nowMs() + PROGRESS_LOG_INTERVAL_MS;
   const onProgress = (text: string): void => {
     if (stop.aborted) throw stoppingError();
     if (systemClock.nowMs() < logAtMs) return;
     log.info("restoring from an archive", { step: text });
-    logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
+    logAtMs = systemClock.nowMs() + PROGRESS_LOG_INTERVAL_MS;
   };
   // Restore into a subdirectory of the state directory, so that the segments can be renamed into place. First delete
   // any files from an interrupted restore.
@@ -45,7 +45,7 @@ export async function openBackup(
   await remove();
   await fs.makeDirectory(directory);
   const backup = await closeOnError({ close: remove }, () =>
-    openArchiveSource(source, bump, { directory, movesSegments: true, onProgress }),
+    openArchiveSource(source, bump, { scratchDirectory: directory, movesSegments: true, onProgress }),
   );
   for (const warning of backup.warnings) log.warn(warning);
   return {
@@ -64,7 +64,7 @@ export function logRestored(
   bump: number,
 ): void {
   const log = createLogger("server", String(id));
-  const { size: keys, revision } = state.store;
+  const { keyCount: keys, revision } = state.store;
   const origin = archived && {
     fromCluster: archived.clusterId,
     at: archived.timeMs === 0 ? null : isoTimeText(archived.timeMs),
@@ -83,7 +83,7 @@ export function logRestored(
  * the text of that peer's bootstrap settings.
  */
 export function restorePointMismatchAdvice(backup: RestoreSource | null, peers: string): string {
-  if (backup === null || backup.archived === null || peers.includes(backup.name)) return "";
+  if (backup === null || backup.archived === null || peers.includes(backup.stateIdentity)) return "";
   const why = "An archive that still grows, or a relative time, gives each member another state";
-  return `. This server has ${backup.name}. ${why}: start all of them with --at ${backup.archived.revision}`;
+  return `. This server has ${backup.stateIdentity}. ${why}: start all of them with --at ${backup.archived.revision}`;
 }

@@ -5,11 +5,11 @@
  */
 import { checkPeer } from "../../../api/peer/peer-check.ts";
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
-import { isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { isCorruptionError, nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../../engine/kv/auth/auth-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import type { RecoveredStorage } from "../../../engine/storage/storage.ts";
-import { latestUsers, savedUsers, saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
+import { loadLatestUsers, loadSavedUsers, saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
 import type { MemberProcess } from "../../options.ts";
 import { decodeUsers } from "./first-users.ts";
 import { latestConfiguration } from "../../../engine/storage/recovery/server-recovery.ts";
@@ -29,7 +29,9 @@ export async function loadStartupAuthState(
   // Use the newest users file of all servers in the state directory, because this server may have been down when
   // authentication was enabled. If any of those files is damaged, read only this server's file.
   const read = (): Promise<AuthState> =>
-    latestUsers(fs, stateDirectory, identity.clusterId).catch(() => savedUsers(fs, stateDirectory, identity));
+    loadLatestUsers(fs, stateDirectory, identity.clusterId).catch(() =>
+      loadSavedUsers(fs, stateDirectory, identity),
+    );
   try {
     return await read();
   } catch (error) {
@@ -76,13 +78,16 @@ function snapshotUsersIfSafe({ hardState, snapshot, log, committed }: RecoveredS
  */
 export async function mayHaveAuthEnabled(
   { fs, stateDirectory, authenticator }: NewServer,
-  { clusterId, log, snapshotHasUsers }: RecoverableState,
+  { clusterId, logFragments, isAuthEnabledInSnapshot }: RecoverableState,
   contacts: readonly string[],
 ): Promise<boolean> {
-  const saved = await latestUsers(fs, stateDirectory, clusterId).catch(nullIfExpected);
+  const saved = await loadLatestUsers(fs, stateDirectory, clusterId).catch(nullIfRaftKvError);
   if (saved === null || saved.isEnabled) return true;
   // The users file may be missing, so check the snapshot and the log for users too.
-  if (saved.isInitial && (snapshotHasUsers || log.some(({ entries }) => entries.values().some(changesUsers))))
+  if (
+    saved.isInitial &&
+    (isAuthEnabledInSnapshot || logFragments.some(({ entries }) => entries.values().some(changesUsers)))
+  )
     return true;
   const checks = await askAll(contacts, (address) => checkPeer(authenticator, address));
   return successfulAnswers(checks).some(({ authEnabled }) => authEnabled);

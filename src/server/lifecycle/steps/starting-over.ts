@@ -4,23 +4,26 @@
  * snapshot is intact (rule P15).
  */
 import { NO_USERS } from "../../../auth/guard.ts";
-import { describeError, RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { describeError, RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import { retryingFileSystem } from "../../../engine/storage/fs/retrying-file-system.ts";
 import { NeedsRebuildError } from "../../../engine/storage/rebuild/damage.ts";
 import { resetFilesForRejoin } from "../../../engine/storage/rebuild/rebuild.ts";
-import { isSegmentFile, serverFiles } from "../../../engine/storage/server-files.ts";
+import { isSegmentFile, serverPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { probeAll } from "../../../net/probe.ts";
-import { freeBytesWithoutDirectory, freeDiskBytes } from "../../disk-sizes.ts";
+import { freeBytesIfDirectoryDeleted, freeDiskBytes } from "../../disk-sizes.ts";
 import type { MemberFiles } from "../../files.ts";
 import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort } from "./new-server.ts";
 import { waitUntilDiscardNeeded, type FullDiskFollower } from "./outgrown-disk.ts";
 import { planRejoin } from "./rejoin.ts";
 import { verifyLeaderCheckpoint } from "../../set-aside-keeper.ts";
-import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
+import {
+  deleteSetAsideDirectory,
+  listSetAsideDirectories,
+} from "../../../engine/storage/rebuild/set-aside.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
@@ -43,7 +46,8 @@ export async function rejoinIfSnapshotCannotFit(
   const verifiedSegments = new Set<string>();
   const follower: FullDiskFollower = {
     verifyLeaderCheckpoint: async () =>
-      (await verifyLeaderCheckpoint(process, member, node, verifiedSegments).catch(nullIfExpected)) === true,
+      (await verifyLeaderCheckpoint(process, member, node, verifiedSegments).catch(nullIfRaftKvError)) ===
+      true,
     clock: system.clock,
     diskSpace: member.diskSpace,
     startedWithoutData: node.status().abstains,
@@ -51,7 +55,7 @@ export async function rejoinIfSnapshotCannotFit(
     voterCount: () => voters().length,
     freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
     freeBytesAfterDiscard: () =>
-      freeBytesWithoutDirectory(system, serverFiles(options.stateDirectory, options.id).directory),
+      freeBytesIfDirectoryDeleted(system, serverPaths(options.stateDirectory, options.id).directory),
     askOtherVoters: () => {
       const others = voters().filter(({ id }) => id !== options.id);
       return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
@@ -74,8 +78,8 @@ async function discardFilesAndRejoin(
   { fs: plainFs, identity: { clusterId, formerClusters } }: MemberFiles,
   members: Configuration,
 ): Promise<void> {
-  const { id, stateDirectory, listening } = process.options;
-  const files = serverFiles(stateDirectory, id);
+  const { id, stateDirectory, peerListenOptions } = process.options;
+  const files = serverPaths(stateDirectory, id);
   // If a write finds the disk full, delete segment files to make space. No data is lost, because the leader's copy has
   // already been verified. After a crash, the next start detects the missing segments as damage.
   const fs = retryingFileSystem(plainFs, async (error) => {
@@ -83,7 +87,7 @@ async function discardFilesAndRejoin(
     if (name === undefined) throw error;
     await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
   });
-  const server = { ...process, ...listening, fs, id, stateDirectory };
+  const server = { ...process, ...peerListenOptions, fs, id, stateDirectory };
   const kept = new Set(process.incidents.directoriesNeedingReview().map(({ path }) => path));
   // Enable authentication without users, so that only members are admitted during the rejoin.
   const authority = { ...NO_USERS, isEnabled: true };
@@ -97,8 +101,8 @@ async function discardFilesAndRejoin(
         { ...identity, ...(formerClusters ? { formerClusters } : {}) },
         hardState,
       );
-      for (const aside of await listSetAside(fs, files))
-        if (!kept.has(aside.stateDir)) await discardSetAside(fs, aside, "verifiedCopy");
+      for (const aside of await listSetAsideDirectories(fs, files))
+        if (!kept.has(aside.stateDir)) await deleteSetAsideDirectory(fs, aside, "verifiedCopy");
     });
   } finally {
     await lock.release();

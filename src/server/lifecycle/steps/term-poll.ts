@@ -22,7 +22,7 @@
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { Term, MemberId } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { NewServer } from "./new-server.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { type SurveyAnswer, surveyPeers } from "../facts/survey.ts";
@@ -45,9 +45,9 @@ export interface TermPoll {
    * The highest log position that any other voter has, or had before it lost entries; null unless all of them have
    * reported one.
    */
-  readonly highestLogPosition: SnapshotPosition | null;
+  readonly highestLogPosition: LogPosition | null;
   /** The highest log position among the responding voters; null unless the running voters and this member form a majority. */
-  readonly highestPositionInMajority: SnapshotPosition | null;
+  readonly highestPositionIfMajority: LogPosition | null;
 }
 
 interface VoterPollAnswer extends Pick<TermPoll, "highestLogPosition"> {
@@ -79,7 +79,7 @@ export async function pollTerms(
     hasLeader: answers.some(({ status }) => status?.role === "leader"),
     highestTerm: Math.max(0, ...answers.map(({ term }) => term), ...bounds.map(({ term }) => term)),
     highestLogPosition: bounds.length === voters.length ? latest : null,
-    highestPositionInMajority: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
+    highestPositionIfMajority: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
   };
 }
 

@@ -1,6 +1,6 @@
 import { votersOf, memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId } from "../../../engine/raft/entry.ts";
-import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 
 /** A configuration and the index of its log entry. The index is 0 for the bootstrap configuration. */
@@ -16,12 +16,12 @@ interface ServerConfigurations {
   /** The configuration that the server was created with. Entries up to `index` do not change it. */
   readonly initial: IndexedConfiguration;
   /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
-  changes: IndexedConfiguration[];
+  configurationsInLog: IndexedConfiguration[];
   /** The position of the last log entry that `scanNewEntries` has read. */
-  lastScannedPosition: SnapshotPosition;
+  lastScannedPosition: LogPosition;
   firstLogIndex: LogIndex;
   /** Caches the result of `latestConfigurationOf`, which is needed after every event of a leader. `scanNewEntries` resets it to null. */
-  latest: IndexedConfiguration | null;
+  cachedLatest: IndexedConfiguration | null;
 }
 
 /**
@@ -44,7 +44,7 @@ export class ConfigurationTracker {
   }
 
   /** The latest committed configuration. */
-  get committed(): Configuration {
+  get committedConfiguration(): Configuration {
     return this.#committedConfigurations.at(-1)?.configuration ?? [];
   }
 
@@ -64,10 +64,10 @@ export class ConfigurationTracker {
   onServerStarted(id: MemberId, initial: IndexedConfiguration): void {
     this.#configurationsByServer.set(id, {
       initial,
-      changes: [],
+      configurationsInLog: [],
       lastScannedPosition: { index: 0, term: 0 },
       firstLogIndex: 1,
-      latest: null,
+      cachedLatest: null,
     });
   }
 
@@ -82,21 +82,21 @@ export class ConfigurationTracker {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return;
     view.firstLogIndex = firstLogIndex;
-    view.latest = null;
+    view.cachedLatest = null;
     const { lastScannedPosition } = view;
     const isIntact =
       lastScannedPosition.index === 0 || node.termAt(lastScannedPosition.index) === lastScannedPosition.term;
     if (!isIntact) {
-      this.#truncatedConfigurations = [...this.#truncatedConfigurations, ...view.changes].filter(
+      this.#truncatedConfigurations = [...this.#truncatedConfigurations, ...view.configurationsInLog].filter(
         ({ index }) => index > this.#commitIndex,
       );
-      view.changes = [];
+      view.configurationsInLog = [];
     }
     let index = Math.max(isIntact ? lastScannedPosition.index + 1 : 0, firstLogIndex);
     for (; index <= lastLogIndex; index += 1) {
       const { payload } = node.entryAt(index);
       if (payload.kind === "configuration")
-        view.changes.push({ index, configuration: payload.configuration });
+        view.configurationsInLog.push({ index, configuration: payload.configuration });
     }
     view.lastScannedPosition = { index: lastLogIndex, term: node.termAt(lastLogIndex) ?? 0 };
   }
@@ -105,7 +105,7 @@ export class ConfigurationTracker {
   latestConfigurationOf(id: MemberId): IndexedConfiguration {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return NO_CONFIGURATION;
-    return (view.latest ??= this.#latestBefore(id, Infinity));
+    return (view.cachedLatest ??= this.#latestBefore(id, Infinity));
   }
 
   /**
@@ -115,8 +115,8 @@ export class ConfigurationTracker {
   isConfigurationInLog(id: MemberId): boolean {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return false;
-    const { initial, changes, firstLogIndex } = view;
-    return [initial, ...changes].some(({ index }) => index >= firstLogIndex);
+    const { initial, configurationsInLog, firstLogIndex } = view;
+    return [initial, ...configurationsInLog].some(({ index }) => index >= firstLogIndex);
   }
 
   /** Returns the configuration that server `id` used before its latest one. */
@@ -127,9 +127,9 @@ export class ConfigurationTracker {
   #latestBefore(id: MemberId, end: LogIndex): IndexedConfiguration {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return NO_CONFIGURATION;
-    const { changes, firstLogIndex, initial } = view;
+    const { configurationsInLog, firstLogIndex, initial } = view;
     const oldest = firstLogIndex === 1 ? initial.index + 1 : firstLogIndex;
-    const latest = changes.findLast(({ index }) => index < end && index >= oldest);
+    const latest = configurationsInLog.findLast(({ index }) => index < end && index >= oldest);
     if (latest !== undefined) return latest;
     if (firstLogIndex === 1) return initial;
     // Compacted entries are all committed, so the committed configuration applies.
@@ -140,9 +140,9 @@ export class ConfigurationTracker {
    * Returns the index of the entry that added `member`, according to the log of server `id`. Returns 0 for a bootstrap
    * member.
    */
-  indexThatAdded(id: MemberId, member: MemberId): LogIndex {
-    const { firstLogIndex = 1, changes = [] } = this.#configurationsByServer.get(id) ?? {};
-    const own = changes.filter(({ index }) => index >= firstLogIndex);
+  indexThatAddedMember(id: MemberId, member: MemberId): LogIndex {
+    const { firstLogIndex = 1, configurationsInLog = [] } = this.#configurationsByServer.get(id) ?? {};
+    const own = configurationsInLog.filter(({ index }) => index >= firstLogIndex);
     const older = this.#committedConfigurations.filter(({ index }) => index < (own[0]?.index ?? Infinity));
     const all = [...older, ...own];
     const without = all.findLastIndex(({ configuration }) => memberOf(configuration, member) === null);
@@ -160,7 +160,7 @@ export class ConfigurationTracker {
     const later = [...this.#configurationsByServer.keys()]
       .map((server) => this.latestConfigurationOf(server))
       .filter((placed) => placed.index > index);
-    return [this.committed, ...later.map(({ configuration }) => configuration)].some(
+    return [this.committedConfiguration, ...later.map(({ configuration }) => configuration)].some(
       (configuration) => memberOf(configuration, id) !== null,
     );
   }
@@ -172,7 +172,10 @@ export class ConfigurationTracker {
   get possibleConfigurations(): readonly Configuration[] {
     const latest = [...this.#configurationsByServer.keys()].map((id) => this.latestConfigurationOf(id));
     const truncated = this.#truncatedConfigurations.filter(({ index }) => index > this.#commitIndex);
-    return [this.committed, ...[...latest, ...truncated].map(({ configuration }) => configuration)];
+    return [
+      this.committedConfiguration,
+      ...[...latest, ...truncated].map(({ configuration }) => configuration),
+    ];
   }
 }
 

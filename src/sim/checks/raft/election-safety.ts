@@ -7,19 +7,19 @@ import type { LogIndex, MemberId, Term } from "../../../engine/raft/entry.ts";
 import type { HardState } from "../../../engine/raft/hard-state.ts";
 import type { RequestVote } from "../../../engine/raft/message.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import type { ConfigurationTracker } from "./configurations.ts";
 import type { ExpectedDisk } from "../expected-disk.ts";
 import { check } from "../violation.ts";
 
-export class ElectionSafety {
+export class ElectionSafetyChecker {
   readonly #committedLog: CommittedLog;
   readonly #configurations: ConfigurationTracker;
   readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
-  readonly #leaders = new Map<Term, MemberId>();
+  readonly #leadersByTerm = new Map<Term, MemberId>();
   /** The candidate that got a vote, by "voter/term". */
-  readonly #votes = new Map<string, MemberId>();
+  readonly #votesByVoterAndTerm = new Map<string, MemberId>();
   /** For each server that joined with new files: the last committed entry at that time. */
   readonly #commitIndexAtJoin = new Map<MemberId, LogIndex>();
   /** Servers that have caught up since they lost their disk. The end of their abstention may not be durable yet. */
@@ -37,7 +37,7 @@ export class ElectionSafety {
 
   /** The number of terms that had a leader. */
   get electionCount(): number {
-    return this.#leaders.size;
+    return this.#leadersByTerm.size;
   }
 
   /** Returns whether server `id` would abstain from elections if it restarted now. */
@@ -60,9 +60,9 @@ export class ElectionSafety {
    * the old process.
    */
   onDiskReplaced(id: MemberId, { currentTerm }: HardState): void {
-    for (const [vote, candidate] of this.#votes) {
+    for (const [vote, candidate] of this.#votesByVoterAndTerm) {
       const [voter, term = 0] = vote.split("/").map(Number);
-      if (voter === id && candidate === id && term > currentTerm) this.#votes.delete(vote);
+      if (voter === id && candidate === id && term > currentTerm) this.#votesByVoterAndTerm.delete(vote);
     }
   }
 
@@ -137,11 +137,11 @@ export class ElectionSafety {
 
   #checkVote(id: MemberId, term: Term, candidate: MemberId): void {
     const vote = `${id}/${term}`;
-    const earlier = this.#votes.get(vote);
+    const earlier = this.#votesByVoterAndTerm.get(vote);
     check("One vote per term", earlier === undefined || earlier === candidate, () => {
       return `server ${id} voted for ${earlier} and for ${candidate} in term ${term}`;
     });
-    this.#votes.set(vote, candidate);
+    this.#votesByVoterAndTerm.set(vote, candidate);
     const { currentTerm, votedFor } = this.#expectedDiskOf(id).hardState;
     const isDurable = currentTerm > term || (currentTerm === term && votedFor === candidate);
     check("Durable before acknowledged", isDurable, () => {
@@ -150,11 +150,11 @@ export class ElectionSafety {
   }
 
   onBecameLeader({ id, currentTerm: term }: RaftStatus): void {
-    const other = this.#leaders.get(term);
+    const other = this.#leadersByTerm.get(term);
     check("Election Safety", other === undefined || other === id, () => {
       return `servers ${other} and ${id} both lead term ${term}`;
     });
-    this.#leaders.set(term, id);
+    this.#leadersByTerm.set(term, id);
     const voters = this.#configurations.votersOf(id);
     const granted = voters.filter((voter) => this.#hasVotedFor(voter, id, term));
     check("Election Safety", hasMajority(voters, new Set(granted)), () => {
@@ -163,8 +163,8 @@ export class ElectionSafety {
   }
 
   #hasVotedFor(voter: MemberId, candidate: MemberId, term: Term): boolean {
-    if (this.#votes.get(`${voter}/${term}`) === candidate) return true;
-    // A sole voter sends no RequestVote, so `#votes` lacks its vote. Look at its hard state instead.
+    if (this.#votesByVoterAndTerm.get(`${voter}/${term}`) === candidate) return true;
+    // A sole voter sends no RequestVote, so `#votesByVoterAndTerm` lacks its vote. Look at its hard state instead.
     const { currentTerm, votedFor } = this.#expectedDiskOf(voter).hardState;
     return voter === candidate && currentTerm === term && votedFor === candidate;
   }

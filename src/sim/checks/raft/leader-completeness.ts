@@ -1,10 +1,10 @@
 /** Leader Completeness (Raft §5.4): a leader has every entry that was committed in earlier terms. */
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
 
-export class LeaderCompleteness {
+export class LeaderCompletenessChecker {
   readonly #committedLog: CommittedLog;
 
   constructor(committed: CommittedLog) {
@@ -16,7 +16,7 @@ export class LeaderCompleteness {
    * They can exist if the server was paused before it counted its votes, and another leader was elected meanwhile.
    */
   onBecameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
-    for (const { index, term } of this.#committedLog.committedBefore(currentTerm)) {
+    for (const { index, term } of this.#committedLog.entriesCommittedBefore(currentTerm)) {
       check("Leader Completeness", index < firstLogIndex || node.termAt(index) === term, () => {
         return `server ${id} leads term ${currentTerm} without entry ${index} of term ${term}, which was committed`;
       });
@@ -24,7 +24,7 @@ export class LeaderCompleteness {
   }
 
   /** Checks that a leader commits by counting replicas only for entries of its own term (Raft §5.4.2, rule R1). */
-  afterStep(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
+  checkAfterEvent(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
     const { id, role, currentTerm, commitIndex } = after;
     const leads = role === "leader" && before.role === "leader" && before.currentTerm === currentTerm;
     if (!leads || commitIndex === before.commitIndex) return;

@@ -1,7 +1,7 @@
 /** Checks the safety of leadership transfers (dissertation §3.10). timeouts.ts checks that they finish in time. */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { TimeoutNow } from "../../../engine/raft/message.ts";
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { ExpectedDisk } from "../expected-disk.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
@@ -34,7 +34,7 @@ export class LeadershipTransferChecker {
   }
 
   /** Checks that a leader appends nothing during a leadership transfer, so that the target can catch up. */
-  afterStep(before: RaftStatus, after: RaftStatus): void {
+  checkAfterEvent(before: RaftStatus, after: RaftStatus): void {
     const transfers = before.transferTo !== null && before.transferTo === after.transferTo;
     const grew = after.lastLogIndex > before.lastLogIndex;
     check("Leadership transfer", !(transfers && before.currentTerm === after.currentTerm && grew), () => {

@@ -8,7 +8,7 @@ import type { Entry, LogIndex, Term } from "../../../engine/raft/entry.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
 
-export class LogMatching {
+export class LogMatchingChecker {
   /** Every entry that any server has appended, by `entryKey`. */
   readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
 

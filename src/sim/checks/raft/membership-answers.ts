@@ -11,8 +11,8 @@ import {
   type ConfigurationChange,
 } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
-import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
+import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./committed-log.ts";
 import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import { check } from "../violation.ts";
@@ -25,7 +25,7 @@ interface MembershipChangeTarget {
     changeConfiguration(change: ConfigurationChange): Promise<ConfigurationChangeOutcome>;
   } | null;
   /** Registers a pending client call. Returns the function to call once it is answered. */
-  addPendingClient(call: "change"): () => void;
+  addPendingClientCall(call: "change"): () => void;
 }
 
 export class MembershipResponseChecker {
@@ -49,7 +49,7 @@ export class MembershipResponseChecker {
     const after = node.status();
     const hasAppended = after.lastLogIndex > before.lastLogIndex;
     const appended = hasAppended ? { index: after.lastLogIndex, term: after.currentTerm } : null;
-    const answered = server.addPendingClient("change");
+    const answered = server.addPendingClientCall("change");
     const outcome = await answer.finally(answered);
     const what = `server ${server.id} was asked to ${change.kind} server ${change.id} and answers "${outcome.kind}"`;
     if (outcome.kind === "done") this.#checkChangeCommitted(change, appended, what);
@@ -60,7 +60,7 @@ export class MembershipResponseChecker {
     return outcome;
   }
 
-  #checkChangeCommitted(change: ConfigurationChange, appended: SnapshotPosition | null, what: string): void {
+  #checkChangeCommitted(change: ConfigurationChange, appended: LogPosition | null, what: string): void {
     const { index, term } = appended ?? { index: 0, term: 0 };
     check("Membership", index > 0 && this.#committedLog.termAt(index) === term, () => {
       return `${what}, but entry ${index} of term ${term} is not committed`;

@@ -6,7 +6,7 @@ import {
   type Configuration,
 } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, Member, MemberId } from "../../../engine/raft/entry.ts";
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import type { ExpectedDisk } from "../expected-disk.ts";
 import type { TimeoutChecker } from "./timeouts.ts";
@@ -15,7 +15,7 @@ import { check } from "../violation.ts";
 export class MembershipChecker {
   readonly #configurations: ConfigurationTracker;
   readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
-  readonly #timeouts: TimeoutChecker;
+  readonly #timeoutChecker: TimeoutChecker;
 
   constructor(
     configurations: ConfigurationTracker,
@@ -24,11 +24,11 @@ export class MembershipChecker {
   ) {
     this.#configurations = configurations;
     this.#expectedDiskOf = diskOf;
-    this.#timeouts = timeouts;
+    this.#timeoutChecker = timeouts;
   }
 
   /** Checks the membership rules after a server's status has changed. `before` is undefined if the server has just started. */
-  afterStep(before: RaftStatus | undefined, status: RaftStatus): void {
+  checkAfterEvent(before: RaftStatus | undefined, status: RaftStatus): void {
     this.#checkConfiguration(status);
     this.#checkCandidate(status);
     if (before === undefined || status.role !== "leader") return;
@@ -77,9 +77,13 @@ export class MembershipChecker {
     check("Membership", previous.index <= commitIndex, () => {
       return `${what} before the previous change, at ${previous.index}, is committed (M2)`;
     });
-    check("Membership", this.#timeouts.reachesMajority(id, votersOf(latest.configuration)), () => {
-      return `${what}, but no majority of the new voters responds`;
-    });
+    check(
+      "Membership",
+      this.#timeoutChecker.hasRecentMajorityContact(id, votersOf(latest.configuration)),
+      () => {
+        return `${what}, but no majority of the new voters responds`;
+      },
+    );
     const changes = changedMembers(previous.configuration, latest.configuration);
     check("Membership", changes.length === 1, () => `${what}: ${changes.length} servers at once`);
     for (const [before, after] of changes) {
@@ -92,7 +96,7 @@ export class MembershipChecker {
 
   /** Checks that a promoted member has at least the entry that added it (rule M5). */
   #checkPromotion(leader: MemberId, id: MemberId): void {
-    const addedAt = this.#configurations.indexThatAdded(leader, id);
+    const addedAt = this.#configurations.indexThatAddedMember(leader, id);
     const { lastIndex } = this.#expectedDiskOf(id);
     check("Membership", lastIndex >= addedAt, () => {
       return `server ${leader} promotes server ${id}, which was added by entry ${addedAt} and has ${lastIndex} entries (M5)`;

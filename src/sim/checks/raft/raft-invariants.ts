@@ -3,7 +3,7 @@
  * core call these functions after every event. Each function returns one message per violation.
  */
 import type { Entry, LogIndex, Term } from "../../../engine/raft/entry.ts";
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 
 /** What the checks read from a running server. `Node` implements it. */
 export interface ObservedNode {

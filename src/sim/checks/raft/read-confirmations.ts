@@ -10,7 +10,7 @@ import type { PeerReply, PeerRequest } from "../../../engine/node/peer-message.t
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { ReadRequester } from "../../../engine/raft/reads.ts";
 import { check } from "../violation.ts";
 
@@ -18,7 +18,7 @@ export class ReadIndexChecker {
   /** How many requests all servers together have sent. */
   #sentRequestCount = 0;
   /** For each server and each of its peers, the sequence number of the latest request that the peer has replied to. */
-  readonly #lastAckedSequences = new Map<MemberId, Map<MemberId, number>>();
+  readonly #lastAckedRequestNumbers = new Map<MemberId, Map<MemberId, number>>();
 
   /** How many requests all servers together have sent so far. */
   get sentRequestCount(): number {
@@ -32,8 +32,8 @@ export class ReadIndexChecker {
     return (reply) => {
       if (request.kind !== "appendEntries" || reply?.kind !== "appendEntriesReply") return;
       if (reply.term !== request.term) return;
-      const replied = this.#lastAckedSequences.get(id) ?? new Map<MemberId, number>();
-      if (replied.size === 0) this.#lastAckedSequences.set(id, replied);
+      const replied = this.#lastAckedRequestNumbers.get(id) ?? new Map<MemberId, number>();
+      if (replied.size === 0) this.#lastAckedRequestNumbers.set(id, replied);
       replied.set(to, Math.max(sequence, replied.get(to) ?? 0));
     };
   }
@@ -51,7 +51,7 @@ export class ReadIndexChecker {
   ): void {
     check("Linearizable reads", hasLed, () => `server ${id} confirms a read index and does not lead`);
     const voters = votersOf(configuration);
-    const replied = [...(this.#lastAckedSequences.get(id) ?? [])].filter(
+    const replied = [...(this.#lastAckedRequestNumbers.get(id) ?? [])].filter(
       ([, sequence]) => sequence > sentBefore,
     );
     const confirmers = new Set([id, ...replied.map(([to]) => to)]);

@@ -4,7 +4,7 @@ import type { PeerRequest } from "../../../engine/node/peer-message.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
-import type { RaftStatus } from "../../../engine/raft/raft.ts";
+import type { RaftStatus } from "../../../engine/raft/status.ts";
 import type { Timeline } from "../../world/timeline.ts";
 import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import { check } from "../violation.ts";
@@ -12,7 +12,7 @@ import { check } from "../violation.ts";
 /** The longest election timeout, measured by a clock that runs 10 % slow. */
 export const ELECTION_TIMEOUT_US = 300_000 * 1.1;
 /** The slack added to each timeout: a few ticks of the server and a few turns of its event loop. */
-const REACTION_SLACK_US = 200_000;
+const TIMEOUT_SLACK_US = 200_000;
 /** The time allowed for an immediate reaction: a few turns of the event loop. */
 const EVENT_LOOP_SLACK_US = 1000;
 
@@ -27,18 +27,18 @@ export interface TimeoutCheckedServer {
   /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
   countPendingClientCalls(untilUs: number): number;
   /** Counts the unanswered peer requests that arrived before `untilUs` and must write entries or a vote to disk. */
-  countPendingPeerWrites(untilUs: number): number;
+  countPendingAppendsAndVotes(untilUs: number): number;
 }
 
 interface ServerTimestamps {
   resumedAtUs: number;
   /** When the server's election timer was last reset, or the server was last unable to campaign. */
   electionTimerResetAtUs: number;
-  transferFailedAtUs: number;
+  leaderTransferFailedAtUs: number;
   /** When the server was first seen not to lead; null while it leads. */
   lostLeadershipAtUs: number | null;
   leadership: { readonly term: Term; readonly sinceUs: number } | null;
-  transferringSinceUs: number;
+  leaderTransferSinceUs: number;
   removedSinceUs: number;
   /** When the disk was first seen to be full; null while it has space. */
   diskFullSinceUs: number | null;
@@ -67,8 +67,8 @@ export class TimeoutChecker {
     times.electionTimerResetAtUs = this.#timeline.nowUs;
   }
 
-  onTransferFailed(id: MemberId): void {
-    this.#timestampsOf(id).transferFailedAtUs = this.#timeline.nowUs;
+  onLeaderTransferFailed(id: MemberId): void {
+    this.#timestampsOf(id).leaderTransferFailedAtUs = this.#timeline.nowUs;
   }
 
   /** Counts a snapshot's installation as leader contact, because syncing and loading take time after the last chunk. */
@@ -93,9 +93,9 @@ export class TimeoutChecker {
   }
 
   /** Returns whether a majority of `voters` has responded to server `id`, a leader, within an election timeout. */
-  reachesMajority(id: MemberId, voters: readonly MemberId[]): boolean {
+  hasRecentMajorityContact(id: MemberId, voters: readonly MemberId[]): boolean {
     const { resumedAtUs, lastResponseUsByPeer } = this.#timestampsOf(id);
-    const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - REACTION_SLACK_US;
+    const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - TIMEOUT_SLACK_US;
     // Excuse a leader that has just resumed from a pause: it cannot know yet that its followers' responses are old.
     if (resumedAtUs > sinceUs) return true;
     const responding = voters.filter(
@@ -105,7 +105,7 @@ export class TimeoutChecker {
   }
 
   /** Checks a server's deadlines after each event. `abstains` is true if its hard state excludes it from elections. */
-  afterStep(server: TimeoutCheckedServer, status: RaftStatus, abstains: boolean): void {
+  checkAfterEvent(server: TimeoutCheckedServer, status: RaftStatus, abstains: boolean): void {
     const times = this.#timestampsOf(server.id);
     if (status.role === "leader") {
       times.lostLeadershipAtUs = null;
@@ -132,7 +132,7 @@ export class TimeoutChecker {
   #checkMajorityResponds(times: ServerTimestamps, { id, currentTerm: term }: RaftStatus): void {
     const { nowUs } = this.#timeline;
     if (times.leadership?.term !== term) times.leadership = { term, sinceUs: nowUs };
-    const allowedUs = 2 * ELECTION_TIMEOUT_US + REACTION_SLACK_US;
+    const allowedUs = 2 * ELECTION_TIMEOUT_US + TIMEOUT_SLACK_US;
     if (nowUs - Math.max(times.resumedAtUs, times.leadership.sinceUs) < allowedUs) return;
     const { configuration } = this.#configurations.latestConfigurationOf(id);
     let voters = 0;
@@ -154,12 +154,12 @@ export class TimeoutChecker {
     const { nowUs } = this.#timeline;
     const isRemoved = !isVoter(status) && this.#configurations.latestConfigurationOf(id).index <= commitIndex;
     const leadsSinceUs = times.leadership?.sinceUs ?? 0;
-    times.transferringSinceUs =
-      transferTo === null ? nowUs : Math.max(times.transferringSinceUs, leadsSinceUs);
+    times.leaderTransferSinceUs =
+      transferTo === null ? nowUs : Math.max(times.leaderTransferSinceUs, leadsSinceUs);
     times.removedSinceUs = isRemoved ? Math.max(times.removedSinceUs, leadsSinceUs) : nowUs;
-    const sinceUs = Math.min(times.transferringSinceUs, times.removedSinceUs);
-    const waitsUs = nowUs - Math.max(sinceUs, times.resumedAtUs, times.transferFailedAtUs);
-    check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + REACTION_SLACK_US, () => {
+    const sinceUs = Math.min(times.leaderTransferSinceUs, times.removedSinceUs);
+    const waitsUs = nowUs - Math.max(sinceUs, times.resumedAtUs, times.leaderTransferFailedAtUs);
+    check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + TIMEOUT_SLACK_US, () => {
       const why = isRemoved ? "was removed" : `transfers leadership to server ${transferTo}`;
       return `server ${id} ${why}, and still leads term ${currentTerm} after ${waitsUs / 1e3} ms`;
     });
@@ -182,7 +182,7 @@ export class TimeoutChecker {
     times.diskFullSinceUs ??= nowUs;
     const clients = server.countPendingClientCalls(0);
     const isNew = nowUs - Math.max(times.diskFullSinceUs, times.resumedAtUs) < EVENT_LOOP_SLACK_US;
-    const servers = isNew ? 0 : server.countPendingPeerWrites(nowUs - EVENT_LOOP_SLACK_US);
+    const servers = isNew ? 0 : server.countPendingAppendsAndVotes(nowUs - EVENT_LOOP_SLACK_US);
     check("Pending requests are answered", clients + servers === 0, () => {
       return `${clients} clients and ${servers} requests of other servers wait for a write at server ${server.id}, whose disk is full`;
     });
@@ -193,7 +193,7 @@ export class TimeoutChecker {
     const silentUs = this.#timeline.nowUs - electionTimerResetAtUs;
     check(
       "Follower without a leader starts an election",
-      silentUs < ELECTION_TIMEOUT_US + REACTION_SLACK_US,
+      silentUs < ELECTION_TIMEOUT_US + TIMEOUT_SLACK_US,
       () => `server ${id} has heard from no leader for ${silentUs / 1e3} ms and starts no election`,
     );
   }
@@ -204,11 +204,11 @@ export class TimeoutChecker {
     const times: ServerTimestamps = {
       resumedAtUs: 0,
       electionTimerResetAtUs: 0,
-      transferFailedAtUs: 0,
+      leaderTransferFailedAtUs: 0,
       lostLeadershipAtUs: null,
       diskFullSinceUs: null,
       leadership: null,
-      transferringSinceUs: 0,
+      leaderTransferSinceUs: 0,
       removedSinceUs: 0,
       lastResponseUsByPeer: new Map(),
     };

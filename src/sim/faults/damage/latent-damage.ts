@@ -7,7 +7,7 @@ import type { HealedCluster } from "../healed-cluster.ts";
  * The time allowed to detect damage. It covers two passes of the background scrubber and the pause between them,
  * because the first pass may just miss the damage.
  */
-const DETECTION_TIMEOUT_US = 30_000_000;
+const DAMAGE_DETECTION_TIMEOUT_US = 30_000_000;
 const POLL_INTERVAL_US = 1_000_000;
 
 /** Checks that a running server finds damage to its segments, although no client reads them (rule G7). */
@@ -16,13 +16,13 @@ export function awaitDamageDetection(healed: HealedCluster): void {
   for (const server of servers) {
     const { id, disk, state } = server;
     if (!server.isDamaged) continue;
-    const endUs = timeline.nowUs + DETECTION_TIMEOUT_US + healed.maxCatchUpUs;
+    const endUs = timeline.nowUs + DAMAGE_DETECTION_TIMEOUT_US + healed.maxCatchUpUs;
     const isUnaware = (): boolean => state.kind === "running" && server.state === state;
     // A removed server may have no peers left to fetch intact values from. It only has to detect the damage, not repair
     // it.
     const isStranded = (): boolean =>
       state.kind === "running" &&
-      state.machine.store.segments.damaged.unrepaired.size > 0 &&
+      state.machine.store.segments.damagedValues.unrepaired.size > 0 &&
       memberOf(healed.configuration, id) === null;
     while (isUnaware() && !isStranded() && !areFilesValid(disk, id)) {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
@@ -32,7 +32,7 @@ export function awaitDamageDetection(healed: HealedCluster): void {
     // checkpoint would include that data.
     if (isUnaware()) server.kill();
     server.start();
-    healed.runUntil(DETECTION_TIMEOUT_US, () => {
+    healed.runUntil(DAMAGE_DETECTION_TIMEOUT_US, () => {
       server.start();
       return server.state.kind !== "starting";
     });

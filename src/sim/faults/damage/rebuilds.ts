@@ -1,7 +1,7 @@
 /** Checks that members rebuild their damaged files from each other's copies, without an operator (rule P14). */
 import { defined } from "../../../base/assert.ts";
-import { readServer } from "../../../engine/storage/recovery/server-recovery.ts";
-import { serverFiles } from "../../../engine/storage/server-files.ts";
+import { readServerContent } from "../../../engine/storage/recovery/server-recovery.ts";
+import { serverPaths } from "../../../engine/storage/server-files.ts";
 import { check } from "../../checks/violation.ts";
 import { STATE_DIRECTORY } from "../../world/disk.ts";
 import type { SimServer } from "../../world/server.ts";
@@ -21,7 +21,7 @@ export function damageMajority(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const behind = picked.follower.server;
-  const victims = healed.voters.map(({ server }) => server).filter((server) => server !== behind);
+  const victims = healed.runningVoters.map(({ server }) => server).filter((server) => server !== behind);
   healed.beginPhase(
     `server ${behind.id} is behind, and all other voters are damaged: they must rebuild each other`,
   );
@@ -54,11 +54,13 @@ export function damageMajority(healed: HealedCluster): void {
     );
     for (const victim of victims) void victim.repair();
   }
-  healed.converge("after a majority was rebuilt");
+  healed.runUntilConverged("after a majority was rebuilt");
 }
 
-function readStoredFiles({ disk, id }: SimServer): Awaited<ReturnType<typeof readServer>> {
-  return runSynchronously(() => readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id, 0, true));
+function readStoredFiles({ disk, id }: SimServer): Awaited<ReturnType<typeof readServerContent>> {
+  return runSynchronously(() =>
+    readServerContent(disk.directFileSystem, serverPaths(STATE_DIRECTORY, id), id, 0, true),
+  );
 }
 
 /** Flips a bit in the server's snapshot, or in the log entry with index `what`. Does nothing if the target does not exist. */
@@ -67,16 +69,16 @@ function corruptSnapshotOrEntry(server: SimServer, what: "snapshot" | number | u
   const logFile = log.logFiles.findLast(({ firstIndex }) => typeof what === "number" && firstIndex <= what);
   const name = what === "snapshot" ? state.snapshot : logFile?.name;
   if (name === null || name === undefined) return;
-  const { files } = server.disk;
-  const path = `${serverFiles(STATE_DIRECTORY, server.id).directory}/${name}`;
-  const bytes = Buffer.from(runSynchronously(() => files.readFile(path)) ?? []);
+  const { directFileSystem } = server.disk;
+  const path = `${serverPaths(STATE_DIRECTORY, server.id).directory}/${name}`;
+  const bytes = Buffer.from(runSynchronously(() => directFileSystem.readFile(path)) ?? []);
   const at =
     logFile === undefined
       ? bytes.length - 2
-      : defined(logFile.offsets[Number(what) - logFile.firstIndex], "it has the entry");
+      : defined(logFile.entryOffsets[Number(what) - logFile.firstIndex], "it has the entry");
   server.isDamaged = true;
   runSynchronously(async () => {
-    await files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 4));
-    await files.syncFile(path);
+    await directFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 4));
+    await directFileSystem.syncFile(path);
   });
 }

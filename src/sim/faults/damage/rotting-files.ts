@@ -1,6 +1,6 @@
 import { basename } from "node:path";
 import { stripLogPadding } from "../../../engine/storage/log/log-file.ts";
-import { isLogFile, serverFiles } from "../../../engine/storage/server-files.ts";
+import { isLogFile, serverPaths } from "../../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
 import { check } from "../../checks/violation.ts";
 import { STATE_DIRECTORY } from "../../world/disk.ts";
@@ -14,29 +14,29 @@ const REPAIR_TIMEOUT_US = 20_000_000;
 const POLL_INTERVAL_US = 2_000_000;
 
 /** Flips a bit in a file of every member. Each must rewrite the file from memory, without exiting or abstaining (rule P13). */
-export function rotFiles(healed: HealedCluster): void {
+export function injectBitRot(healed: HealedCluster): void {
   const { random, timeline } = healed.cluster;
   healed.beginPhase("a file of every member is damaged while it runs: each must replace it by itself");
-  const { members } = healed;
-  for (const { server } of members) flipBitInLiveFile(healed, server);
+  const { runningMembers } = healed;
+  for (const { server } of runningMembers) flipBitInLiveFile(healed, server);
   // At cluster version 1, the repair needs ongoing writes. A repair takes a snapshot, and version 1 takes snapshots
   // only after a new entry.
-  const writes = members.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
+  const writes = runningMembers.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
   const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.maxCatchUpUs;
-  for (let damaged = members; damaged.length > 0;) {
+  for (let damaged = runningMembers; damaged.length > 0;) {
     check("Damage is repaired", timeline.nowUs < endUs, () => {
       return `server ${damaged[0]?.server.id} runs on with a damaged file: ${healed.describe()}`;
     });
     const value = `rot ${timeline.nowUs}`;
     if (writes)
       void healed.leader?.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
-    healed.run(POLL_INTERVAL_US);
-    const hasEnded = members.some(({ server, node }) => server.node !== node);
+    healed.runFor(POLL_INTERVAL_US);
+    const hasEnded = runningMembers.some(({ server, node }) => server.node !== node);
     check("Damage is repaired", !hasEnded, () => `a server has ended: ${healed.describe()}`);
     damaged = damaged.filter(({ server }) => !areFilesValid(server.disk, server.id));
   }
-  healed.converge("after damaged files were replaced");
-  for (const { server } of members) server.isDamaged = false;
+  healed.runUntilConverged("after damaged files were replaced");
+  for (const { server } of runningMembers) server.isDamaged = false;
   damageValues(healed);
 }
 
@@ -44,9 +44,9 @@ export function rotFiles(healed: HealedCluster): void {
 function flipBitInLiveFile({ cluster }: HealedCluster, server: SimServer): void {
   const { random } = cluster;
   const { disk, id } = server;
-  const { stateFile, directory } = serverFiles(STATE_DIRECTORY, id);
+  const { stateFile, directory } = serverPaths(STATE_DIRECTORY, id);
   const read = (path: string): Uint8Array =>
-    runSynchronously(() => disk.files.readFile(path)) ?? new Uint8Array();
+    runSynchronously(() => disk.directFileSystem.readFile(path)) ?? new Uint8Array();
   const { snapshot, log } = decodeStateFile(stateFile, read(stateFile));
   const kinds = [snapshot === null ? [] : [snapshot], log].map((names) =>
     names.map((name) => `${directory}/${name}`),
@@ -56,9 +56,9 @@ function flipBitInLiveFile({ cluster }: HealedCluster, server: SimServer): void 
   const bytes = read(path);
   const at = random.int(0, (isLogFile(basename(path)) ? stripLogPadding(bytes) : bytes).length - 1);
   server.isDamaged = true;
-  cluster.record({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
+  cluster.recordTraceEvent({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
   runSynchronously(async () => {
-    await disk.files.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ (1 << random.int(0, 7))));
-    await disk.files.syncFile(path);
+    await disk.directFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ (1 << random.int(0, 7))));
+    await disk.directFileSystem.syncFile(path);
   });
 }

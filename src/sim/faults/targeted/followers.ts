@@ -1,7 +1,7 @@
 /** Faults that hit a single follower. The leader must not change, and the follower must catch up afterwards. */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { check } from "../../checks/violation.ts";
-import { MIN_SERVERS_TO_REPLACE_ONE } from "../../settings.ts";
+import { MIN_SERVERS_FOR_REPLACEMENT } from "../../settings.ts";
 import { range } from "../../world/cluster.ts";
 import type { SimServer } from "../../world/server.ts";
 import { flipBitAtLogEnd, loseDisk, loseLogTail, restoreOldStateFile } from "../file-damage.ts";
@@ -10,7 +10,7 @@ import { pipelinesOnlyFullBatches } from "../../world/node-options.ts";
 import { BUSY_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
 /** The size of the data in a snapshot, in chunks. */
-const SNAPSHOT_CHUNK_COUNT = 10;
+const SNAPSHOT_SIZE_IN_CHUNKS = 10;
 /**
  * The most snapshots that a follower may need to catch up while clients write. More would suggest an endless cycle.
  * One is not always enough: if a transfer begins while the follower is unreachable, the leader discards the log entries
@@ -25,7 +25,7 @@ const PUT_INTERVAL_US = 100;
  */
 const MAX_WINDOW_FILL_ATTEMPTS = 3;
 /** How long it may take until the leader discards the entries that a missing follower needs. */
-const COMPACTION_TIMEOUT_US = 60_000_000;
+const LOG_COMPACTION_TIMEOUT_US = 60_000_000;
 const FOLLOWER_DISK_FULL_CHANCE = 0.3;
 
 /** A fault of one follower that must not affect the others. */
@@ -34,7 +34,7 @@ interface FollowerFault {
   readonly inject: (follower: SimServer, leader: SimServer) => void;
   readonly undo: (follower: SimServer) => void;
   /** Whether the follower is allowed to start a pre-vote after the fault ends. The other servers reject that pre-vote. */
-  readonly mayAskForVotes: boolean;
+  readonly mayStartPreVote: boolean;
 }
 
 export function disturbFollowers(healed: HealedCluster): void {
@@ -48,26 +48,26 @@ function followerFaults(healed: HealedCluster): readonly FollowerFault[] {
       description: "is cut off",
       inject: (follower) => healed.isolate(follower),
       undo: () => network.heal(),
-      mayAskForVotes: true,
+      mayStartPreVote: true,
     },
     {
       description: "is cut off from the leader",
       inject: (follower, leader) => network.cutBothWays(follower, [leader]),
       undo: () => network.heal(),
-      mayAskForVotes: true,
+      mayStartPreVote: true,
     },
     {
       description: "is paused",
       inject: (follower) => follower.pause(),
       undo: (follower) => follower.resume(),
-      mayAskForVotes: false,
+      mayStartPreVote: false,
     },
   ];
 }
 
 function disturbFollower(
   healed: HealedCluster,
-  { description, inject, undo, mayAskForVotes }: FollowerFault,
+  { description, inject, undo, mayStartPreVote }: FollowerFault,
 ): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
@@ -76,22 +76,22 @@ function disturbFollower(
   const term = leader.node?.status().currentTerm;
   healed.beginPhase(`server ${follower.id} ${description} for a while: the leader must stay`);
   inject(follower, leader);
-  healed.run(FAULT_DURATION_US);
+  healed.runFor(FAULT_DURATION_US);
   undo(follower);
   const askedForVotes = healed.runUntil(
     FAULT_DURATION_US,
-    () => !mayAskForVotes && follower.node?.status().role !== "follower",
+    () => !mayStartPreVote && follower.node?.status().role !== "follower",
   );
   const now = leader.node?.status();
   check("Stable leader", !askedForVotes && now?.role === "leader" && now.currentTerm === term, () => {
     return `server ${follower.id} ${description} for ${FAULT_DURATION_US / 1e6} s; server ${leader.id} led term ${term}: ${healed.describe()}`;
   });
   // The leader may still wait for the reply to a lost message, and send the entries again only after its timeout.
-  healed.converge(`after server ${follower.id} ${description}`);
+  healed.runUntilConverged(`after server ${follower.id} ${description}`);
 }
 
 /** Removes a follower's log tail, which the leader must resend. That is safe because all other servers have the whole log. */
-export function cutFollowersLog(healed: HealedCluster): void {
+export function truncateFollowerLogTail(healed: HealedCluster): void {
   const { random, checks } = healed.cluster;
   const picked = healed.pickFollower();
   if (picked === null) return;
@@ -104,7 +104,7 @@ export function cutFollowersLog(healed: HealedCluster): void {
     server.isDamaged = true;
   }
   server.start();
-  healed.converge(`after server ${server.id} lost the end of its log`);
+  healed.runUntilConverged(`after server ${server.id} lost the end of its log`);
   healed.repairDamagedMembers();
 }
 
@@ -120,22 +120,25 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   const { installedSnapshotCount } = follower;
   const lastIndex = follower.node?.status().lastLogIndex ?? 0;
   healed.beginPhase(`server ${follower.id} falls behind: it must get a snapshot, or old entries`);
-  const value = "-".repeat(SNAPSHOT_CHUNK_COUNT * settings.snapshot.maxChunkBytes);
+  const value = "-".repeat(SNAPSHOT_SIZE_IN_CHUNKS * settings.snapshot.maxChunkBytes);
   void leader.node?.execute({ kind: "put", key: "large", value, request: null, routed: null });
   healed.isolate(follower);
   for (const client of clients) client.resume(BUSY_THINK_TIME_US);
   const discards = (): boolean =>
-    healed.runUntil(COMPACTION_TIMEOUT_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
+    healed.runUntil(
+      LOG_COMPACTION_TIMEOUT_US,
+      () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1,
+    );
   // Wait a second time if too few entries were written to trigger a snapshot. This happens when the only client spends
   // seconds waiting for the isolated follower.
   const isShort = (): boolean =>
     (leader.node?.status().lastLogIndex ?? 0) < lastIndex + settings.snapshot.everyEntries;
   const isBehind = discards() || (isShort() && discards());
   check("Bounded log", isBehind, () => {
-    return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${COMPACTION_TIMEOUT_US / 1e6} s: ${healed.describe()}`;
+    return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${LOG_COMPACTION_TIMEOUT_US / 1e6} s: ${healed.describe()}`;
   });
   // Keep the partition until all messages in transit have been dropped.
-  healed.run(settings.network.latencyMaxUs);
+  healed.runFor(settings.network.latencyMaxUs);
   network.heal();
   // Slow the clients to the rate at which a follower can store entries one by one, so that it can catch up. Each
   // operation costs about one entry: half are writes, and each write may trigger a compaction.
@@ -149,7 +152,7 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
     check("Stable leader", !follows || isFollower, () => {
       return `server ${follower.id} loses contact to the leader while it gets a snapshot: ${healed.describe()}`;
     });
-    follows ||= isFollower && checks.timeouts.lastContactUs(follower.id) > healedUs;
+    follows ||= isFollower && checks.timeoutChecker.lastContactUs(follower.id) > healedUs;
     const leaderIndex = leader.node?.status().lastLogIndex;
     return follower.node?.status().durableIndex === leaderIndex;
   });
@@ -158,7 +161,7 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   check("Convergence", hasCaughtUp && snapshots <= MAX_SNAPSHOTS_TO_CATCH_UP, () => {
     return `server ${follower.id} got ${snapshots} snapshots and ${hasCaughtUp ? "then caught up" : "did not catch up"} ${((timeline.nowUs - healedUs) / 1e6).toFixed(1)} s after it was reconnected: ${healed.describe()}`;
   });
-  healed.converge("after a follower has caught up");
+  healed.runUntilConverged("after a follower has caught up");
   const now = leader.node?.status();
   check("Stable leader", now?.role === "leader" && now.currentTerm === term, () => {
     return `server ${leader.id} led term ${term} and sent a snapshot to server ${follower.id}: ${healed.describe()}`;
@@ -177,7 +180,7 @@ function checkInflightWindowFills(healed: HealedCluster, leader: ServerWithNode,
   let inFlight = 0;
   for (let attempt = 0; attempt < MAX_WINDOW_FILL_ATTEMPTS && inFlight < maxInflight; attempt += 1) {
     inFlight = measurePeakInflight(healed, leader, follower, `message ${attempt}`);
-    healed.converge("after a follower got many messages at once");
+    healed.runUntilConverged("after a follower got many messages at once");
   }
   network.settings = networkSettings;
   check("Convergence", inFlight >= maxInflight, () => {
@@ -211,7 +214,7 @@ function measurePeakInflight(
 /** Fills the follower's disk for a while, so that it must refuse the leader's snapshot at first. */
 function fillDiskDuringSnapshot(healed: HealedCluster, follower: SimServer): void {
   follower.disk.fill(0);
-  healed.run(FAULT_DURATION_US);
+  healed.runFor(FAULT_DURATION_US);
   follower.disk.removeCapacityLimit();
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => follower.isReceivingSnapshot);
 }
@@ -219,7 +222,7 @@ function fillDiskDuringSnapshot(healed: HealedCluster, follower: SimServer): voi
 /** Wipes or damages a follower's files. It must recover, which includes replaying any recent membership changes. */
 export function loseFollowersDisk(healed: HealedCluster): void {
   const picked = healed.pickFollower();
-  if (picked === null || votersOf(healed.configuration).length < MIN_SERVERS_TO_REPLACE_ONE) return;
+  if (picked === null || votersOf(healed.configuration).length < MIN_SERVERS_FOR_REPLACEMENT) return;
   const { server } = picked.follower;
   healed.beginPhase(`server ${server.id} loses its disk, or has damaged files: it must be replaced`);
   server.kill();
@@ -228,7 +231,7 @@ export function loseFollowersDisk(healed: HealedCluster): void {
   if (random.pick([loseDisk, restoreOldStateFile, flipBitAtLogEnd])(parts) === null) loseDisk(parts);
   server.isDamaged = true;
   server.start();
-  healed.converge(`after server ${server.id} lost its disk`);
+  healed.runUntilConverged(`after server ${server.id} lost its disk`);
   healed.repairDamagedMembers();
 }
 
@@ -236,17 +239,17 @@ export function loseFollowersDisk(healed: HealedCluster): void {
  * Cuts a follower's power and damages its log tail. The `synced-end` file, which records the last synced entry, may
  * then be outdated, so the follower must detect the loss from the damaged record alone.
  */
-export function damageEndAfterPowerLoss(healed: HealedCluster): void {
+export function damageLogTailAfterPowerLoss(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { server } = picked.follower;
   healed.beginPhase(`server ${server.id} loses power, and the end of its log is damaged: it must notice`);
   void picked.leader.node.execute({ kind: "put", key: "end", value: "last", request: null, routed: null });
-  healed.converge("before a power loss");
+  healed.runUntilConverged("before a power loss");
   server.losePower();
   const damage = flipBitAtLogEnd({ disk: server.disk, serverId: server.id, random: healed.cluster.random });
   if (damage !== null) server.isDamaged = true;
   server.start();
-  healed.converge(`after the log of server ${server.id} was damaged`);
+  healed.runUntilConverged(`after the log of server ${server.id} was damaged`);
   healed.repairDamagedMembers();
 }

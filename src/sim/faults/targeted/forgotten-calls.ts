@@ -11,7 +11,7 @@ const UNUSED_ROUTER_IDS = [1_000_001, 1_000_002] as const;
  * order, and are retried after other calls have filled the retry window. They are retried again after a new call has
  * changed their frontend's session. checks/applied-once.ts checks each result.
  */
-export function repeatForgottenCalls(healed: HealedCluster): void {
+export function retryEvictedCalls(healed: HealedCluster): void {
   const { leader, cluster } = healed;
   const { retryWindow } = cluster.settings;
   if (leader === null || retryWindow === UNLIMITED_RETRY_WINDOW) return;
@@ -25,5 +25,5 @@ export function repeatForgottenCalls(healed: HealedCluster): void {
   for (const call of [2, 1]) put(frontend, call);
   for (const call of range(retryWindow)) put(other, call + 1);
   for (const call of [2, 1, 3, 2, 1]) put(frontend, call);
-  healed.converge("after calls were repeated");
+  healed.runUntilConverged("after calls were repeated");
 }

@@ -22,16 +22,16 @@ export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   healed.runUntilSettled(
     node.execute({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }),
   );
-  server.disk.fill(random.skewed(0, server.disk.usedBytes));
+  server.disk.fill(random.intSkewedToMin(0, server.disk.usedBytes));
   healed.runUntilSettled(Promise.allSettled([node.maintenance.takeSnapshot()]));
   server.disk.removeCapacityLimit();
-  healed.converge("after a snapshot on a full disk");
+  healed.runUntilConverged("after a snapshot on a full disk");
 }
 
 export function fillLeadersDisk(healed: HealedCluster): void {
   const leader = healed.leader?.server;
   if (leader === undefined || healed.clients.length === 0) return;
-  const others = healed.voters.filter(({ server }) => server !== leader);
+  const others = healed.runningVoters.filter(({ server }) => server !== leader);
   const { state } = leader;
   healed.beginPhase(`the disk of server ${leader.id}, the leader, is full`);
   leader.disk.fill(0);
@@ -49,8 +49,8 @@ export function fillLeadersDisk(healed: HealedCluster): void {
       return `server ${leader.id} still leads with a full disk, although others have free space: ${healed.describe()}`;
     });
   } else {
-    healed.run(FAULT_DURATION_US);
-    const read = healed.runUntilSettled(leader.node?.read());
+    healed.runFor(FAULT_DURATION_US);
+    const read = healed.runUntilSettled(leader.node?.awaitLinearizableRead());
     check("Full disk", read?.kind === "ready", () => {
       return `server ${leader.id} serves no reads while its disk is full: ${healed.describe()}`;
     });
@@ -58,7 +58,7 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   check("Full disk", leader.state === state, () => `server ${leader.id} ended because its disk was full`);
   leader.disk.removeCapacityLimit();
   for (const client of healed.clients) client.stop();
-  healed.converge("after the disk had free space again");
+  healed.runUntilConverged("after the disk had free space again");
 }
 
 /**
@@ -67,7 +67,7 @@ export function fillLeadersDisk(healed: HealedCluster): void {
  */
 export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { leader, cluster } = healed;
-  const others = healed.voters.filter(({ server }) => server !== leader?.server);
+  const others = healed.runningVoters.filter(({ server }) => server !== leader?.server);
   const needed = majority(votersOf(healed.configuration).length);
   if (leader === null || others.length < needed) return;
   const { server, node } = leader;
@@ -77,7 +77,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   };
   healed.beginPhase(`the disk of server ${server.id} fills during a checkpoint that followers need`);
   for (const follower of others.slice(needed - 1)) healed.isolate(follower.server);
-  healed.run(2 * ELECTION_TIMEOUT_US);
+  healed.runFor(2 * ELECTION_TIMEOUT_US);
   for (let puts = 0; puts < PUTS_DURING_ISOLATION; puts++) put();
   healed.runUntilSettled(Promise.allSettled([node.maintenance.takeSnapshot()]));
   put();
@@ -103,7 +103,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
     },
   );
   server.disk.removeCapacityLimit();
-  healed.converge("after a disk was full during a checkpoint");
+  healed.runUntilConverged("after a disk was full during a checkpoint");
 }
 
 /** Returns whether the server is the leader and has applied the no-op entry of its term. */

@@ -1,42 +1,46 @@
 /** The store fills all disks, and another program takes the last free byte. Deleting and compacting must free space (rule I8). */
-import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
-import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_DURATION_US } from "./durations.ts";
 
-const RESERVE_UNIT_BYTES = 16 * 1024;
-const INITIAL_FREE_DISK_BYTES = 16 * RESERVE_UNIT_BYTES;
-const VALUE_BYTES = RESERVE_UNIT_BYTES / 4;
+const DISK_RESERVE_UNIT_BYTES = 16 * 1024;
+const INITIAL_FREE_DISK_BYTES = 16 * DISK_RESERVE_UNIT_BYTES;
+const VALUE_BYTES = DISK_RESERVE_UNIT_BYTES / 4;
 /** The most puts needed to fill the disks. The bound is generous because compaction frees space meanwhile. */
-const MAX_PUTS = 2000;
+const MAX_PUTS_TO_FILL_DISKS = 2000;
 /** Larger clusters skip this fault, because it would take too long. */
-const MAX_MEMBERS = 4;
+const MAX_TESTED_CLUSTER_SIZE = 4;
 const KEY_PREFIX = "store ";
 
 /**
  * Fills all disks with keys, and checks that deleting them frees space. Must be the last fault of a run, because it
  * leaves the servers' emergency reserve of disk space enabled.
  */
-export function fillWithStore(healed: HealedCluster): void {
+export function fillDisksWithKeys(healed: HealedCluster): void {
   const { cluster } = healed;
-  const { model } = cluster.checks.stateMachine;
+  const { model } = cluster.checks.stateMachineChecker;
   // Skip older cluster versions: without value segments, each checkpoint needs space for a copy of all data.
-  if (healed.leader?.node.clusterVersion !== SUPPORTED_VERSION || healed.members.length > MAX_MEMBERS) return;
+  if (
+    healed.leader?.node.clusterVersion !== MAX_SUPPORTED_VERSION ||
+    healed.runningMembers.length > MAX_TESTED_CLUSTER_SIZE
+  )
+    return;
   healed.beginPhase("the store fills all disks: deleting and compacting must make room again");
-  const servers = healed.members.map(({ server }) => server);
+  const servers = healed.runningMembers.map(({ server }) => server);
   for (const server of servers) {
-    server.reserveUnitBytes = RESERVE_UNIT_BYTES;
+    server.diskReserveUnitBytes = DISK_RESERVE_UNIT_BYTES;
     server.kill();
     server.start();
   }
-  healed.converge("after the servers got a reserve");
-  healed.run(FAULT_DURATION_US);
+  healed.runUntilConverged("after the servers got a reserve");
+  healed.runFor(FAULT_DURATION_US);
   for (const { disk } of servers) disk.fill(INITIAL_FREE_DISK_BYTES);
-  healed.run(FAULT_DURATION_US);
+  healed.runFor(FAULT_DURATION_US);
 
   const commit = (content: CommandContent): string | undefined =>
     healed.runUntilSettled(healed.leader?.node.execute({ ...content, request: null, routed: null }))?.kind;
@@ -53,10 +57,10 @@ export function fillWithStore(healed: HealedCluster): void {
   for (let refusals = 0; refusals < 2;) {
     const outcome = put();
     if (outcome !== "overloaded") refusals = outcome === "done" ? 0 : refusals + 1;
-    check("Full disk", puts < MAX_PUTS, () => `${puts} puts have not filled the disks`);
+    check("Full disk", puts < MAX_PUTS_TO_FILL_DISKS, () => `${puts} puts have not filled the disks`);
     if (outcome === "done") continue;
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
-    healed.run(FAULT_DURATION_US);
+    healed.runFor(FAULT_DURATION_US);
   }
   // Require only a majority of the voters to have kept their emergency reserve of disk space. Lift the disk limit of
   // all other servers, because a simulated server cannot recover by discarding its files.
@@ -70,16 +74,16 @@ export function fillWithStore(healed: HealedCluster): void {
     () => `no majority has its reserve left: ${healed.describe()}`,
   );
   for (const server of servers) if (!withFreeSpace.includes(server)) server.disk.removeCapacityLimit();
-  healed.converge("after the store filled the disks");
+  healed.runUntilConverged("after the store filled the disks");
   for (const { disk } of servers) disk.consumeFreedSpace();
 
-  const operation = { kind: "delete", range: keysWithPrefix(KEY_PREFIX), wantsFormer: false } as const;
+  const operation = { kind: "delete", range: prefixKeyRange(KEY_PREFIX), wantsFormer: false } as const;
   // Retry each call: on a copy-on-write file system the disk can be full for a moment, which makes the outcome unknown.
   const repeat = (what: string, call: () => string | undefined): void => {
     const endUs = cluster.timeline.nowUs + CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
     let outcome = call();
     for (; outcome !== "done" && cluster.timeline.nowUs < endUs; outcome = call())
-      healed.run(FAULT_DURATION_US);
+      healed.runFor(FAULT_DURATION_US);
     expect(what, outcome, "done");
   };
   repeat("a deletion", () => commit({ kind: "operation", operation }));
@@ -88,5 +92,5 @@ export function fillWithStore(healed: HealedCluster): void {
   // A minority may have used up its emergency reserve of disk space, and cannot recover from that in the simulator. So
   // free all disks here.
   for (const { disk } of servers) disk.removeCapacityLimit();
-  healed.converge("after the disks had room again");
+  healed.runUntilConverged("after the disks had room again");
 }

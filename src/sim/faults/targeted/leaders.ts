@@ -40,9 +40,9 @@ export function loseTwoLeaders(healed: HealedCluster): void {
   // Fill the second leader's disk just as it truncates its uncommitted entry.
   healed.runUntil(FAULT_DURATION_US, () => second.node?.termAt(lastLogIndex) !== term);
   second.disk.fill(0);
-  healed.run(FAULT_DURATION_US);
+  healed.runFor(FAULT_DURATION_US);
   second.disk.removeCapacityLimit();
-  healed.converge("after two leaders were cut off");
+  healed.runUntilConverged("after two leaders were cut off");
 }
 
 /** Runs the simulation until another server than `former` leads. Throws a Violation if that takes too long. */
@@ -67,10 +67,10 @@ export function pauseLeader(healed: HealedCluster): void {
   healed.beginPhase(`server ${leader.id}, the leader, is paused while clients write`);
   leader.pause();
   for (const client of clients) client.resume(THINK_TIME_DURING_PAUSE_US);
-  healed.run(LEADER_PAUSE_US);
+  healed.runFor(LEADER_PAUSE_US);
   leader.resume();
   for (const client of clients) client.stop();
-  healed.converge(`after server ${leader.id} was paused`);
+  healed.runUntilConverged(`after server ${leader.id} was paused`);
 }
 
 /**
@@ -81,7 +81,7 @@ export function pauseLeader(healed: HealedCluster): void {
  * The proposals are ordered so that each is overwritten by a similar entry, which a bug could mistake for it. The next
  * leader's no-op overwrites the membership change (neither has a command), and another put overwrites the put.
  */
-export function replaceProposals(healed: HealedCluster): void {
+export function overwriteLeaderProposals(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { network, settings } = healed.cluster;
@@ -91,11 +91,11 @@ export function replaceProposals(healed: HealedCluster): void {
   healed.isolate(server);
   const change = node.changeConfiguration({ kind: "remove", id: picked.follower.server.id });
   const write = node.execute({ ...put, value: "replaced" });
-  healed.run(settings.network.latencyMaxUs);
+  healed.runFor(settings.network.latencyMaxUs);
   server.pause();
   healed.runUntilSettled(awaitNextLeader(healed, server).node?.execute({ ...put, value: "replacing" }));
   network.heal();
-  healed.run(LEADER_PAUSE_US);
+  healed.runFor(LEADER_PAUSE_US);
   server.resume();
   for (const [what, proposal] of Object.entries({ write, change })) {
     const kind = healed.runUntilSettled(proposal.then((outcome) => outcome.kind));
@@ -104,7 +104,7 @@ export function replaceProposals(healed: HealedCluster): void {
       return `server ${server.id} reports a replaced ${what} as done`;
     });
   }
-  healed.converge(`after the entries of server ${server.id} were replaced`);
+  healed.runUntilConverged(`after the entries of server ${server.id} were replaced`);
 }
 
 /**
@@ -115,7 +115,7 @@ export function killLeader(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { server: leader } = picked.leader;
-  const others = healed.voters.filter(({ server }) => server !== leader);
+  const others = healed.runningVoters.filter(({ server }) => server !== leader);
   const { network, servers, settings } = healed.cluster;
   healed.beginPhase(`server ${leader.id}, the leader, is killed: another one must be elected`);
   network.settings = { ...network.settings, latencyMaxUs: settings.network.latencyMinUs };
@@ -128,7 +128,7 @@ export function killLeader(healed: HealedCluster): void {
     return `no leader ${CONVERGENCE_TIMEOUT_US / 1e6} s after server ${leader.id} was killed: ${healed.describe()}`;
   });
   leader.start();
-  healed.converge(`after server ${leader.id} was killed`);
+  healed.runUntilConverged(`after server ${leader.id} was killed`);
 }
 
 /**
@@ -136,7 +136,7 @@ export function killLeader(healed: HealedCluster): void {
  * voters, because a faster one could win instead.
  */
 export function restartOnSlowDisk(healed: HealedCluster): void {
-  const [voter] = healed.voters;
+  const [voter] = healed.runningVoters;
   if (voter === undefined || votersOf(healed.configuration).length > 1) return;
   const { server } = voter;
   healed.beginPhase(`server ${server.id}, the only voter, restarts with a slow disk: it must lead`);
@@ -152,5 +152,5 @@ export function restartOnSlowDisk(healed: HealedCluster): void {
   const leads = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => healed.leader !== null);
   check("Convergence", leads, () => `server ${server.id} has a slow disk: ${healed.describe()}`);
   server.disk.settings = settings;
-  healed.converge(`after server ${server.id} was restarted`);
+  healed.runUntilConverged(`after server ${server.id} was restarted`);
 }

@@ -2,9 +2,9 @@
  * Clients exceed the quota and then the rate limit of a key prefix, through any member and while the leader fails
  * (rules Q1 to Q3).
  */
-import { LIMITS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LIMITS } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent, RoutedCall } from "../../../engine/kv/commands/command.ts";
-import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { LIMIT_MEASURES, type Limit } from "../../../engine/kv/limits.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
@@ -17,26 +17,26 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "../healed-cluster.ts
 import { FAULT_DURATION_US } from "./durations.ts";
 
 const LIMITED_PREFIX = "limited ";
-const LIMIT_TARGET = { scope: "prefix", name: LIMITED_PREFIX } as const;
+const LIMIT_SUBJECT = { scope: "prefix", name: LIMITED_PREFIX } as const;
 /** The ids of a call that is sent twice. No simulated frontend uses this `routerId`. */
-const RETRIED_CALL: RoutedCall = { routerId: 1_000_003, routerCall: 1, pending: 1 };
+const RETRIED_CALL_IDS: RoutedCall = { routerId: 1_000_003, routerCall: 1, pending: 1 };
 
 /** The time window in which the racing puts start. If the leader is made to fail, that also happens in this window. */
-const RACE_WINDOW_US = 100_000;
+const QUOTA_RACE_WINDOW_US = 100_000;
 const CONCURRENT_PUT_COUNT = 12;
 
-const WRITES_PER_SECOND = 2;
+const RATE_LIMIT_WRITES_PER_SECOND = 2;
 const FLOOD_PUT_COUNT = 10;
-const FLOOD_TIMEOUT_US = 2_000_000;
+const FLOOD_PUT_TIMEOUT_US = 2_000_000;
 /** The most puts that the rate limit may admit before the deadline, including one at the very start. */
-const MAX_ADMITTED_PUTS = (WRITES_PER_SECOND * FLOOD_TIMEOUT_US) / 1e6 + 1;
+const MAX_ADMITTED_PUTS = (RATE_LIMIT_WRITES_PER_SECOND * FLOOD_PUT_TIMEOUT_US) / 1e6 + 1;
 
-type Outcome = "done" | "unknown" | "failed" | "refusedByQuota" | "refusedByRate";
+type PutOutcome = "done" | "unknown" | "failed" | "refusedByQuota" | "refusedByRate";
 
 interface PutAttempt {
   /** The written value. It is also used as the key, so it begins with `LIMITED_PREFIX`. */
   readonly value: string;
-  readonly outcome: Outcome;
+  readonly outcome: PutOutcome;
 }
 
 interface PutOptions {
@@ -45,18 +45,18 @@ interface PutOptions {
   readonly routed?: RoutedCall;
 }
 
-export function reachLimits(healed: HealedCluster): void {
-  if ((healed.leader?.node.clusterVersion ?? 0) < LIMITS_VERSION) return;
+export function hitQuotaAndRateLimits(healed: HealedCluster): void {
+  if ((healed.leader?.node.clusterVersion ?? 0) < MIN_VERSION_FOR_LIMITS) return;
   healed.beginPhase("clients reach the quota and the rate of a prefix");
-  const first = healed.runUntilSettled(put(healed, "limited first", { routed: RETRIED_CALL }));
-  const operation = { kind: "delete", range: keysWithPrefix(LIMITED_PREFIX), wantsFormer: false } as const;
+  const first = healed.runUntilSettled(put(healed, "limited first", { routed: RETRIED_CALL_IDS }));
+  const operation = { kind: "delete", range: prefixKeyRange(LIMITED_PREFIX), wantsFormer: false } as const;
   commitAtLeader(healed, { kind: "operation", operation });
 
   const raced = raceForQuota(healed);
   if (first?.outcome === "done") {
     // Retry the first put, whose key has since been deleted. The quota is now full, so a server that checked the quota
     // before recognising the retry would refuse the put.
-    const repeated = healed.runUntilSettled(put(healed, first.value, { routed: RETRIED_CALL }));
+    const repeated = healed.runUntilSettled(put(healed, first.value, { routed: RETRIED_CALL_IDS }));
     check(
       "Limits",
       repeated?.outcome !== "refusedByQuota",
@@ -65,11 +65,11 @@ export function reachLimits(healed: HealedCluster): void {
   }
   const flooded = exceedRateLimit(healed);
 
-  commitAtLeader(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: LIMIT_TARGET } });
+  commitAtLeader(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: LIMIT_SUBJECT } });
   expectLimits(healed, []);
   const last = healed.runUntilSettled(put(healed, "limited last"));
   check("Limits", last?.outcome === "done", () => `without a limit, a put ends as ${last?.outcome}`);
-  healed.converge("after the limit was removed");
+  healed.runUntilConverged("after the limit was removed");
   for (const { value, outcome } of [...raced, ...flooded]) {
     const times = countAppliedPuts(healed, value);
     const isRight = outcome === "unknown" ? times <= 1 : times === Number(outcome === "done");
@@ -88,7 +88,7 @@ export function reachLimits(healed: HealedCluster): void {
 function raceForQuota(healed: HealedCluster): readonly PutAttempt[] {
   const { random, network, timeline, settings } = healed.cluster;
   const keys = random.int(0, CONCURRENT_PUT_COUNT / 2);
-  const limit = { ...LIMIT_TARGET, keys, isDryRun: false };
+  const limit = { ...LIMIT_SUBJECT, keys, isDryRun: false };
   const picked = healed.pickFollower();
   const fault = picked === null ? "none" : random.pick(["followerCutOff", "leaderCutOff", "leaderKilled"]);
   if (picked !== null && fault === "followerCutOff") healed.isolate(picked.follower.server);
@@ -97,16 +97,16 @@ function raceForQuota(healed: HealedCluster): readonly PutAttempt[] {
   const puts: PutAttempt[] = [];
   for (const n of range(CONCURRENT_PUT_COUNT)) {
     const send = (): void => void put(healed, `limited race ${n}`).then((each) => puts.push(each));
-    timeline.schedule(random.int(0, RACE_WINDOW_US), send);
+    timeline.schedule(random.int(0, QUOTA_RACE_WINDOW_US), send);
   }
-  healed.run(random.int(0, RACE_WINDOW_US));
+  healed.runFor(random.int(0, QUOTA_RACE_WINDOW_US));
   if (picked !== null && fault === "leaderCutOff") healed.isolate(picked.leader.server);
   if (fault === "leaderKilled") picked?.leader.server.kill();
   // Write enough entries to trigger a snapshot, so that the isolated follower may learn of the quota from the snapshot
   // instead of the log.
   for (const n of range(fault === "followerCutOff" ? Math.min(30, settings.snapshot.everyEntries) : 0))
     commitAtLeader(healed, { kind: "put", key: "unlimited", value: `unlimited ${n}` });
-  healed.run(FAULT_DURATION_US);
+  healed.runFor(FAULT_DURATION_US);
   network.heal();
   if (fault === "leaderKilled") picked?.leader.server.start();
   healed.runUntil(2 * CONVERGENCE_TIMEOUT_US, () => puts.length === CONCURRENT_PUT_COUNT);
@@ -125,16 +125,16 @@ function raceForQuota(healed: HealedCluster): readonly PutAttempt[] {
 
 /** Floods one member with puts. The rate limit must admit some, and refuse the others at their deadline (rule Q3). */
 function exceedRateLimit(healed: HealedCluster): readonly PutAttempt[] {
-  const limit = { ...LIMIT_TARGET, writesPerSecond: WRITES_PER_SECOND, isDryRun: false };
+  const limit = { ...LIMIT_SUBJECT, writesPerSecond: RATE_LIMIT_WRITES_PER_SECOND, isDryRun: false };
   commitAtLeader(healed, { kind: "clusterInfo", change: { kind: "limit", limit } });
   expectLimits(healed, [limit]);
   const { timeline } = healed.cluster;
-  const options = { server: randomVoter(healed), timeoutUs: FLOOD_TIMEOUT_US };
+  const options = { server: randomVoter(healed), timeoutUs: FLOOD_PUT_TIMEOUT_US };
   const beganUs = timeline.nowUs;
   const flood = range(FLOOD_PUT_COUNT).map(async (n) => {
     const each = await put(healed, `limited flood ${n}`, options);
     const waitedUs = timeline.nowUs - beganUs;
-    check("Limits", each.outcome !== "refusedByRate" || waitedUs > FLOOD_TIMEOUT_US / 2, () => {
+    check("Limits", each.outcome !== "refusedByRate" || waitedUs > FLOOD_PUT_TIMEOUT_US / 2, () => {
       return `a rate refuses a put after ${waitedUs / 1000} ms, long before its deadline`;
     });
     return each;
@@ -142,14 +142,14 @@ function exceedRateLimit(healed: HealedCluster): readonly PutAttempt[] {
   const puts = healed.runUntilSettled(Promise.all(flood)) ?? [];
   const passed = puts.filter(({ value }) => countAppliedPuts(healed, value) > 0).length;
   check("Limits", passed > 1 && passed <= MAX_ADMITTED_PUTS, () => {
-    return `a rate of ${WRITES_PER_SECOND} per second lets ${passed} puts pass in ${FLOOD_TIMEOUT_US / 1e6} s`;
+    return `a rate of ${RATE_LIMIT_WRITES_PER_SECOND} per second lets ${passed} puts pass in ${FLOOD_PUT_TIMEOUT_US / 1e6} s`;
   });
   return puts;
 }
 
 function expectLimits(healed: HealedCluster, expected: readonly Limit[]): void {
-  healed.converge("after a limit has changed");
-  for (const { id, state } of healed.members.map(({ server }) => server)) {
+  healed.runUntilConverged("after a limit has changed");
+  for (const { id, state } of healed.runningMembers.map(({ server }) => server)) {
     const limits = state.kind === "running" ? state.machine.clusterInfo.limits : expected;
     check(
       "Limits",
@@ -181,8 +181,9 @@ function put(healed: HealedCluster, value: string, options: PutOptions = {}): Pr
     callEtcdOnce(cluster, server, request, { timeoutUs, routed }, (answer) => {
       const outcome =
         answer instanceof GrpcError ? classifyPutError(answer) : answer === null ? "unknown" : "done";
-      if (outcome === "refusedByQuota" || outcome === "refusedByRate") cluster.faults.count(outcome);
-      cluster.record({
+      if (outcome === "refusedByQuota" || outcome === "refusedByRate")
+        cluster.faultCounter.increment(outcome);
+      cluster.recordTraceEvent({
         subject: "limited client",
         what: `put: ${outcome}`,
         detail: { server: server.id, value },
@@ -192,16 +193,16 @@ function put(healed: HealedCluster, value: string, options: PutOptions = {}): Pr
   });
 }
 
-function classifyPutError(error: GrpcError): Outcome {
+function classifyPutError(error: GrpcError): PutOutcome {
   if (error.message.includes("quota exceeded")) return "refusedByQuota";
   if (error.message.includes("has delayed the call")) return "refusedByRate";
   return isUnknownOutcome(error) ? "unknown" : "failed";
 }
 
-function randomVoter({ cluster, voters }: HealedCluster): SimServer {
-  return cluster.random.shuffle(voters)[0]?.server ?? cluster.servers[0];
+function randomVoter({ cluster, runningVoters }: HealedCluster): SimServer {
+  return cluster.random.shuffle(runningVoters)[0]?.server ?? cluster.servers[0];
 }
 
 function countAppliedPuts({ cluster }: HealedCluster, value: string): number {
-  return cluster.checks.stateMachine.model.countPutsOfValue(value);
+  return cluster.checks.stateMachineChecker.model.countPutsOfValue(value);
 }

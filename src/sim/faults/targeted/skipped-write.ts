@@ -13,7 +13,7 @@ const FOLLOWER_UNREACHABLE_AFTER_US = 2 * ELECTION_TIMEOUT_US;
  * Makes a follower forward a put, and then catch up from a snapshot that covers the put's entry. The follower never
  * applies that entry, but must still answer its client (rule F7).
  */
-export function skipForwardedWrite(healed: HealedCluster): void {
+export function skipForwardedPutViaSnapshot(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { cluster } = healed;
@@ -26,10 +26,10 @@ export function skipForwardedWrite(healed: HealedCluster): void {
   callEtcdOnce(cluster, server, request, { timeoutUs, routed: null }, (answer) => {
     isAnswered = answer !== null;
   });
-  healed.run(FOLLOWER_UNREACHABLE_AFTER_US);
+  healed.runFor(FOLLOWER_UNREACHABLE_AFTER_US);
   healed.runUntilSettled(Promise.allSettled([picked.leader.node.maintenance.takeSnapshot()]));
   cluster.network.heal();
-  healed.converge(`after server ${server.id} accepted connections again`);
+  healed.runUntilConverged(`after server ${server.id} accepted connections again`);
   // Accept an error as an answer, because the member's own timeout can expire while it receives a large snapshot.
   check(
     "Pending requests are answered",
@@ -38,5 +38,5 @@ export function skipForwardedWrite(healed: HealedCluster): void {
       return `server ${server.id} has caught up, and does not answer a put that it has forwarded`;
     },
   );
-  healed.converge("after a forwarded put was answered");
+  healed.runUntilConverged("after a forwarded put was answered");
 }

@@ -5,7 +5,7 @@ import { DirectClient } from "../../world/clients/direct-client.ts";
 import { listLimits } from "../../world/clients/tenants/limit-calls.ts";
 
 const WORKLOAD_DURATION_US = 2_500_000;
-const MAX_PAUSE_US = 40_000;
+const MAX_THINK_TIME_US = 40_000;
 
 /**
  * Runs the tenants (clients with restricted permissions and quotas) against a healthy cluster. Under heavy faults, most
@@ -16,19 +16,19 @@ export function runTenantWorkload(healed: HealedCluster): void {
   healed.beginPhase("tenants work while root changes their rights and limits");
   const clients = startTenants(
     healed.cluster,
-    MAX_PAUSE_US,
-    healed.members.map(({ server }) => server),
+    MAX_THINK_TIME_US,
+    healed.runningMembers.map(({ server }) => server),
   );
-  healed.run(WORKLOAD_DURATION_US / 2);
+  healed.runFor(WORKLOAD_DURATION_US / 2);
   // Isolate a follower, so that it may have to load users, limits and quota usage from a snapshot.
   const picked = healed.pickFollower();
   if (picked !== null) healed.isolate(picked.follower.server);
-  healed.run(WORKLOAD_DURATION_US / 2);
+  healed.runFor(WORKLOAD_DURATION_US / 2);
   healed.cluster.network.heal();
   for (const client of clients) client.stop();
-  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => clients.every(({ idle }) => idle));
-  healed.converge("after the tenants have stopped");
-  for (const { server } of healed.members)
+  healed.runUntil(CONVERGENCE_TIMEOUT_US, () => clients.every(({ isIdle }) => isIdle));
+  healed.runUntilConverged("after the tenants have stopped");
+  for (const { server } of healed.runningMembers)
     healed.runUntilSettled(listLimits(new DirectClient("root", healed.cluster, [server])));
   removeLimits(healed);
   healed.awaitLeaseExpiry();
@@ -36,8 +36,8 @@ export function runTenantWorkload(healed: HealedCluster): void {
 
 /** Removes all quotas and rate limits, which would otherwise refuse writes in later phases of the simulation. */
 function removeLimits(healed: HealedCluster): void {
-  for (const { scope, name } of healed.cluster.checks.stateMachine.model.currentState.limits) {
+  for (const { scope, name } of healed.cluster.checks.stateMachineChecker.model.currentState.limits) {
     commitAtLeader(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: { scope, name } } });
-    healed.converge("after a limit was removed");
+    healed.runUntilConverged("after a limit was removed");
   }
 }

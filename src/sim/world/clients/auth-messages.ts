@@ -1,7 +1,7 @@
 import { unreachable } from "../../../base/assert.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ACCESS_TYPES } from "../../../engine/kv/auth/permission.ts";
-import { nestedField, keyRangeFields, request, type SimEtcdRequest } from "./etcd-messages.ts";
+import { nestedField, keyRangeFields, etcdRequest, type SimEtcdRequest } from "./etcd-messages.ts";
 
 /**
  * Encodes a change as a request to etcd's Auth service. `passwordHash` is sent as the password, because simulated
@@ -10,33 +10,37 @@ import { nestedField, keyRangeFields, request, type SimEtcdRequest } from "./etc
 export function authRequest(change: AuthChange): SimEtcdRequest {
   switch (change.kind) {
     case "enable":
-      return request("Auth/AuthEnable");
+      return etcdRequest("Auth/AuthEnable");
     case "disable":
-      return request("Auth/AuthDisable");
+      return etcdRequest("Auth/AuthDisable");
     case "addUser":
-      return request("Auth/UserAdd", [1, change.user], [2, change.passwordHash ?? ""]);
+      return etcdRequest("Auth/UserAdd", [1, change.user], [2, change.passwordHash ?? ""]);
     case "setPassword":
-      return request("Auth/UserChangePassword", [1, change.user], [2, change.passwordHash ?? ""]);
+      return etcdRequest("Auth/UserChangePassword", [1, change.user], [2, change.passwordHash ?? ""]);
     case "deleteUser":
-      return request("Auth/UserDelete", [1, change.user]);
+      return etcdRequest("Auth/UserDelete", [1, change.user]);
     case "grantRole":
-      return request("Auth/UserGrantRole", [1, change.user], [2, change.role]);
+      return etcdRequest("Auth/UserGrantRole", [1, change.user], [2, change.role]);
     case "revokeRole":
-      return request("Auth/UserRevokeRole", [1, change.user], [2, change.role]);
+      return etcdRequest("Auth/UserRevokeRole", [1, change.user], [2, change.role]);
     case "addRole":
-      return request("Auth/RoleAdd", [1, change.role]);
+      return etcdRequest("Auth/RoleAdd", [1, change.role]);
     case "deleteRole":
-      return request("Auth/RoleDelete", [1, change.role]);
+      return etcdRequest("Auth/RoleDelete", [1, change.role]);
     case "grantPermission": {
       const permission = nestedField(
         2,
         [1, ACCESS_TYPES.indexOf(change.access)],
         ...keyRangeFields(change.range, 2, 3),
       );
-      return request("Auth/RoleGrantPermission", [1, change.role], permission);
+      return etcdRequest("Auth/RoleGrantPermission", [1, change.role], permission);
     }
     case "revokePermission":
-      return request("Auth/RoleRevokePermission", [1, change.role], ...keyRangeFields(change.range, 2, 3));
+      return etcdRequest(
+        "Auth/RoleRevokePermission",
+        [1, change.role],
+        ...keyRangeFields(change.range, 2, 3),
+      );
     default:
       return unreachable(change);
   }

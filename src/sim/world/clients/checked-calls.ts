@@ -31,30 +31,30 @@ import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
 type EtcdCallResult = ProtoFields | GrpcError | null;
 
 /** Sends a read or write to etcd's KV service, and checks the response against the reference model. */
-export async function checkedOperation(client: DirectClient, operation: KvOperation): Promise<void> {
+export async function sendAndCheckOperation(client: DirectClient, operation: KvOperation): Promise<void> {
   if (changesKeyTwice(operation)) {
     const answer = await client.call(operationRequest(operation), operation);
-    checkAnswer(operation, operation.kind, answer, () => ["duplicate key given in txn request"]);
+    checkAnswerAgainstModel(operation, operation.kind, answer, () => ["duplicate key given in txn request"]);
   } else if (
     operation.kind === "range" ||
     flattenTxnOperations(operation).every(({ kind }) => kind === "range")
   ) {
-    await checkedRead(client, operation, operationRequest(operation));
-  } else await checkedWrite(client, { kind: "operation", operation });
+    await sendAndCheckRead(client, operation, operationRequest(operation));
+  } else await sendAndCheckWrite(client, { kind: "operation", operation });
 }
 
 /** Sends `request`, which encodes the read-only `operation`, and checks the response against the model. */
-export async function checkedRead(
+export async function sendAndCheckRead(
   client: DirectClient,
   operation: KvOperation,
   request: SimEtcdRequest,
 ): Promise<void> {
-  const { model } = client.cluster.checks.stateMachine;
+  const { model } = client.cluster.checks.stateMachineChecker;
   const [first, compactedBefore] = isSerializable(operation)
     ? [1, 0]
     : [model.revision, model.compactedRevision];
   const answer = await client.call(request, operation);
-  checkAnswer(operation, operation.kind, answer, function* () {
+  checkAnswerAgainstModel(operation, operation.kind, answer, function* () {
     const { history, leases, compactedRevision } = model;
     if (answer instanceof GrpcError) {
       for (let revision = model.revision; revision >= first; revision--) {
@@ -80,21 +80,26 @@ function requestedRevision(operation: KvOperation): number {
  * Sends a write, and checks the response against the model's result for its log entry. Resolves to null on an error or
  * a timeout.
  */
-export async function checkedWrite(
+export async function sendAndCheckWrite(
   client: DirectClient,
   content: CommandContent,
 ): Promise<ProtoFields | null> {
   const request = requestForCommand(content);
   if (request === null) throw new TypeError(`no request is a ${content.kind}`);
-  const { entries } = client.cluster.checks.stateMachine.model;
-  const first = entries.length;
+  const { appliedEntries } = client.cluster.checks.stateMachineChecker.model;
+  const first = appliedEntries.length;
   const answer = await client.call(request, content);
-  checkAnswer(content, content.kind === "operation" ? content.operation.kind : null, answer, function* () {
-    for (const { command, outcome } of entries.slice(first)) {
-      const logged = requestForCommand(command);
-      if (logged?.method === request.method && logged.body.equals(request.body)) yield outcome;
-    }
-  });
+  checkAnswerAgainstModel(
+    content,
+    content.kind === "operation" ? content.operation.kind : null,
+    answer,
+    function* () {
+      for (const { command, outcome } of appliedEntries.slice(first)) {
+        const logged = requestForCommand(command);
+        if (logged?.method === request.method && logged.body.equals(request.body)) yield outcome;
+      }
+    },
+  );
   return answer instanceof GrpcError ? null : answer;
 }
 
@@ -117,7 +122,7 @@ function requestForCommand(command: CommandContent): SimEtcdRequest | null {
   }
 }
 
-function checkAnswer(
+function checkAnswerAgainstModel(
   asked: object,
   kind: KvOperation["kind"] | null,
   answer: EtcdCallResult,

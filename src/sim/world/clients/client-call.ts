@@ -6,7 +6,7 @@ import type { ApplyResult } from "../../../engine/kv/state-machine.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
-import { ANSWER_LOST } from "../../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
 import type { Checks } from "../../checks/checks.ts";
 import { isUnknownOutcome } from "./etcd-call.ts";
 import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
@@ -39,7 +39,7 @@ export const REFUSED_ANSWER: ClientAnswer = { kind: "refused", leaderId: null };
 /** Classifies an etcd response or error by whether the call took effect. */
 export function classifyEtcdResponse(answer: ProtoFields | GrpcError): ClientAnswer {
   if (!(answer instanceof GrpcError)) return { kind: "response", response: answer };
-  if (answer.message === ANSWER_LOST.message) return { kind: "expired" };
+  if (answer.message === ANSWER_LOST_ERROR.message) return { kind: "expired" };
   if (answer.message.endsWith("key not found")) return { kind: "response", response: null };
   return isUnknownOutcome(answer) ? { kind: "unknown" } : REFUSED_ANSWER;
 }
@@ -67,12 +67,12 @@ async function answerPut(
   command: Command,
   checks: Checks,
 ): Promise<ClientAnswer> {
-  const outcome = await node.execute(command).finally(server.addPendingClient("put"));
+  const outcome = await node.execute(command).finally(server.addPendingClientCall("put"));
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind === "expired") return { kind: "expired" };
       if (isRefused(outcome.result)) return REFUSED_ANSWER;
-      checks.clientResponses.checkWriteAck(server.id, command, outcome.result, node.appliedIndex);
+      checks.clientResponseChecker.checkWriteAck(server.id, command, outcome.result, node.appliedIndex);
       return { kind: "done", value: null };
     case "unknown":
       return { kind: "unknown" };
@@ -91,15 +91,15 @@ function isRefused(result: ApplyResult): boolean {
 }
 
 async function answerGet(server: SimServer, node: Node, key: string, checks: Checks): Promise<ClientAnswer> {
-  const acknowledgedBefore = checks.clientResponses.acknowledgedIndex;
-  const read = node.read();
+  const acknowledgedBefore = checks.clientResponseChecker.acknowledgedIndex;
+  const read = node.awaitLinearizableRead();
   // Register the read as pending only on a leader. A leader must answer all pending reads when it steps down, whereas a
   // follower's read may keep waiting.
   const leads = node.status().role === "leader";
-  const outcome = await (leads ? read.finally(server.addPendingClient("get")) : read);
+  const outcome = await (leads ? read.finally(server.addPendingClientCall("get")) : read);
   if (outcome.kind === "notLeader") return { kind: "refused", leaderId: outcome.leaderId };
   if (outcome.kind !== "ready") return REFUSED_ANSWER;
-  checks.clientResponses.checkRead(server.id, acknowledgedBefore, node.appliedIndex);
+  checks.clientResponseChecker.checkRead(server.id, acknowledgedBefore, node.appliedIndex);
   try {
     return { kind: "done", value: node.get(key) ?? null };
   } catch (error) {

@@ -51,7 +51,7 @@ const OPERATION_TIMEOUT_US = 6_000_000;
 /** The fraction of reads that go to the presumed leader. The others go to a random server, even a non-member. */
 const LEADER_READ_CHANCE = 0.4;
 /** The probability that an etcd call goes to a random server instead of the previous one. */
-const RECONNECT_CHANCE = 0.3;
+const SWITCH_SERVER_CHANCE = 0.3;
 const MAX_BATCH_WRITES = 4;
 
 /** The kinds of clients whose writes go through a frontend, which assigns each write an id for deduplication. */
@@ -68,8 +68,8 @@ interface OperationCallbacks<Answer> {
 
 interface ClientOperation extends OperationCallbacks<ClientAnswer> {
   /** The key or keys, for the trace. */
-  readonly key: string;
-  readonly call: SimClientRequest;
+  readonly tracedKeys: string;
+  readonly request: SimClientRequest;
   readonly isWrite: boolean;
   readonly frontendCall: FrontendCallHandle | null;
   readonly deadlineUs: number;
@@ -115,7 +115,7 @@ export class SimClient {
   }
 
   /** Whether the client has no operation in progress. */
-  get idle(): boolean {
+  get isIdle(): boolean {
     return !this.#isBusy;
   }
 
@@ -178,7 +178,7 @@ export class SimClient {
     const [expected, value] = [this.#lastSeenValues.get(key) ?? null, `c${this.#id}-${this.#operationCount}`];
     this.#trace("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
-    const observe = this.#operationHistory.compareAndSwap(invocation, expected, value);
+    const observe = this.#operationHistory.beginCompareAndSwap(invocation, expected, value);
     const range = singleKey(key);
     const comparison: TxnComparison =
       expected === null
@@ -219,7 +219,7 @@ export class SimClient {
     { onDone, onGivenUp }: OperationCallbacks<ModelResponse>,
   ): void {
     const request = operationRequest(operation);
-    const responded = this.#cluster.checks.clientResponses.beginCall();
+    const responded = this.#cluster.checks.clientResponseChecker.beginRevisionCheck();
     this.#callWithRetries(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
       onDone: (answer) => {
         if (answer.kind !== "response" || answer.response === null) return onGivenUp({ kind: "failed" });
@@ -235,7 +235,7 @@ export class SimClient {
     return this.#kind === "etcd" || this.#kind === "etcdThroughFrontend";
   }
 
-  #writeToEtcd(writes: readonly Write[]): void {
+  #writeViaEtcdApi(writes: readonly Write[]): void {
     // A transaction must not put a key twice.
     const puts = lastWritePerKey(writes);
     const success = puts.map(plainPut);
@@ -243,11 +243,11 @@ export class SimClient {
     const { onDone, onGivenUp } = this.#recordWriteInvocations(puts);
     this.#callEtcd(joinKeys(puts), only ?? { kind: "transaction", compare: [], success, failure: [] }, {
       onDone: ({ revision }) => {
-        const { history } = this.#cluster.checks.stateMachine.model;
+        const { history } = this.#cluster.checks.stateMachineChecker.model;
         for (const { key, value } of puts) {
           const pair = history.versionAt(key, revision);
           const isItsOwn =
-            pair?.value === value && pair.former?.value !== value && pair.modRevision === revision;
+            pair?.value === value && pair.previousVersion?.value !== value && pair.modRevision === revision;
           check("Revisions", isItsOwn, () => {
             return `${key} = ${value} is answered with revision ${revision}, which has not put it`;
           });
@@ -259,7 +259,7 @@ export class SimClient {
   }
 
   #write(writes: readonly Write[], commandOf: (ids: CommandIds) => Command): void {
-    if (this.#usesEtcdApi) return this.#writeToEtcd(writes);
+    if (this.#usesEtcdApi) return this.#writeViaEtcdApi(writes);
     const request = this.#requestId();
     const observer = this.#recordWriteInvocations(lastWritePerKey(writes));
     this.#callWithRetries(
@@ -279,7 +279,7 @@ export class SimClient {
   ): OperationCallbacks<unknown> {
     const { timeline } = this.#cluster;
     const observers = writes.map(({ key, value }) =>
-      this.#operationHistory.put({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
+      this.#operationHistory.beginPut({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs }, value),
     );
     const observe = (observation: ObservedPutOutcome): void => observers.forEach((each) => each(observation));
     return { onDone: () => observe({ kind: "ok", completedAt: timeline.nowUs }), onGivenUp: observe };
@@ -293,7 +293,11 @@ export class SimClient {
 
   #get(key: string): void {
     const { timeline } = this.#cluster;
-    const observe = this.#operationHistory.get({ client: `c${this.#id}`, key, invokedAt: timeline.nowUs });
+    const observe = this.#operationHistory.beginGet({
+      client: `c${this.#id}`,
+      key,
+      invokedAt: timeline.nowUs,
+    });
     this.#trace("gets", { key });
     const found = (value: Value): void => {
       this.#lastSeenValues.set(key, value);
@@ -316,11 +320,11 @@ export class SimClient {
     observer: OperationCallbacks<ClientAnswer>,
   ): void {
     const numbered = isWrite && FRONTEND_CLIENT_KINDS.has(this.#kind) ? this.#frontend.assignCallIds() : null;
-    const call = callOf(numbered?.routed ?? null);
+    const call = callOf(numbered?.routedCallIds ?? null);
     const giveUpUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
     this.#attempt({
-      key,
-      call,
+      tracedKeys: key,
+      request: call,
       isWrite,
       frontendCall: numbered,
       deadlineUs: giveUpUs,
@@ -340,12 +344,12 @@ export class SimClient {
       this.#kind === "etcd" ? MAX_ETCD_ATTEMPT_TIMEOUT_US : MAX_ATTEMPT_TIMEOUT_US,
     );
     this.#send(
-      operation.call,
+      operation.request,
       timeoutUs,
       (answer) => this.#handleAnswer(operation, answer),
       operation.mayHaveHappened,
     );
-    if (operation.mayHaveHappened) this.#redeliverOldCall(operation.call);
+    if (operation.mayHaveHappened) this.#redeliverOldCall(operation.request);
   }
 
   /**
@@ -362,12 +366,15 @@ export class SimClient {
   /** Completes, retries or abandons the operation after an attempt. `answer` is null if the attempt timed out. */
   #handleAnswer(operation: ClientOperation, answer: ClientAnswer | null): void {
     const { timeline, random, servers } = this.#cluster;
-    const { key, call, isWrite } = operation;
+    const { tracedKeys, request, isWrite } = operation;
     if (answer?.kind === "done" || answer?.kind === "response") {
-      this.#trace("is answered", answer.kind === "done" ? { key, value: answer.value } : { key });
-      operation.frontendCall?.markAnswered(call);
+      this.#trace(
+        "is answered",
+        answer.kind === "done" ? { key: tracedKeys, value: answer.value } : { key: tracedKeys },
+      );
+      operation.frontendCall?.markAnswered(request);
       operation.onDone(answer);
-      this.#finish();
+      this.#finishOperation();
       return;
     }
     if (answer === null || answer.kind !== "refused") operation.mayHaveHappened = true;
@@ -401,7 +408,7 @@ export class SimClient {
         ...(isOfClient && { sinceRevision: isRepeated ? 0 : null }),
       };
       // Usually stay with the same server, as a client with a connection does.
-      if (random.chance(RECONNECT_CHANCE)) this.#targetServerId = random.int(0, servers.length - 1);
+      if (random.chance(SWITCH_SERVER_CHANCE)) this.#targetServerId = random.int(0, servers.length - 1);
       callEtcdOnce(
         this.#cluster,
         servers[this.#targetServerId] ?? servers[0],
@@ -436,20 +443,20 @@ export class SimClient {
   }
 
   #giveUp(operation: ClientOperation): void {
-    const { key, mayHaveHappened } = operation;
-    this.#trace("gives up", { key, mayHaveHappened });
+    const { tracedKeys, mayHaveHappened } = operation;
+    this.#trace("gives up", { key: tracedKeys, mayHaveHappened });
     operation.frontendCall?.markFinished();
     operation.onGivenUp({ kind: mayHaveHappened ? "unknown" : "failed" });
-    this.#finish();
+    this.#finishOperation();
   }
 
-  #finish(): void {
+  #finishOperation(): void {
     this.#isBusy = false;
     this.#scheduleNextOperation();
   }
 
   #trace(what: string, detail: unknown): void {
-    this.#cluster.record({ subject: `client ${this.#id}`, what, detail });
+    this.#cluster.recordTraceEvent({ subject: `client ${this.#id}`, what, detail });
   }
 }
 

@@ -14,14 +14,14 @@ import {
   parseResponseHeader,
   parseKeyValueFields,
   nestedField,
-  request,
+  etcdRequest,
   type SimEtcdRequest,
 } from "./etcd-messages.ts";
 import { grantWithAutoId } from "./leaseholder.ts";
 
 const LOCK_NAME = "queue";
-const TTL_SECONDS = 2;
-const MAX_PAUSE_US = 300_000;
+const LOCK_LEASE_TTL_SECONDS = 2;
+const MAX_THINK_TIME_US = 300_000;
 /** The probability that a client never releases the lock, so that its lease must expire. */
 const ABANDON_LOCK_CHANCE = 0.1;
 const MAX_OBSERVE_DURATION_US = 2_000_000;
@@ -31,8 +31,8 @@ const ELECTION_SERVICE = "v3electionpb.Election";
 
 export async function runLockContender(client: DirectClient): Promise<void> {
   const { random, settings } = client.cluster;
-  while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
-    const lease = await grantWithAutoId(client, TTL_SECONDS * settings.leaseSpeed);
+  while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
+    const lease = await grantWithAutoId(client, LOCK_LEASE_TTL_SECONDS * settings.leaseSpeed);
     if (random.chance(0.3)) observeElection(client);
     if (lease === null) continue;
     if (random.chance(0.5)) await campaign(client, lease);
@@ -47,26 +47,26 @@ export async function runLockContender(client: DirectClient): Promise<void> {
 export async function lock(client: DirectClient, lease: LeaseId): Promise<string | null> {
   const response = await callWithLease(
     client,
-    request(`${LOCK_SERVICE}/Lock`, [1, LOCK_NAME], [2, lease]),
+    etcdRequest(`${LOCK_SERVICE}/Lock`, [1, LOCK_NAME], [2, lease]),
     lease,
   );
-  return response === null ? null : checkOwnership(client, response, response.bytes(2), lease);
+  return response === null ? null : checkLockOwnership(client, response, response.bytes(2), lease);
 }
 
 export function unlock(client: DirectClient, key: string): Promise<void> {
-  return releaseOwnership(client, request(`${LOCK_SERVICE}/Unlock`, [1, key]), key);
+  return releaseLockAndCheck(client, etcdRequest(`${LOCK_SERVICE}/Unlock`, [1, key]), key);
 }
 
 async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
   const { history } = referenceModel(client);
   const response = await callWithLease(
     client,
-    request(`${ELECTION_SERVICE}/Campaign`, [1, LOCK_NAME], [2, lease], [3, "first"]),
+    etcdRequest(`${ELECTION_SERVICE}/Campaign`, [1, LOCK_NAME], [2, lease], [3, "first"]),
     lease,
   );
   if (response === null) return queryElectionLeader(client);
   const [told] = response.messages(2);
-  const key = checkOwnership(client, response, told?.bytes(2) ?? "", lease);
+  const key = checkLockOwnership(client, response, told?.bytes(2) ?? "", lease);
   // Build the LeaderKey from the Campaign response. Proclaim and Resign then succeed only if the server returned the
   // right revision.
   const leader = nestedField(
@@ -78,7 +78,7 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
   );
   const proclaiming = callWithLease(
     client,
-    request(`${ELECTION_SERVICE}/Proclaim`, leader, [2, "second"]),
+    etcdRequest(`${ELECTION_SERVICE}/Proclaim`, leader, [2, "second"]),
     lease,
   );
   const [proclaimed] = await Promise.all([proclaiming, queryElectionLeader(client)]);
@@ -87,13 +87,13 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
     return `a proclamation is acknowledged, and its key is ${describeKeyValue(pair)}`;
   });
   if (await holdLock(client))
-    await releaseOwnership(client, request(`${ELECTION_SERVICE}/Resign`, leader), key);
+    await releaseLockAndCheck(client, etcdRequest(`${ELECTION_SERVICE}/Resign`, leader), key);
 }
 
 /** Holds the lock for a random time, and resolves to whether the client should release it. */
 async function holdLock(client: DirectClient): Promise<boolean> {
   const { random } = client.cluster;
-  return (await client.sleep(random.int(1, MAX_PAUSE_US))) && !random.chance(ABANDON_LOCK_CHANCE);
+  return (await client.sleep(random.int(1, MAX_THINK_TIME_US))) && !random.chance(ABANDON_LOCK_CHANCE);
 }
 
 /**
@@ -117,7 +117,7 @@ async function callWithLease(
   return null;
 }
 
-async function releaseOwnership(client: DirectClient, asked: SimEtcdRequest, key: string): Promise<void> {
+async function releaseLockAndCheck(client: DirectClient, asked: SimEtcdRequest, key: string): Promise<void> {
   const answer = await client.call(asked, { key });
   if (!(answer instanceof ProtoFields)) return;
   const pair = referenceModel(client).history.versionAt(key, parseResponseHeader(answer).revision);
@@ -129,7 +129,12 @@ async function releaseOwnership(client: DirectClient, asked: SimEtcdRequest, key
 }
 
 /** Checks that `key`, which has won the lock or election, really was the oldest key under the lock's prefix. Returns `key`. */
-function checkOwnership(client: DirectClient, response: ProtoFields, key: string, lease: LeaseId): string {
+function checkLockOwnership(
+  client: DirectClient,
+  response: ProtoFields,
+  key: string,
+  lease: LeaseId,
+): string {
   // The key may have won at any revision from the response header's onwards. As in etcd, the header of a Campaign
   // response has the revision at which the call began.
   const oldest = lockOwnersBetween(
@@ -150,8 +155,8 @@ function checkOwnership(client: DirectClient, response: ProtoFields, key: string
 export async function queryElectionLeader(client: DirectClient): Promise<void> {
   const model = referenceModel(client);
   const first = model.revision;
-  const answer = await client.call(request(`${ELECTION_SERVICE}/Leader`, [1, LOCK_NAME]), {});
-  if (answer instanceof ProtoFields) return checkLeader(client, answer, first);
+  const answer = await client.call(etcdRequest(`${ELECTION_SERVICE}/Leader`, [1, LOCK_NAME]), {});
+  if (answer instanceof ProtoFields) return checkElectionLeader(client, answer, first);
   if (answer === null || predictableErrorMessage(answer) === null) return;
   check("Locks", lockOwnersBetween(client, first, model.revision).includes(null), () => {
     return `"${answer.message}", although there has been a leader since revision ${first}`;
@@ -166,7 +171,7 @@ function observeElection(client: DirectClient): void {
   const first = model.revision;
   const receive = (response: ProtoFields): void => {
     const { revision } = parseResponseHeader(response);
-    checkLeader(client, response, known ?? first);
+    checkElectionLeader(client, response, known ?? first);
     const leaders = new Set(
       lockOwnersBetween(client, known ?? revision, revision).filter((pair) => pair !== null),
     );
@@ -187,13 +192,13 @@ function observeElection(client: DirectClient): void {
   const call = new EtcdCall(
     cluster,
     client.pickServer(),
-    request(`${ELECTION_SERVICE}/Observe`, [1, LOCK_NAME]),
+    etcdRequest(`${ELECTION_SERVICE}/Observe`, [1, LOCK_NAME]),
     options,
   );
   cluster.timeline.schedule(cluster.random.int(1, MAX_OBSERVE_DURATION_US), () => call.close());
 }
 
-function checkLeader(client: DirectClient, response: ProtoFields, first: Revision): void {
+function checkElectionLeader(client: DirectClient, response: ProtoFields, first: Revision): void {
   const revision = Math.max(first, parseResponseHeader(response).revision);
   const found = describeKeyValue(response.messages(2).map(parseKeyValueFields)[0] ?? null);
   const expected = describeKeyValue(lockOwnerAt(client, revision));
@@ -221,5 +226,5 @@ function lockOwnersBetween(
 }
 
 function referenceModel({ cluster }: DirectClient): StoreModel {
-  return cluster.checks.stateMachine.model;
+  return cluster.checks.stateMachineChecker.model;
 }

@@ -12,7 +12,7 @@ export class DirectClient {
   readonly servers: readonly SimServer[];
   readonly #timeoutUs: number;
   readonly #name: string;
-  #inFlightCalls = 0;
+  #inFlightCallCount = 0;
   #isStopped = false;
 
   constructor(
@@ -28,8 +28,8 @@ export class DirectClient {
   }
 
   /** Whether no call is in progress. */
-  get idle(): boolean {
-    return this.#inFlightCalls === 0;
+  get isIdle(): boolean {
+    return this.#inFlightCallCount === 0;
   }
 
   /** Sleeps in virtual time. Resolves to false if the client has been stopped. */
@@ -52,11 +52,11 @@ export class DirectClient {
     server: SimServer = this.pickServer(),
     caller?: TokenCaller,
   ): Promise<ProtoFields | GrpcError | null> {
-    this.#inFlightCalls += 1;
+    this.#inFlightCallCount += 1;
     const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {
       callEtcdOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
     });
-    this.#inFlightCalls -= 1;
+    this.#inFlightCallCount -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";
     this.recordTraceEvent(`${request.method}: ${outcome}`, { server: server.id, ...detail });
     return answer;
@@ -68,6 +68,6 @@ export class DirectClient {
   }
 
   recordTraceEvent(what: string, detail: unknown): void {
-    this.cluster.record({ subject: this.#name, what, detail });
+    this.cluster.recordTraceEvent({ subject: this.#name, what, detail });
   }
 }

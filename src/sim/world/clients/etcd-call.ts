@@ -2,10 +2,10 @@
 import { legacyMemberId } from "../../../engine/storage/member-ids.ts";
 import { defined } from "../../../base/assert.ts";
 import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
-import type { Content } from "../../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
+import type { BytesOrProducer } from "../../../net/grpc/http2/stream.ts";
+import { LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { CallHandler, ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { toGrpcErrorOrNull, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { formatCallIds, ROUTED_CALL_HEADER } from "../../../routing/call-ids.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
@@ -23,7 +23,7 @@ const MAX_UNREAD_RESPONSES = 2;
  * The server's deadline as a fraction of the client's timeout. The remaining time lets the server's timeout error reach
  * the client.
  */
-const SERVER_DEADLINE_FRACTION = 0.9;
+const SERVER_TO_CLIENT_TIMEOUT_RATIO = 0.9;
 
 /** The longest delay until the client accepts the next chunk of a long message. */
 const MAX_CHUNK_DELAY_US = 50_000;
@@ -93,7 +93,7 @@ export class EtcdCall {
   /** Sends another message, which may be lost. */
   send(message: Buffer): void {
     this.#cluster.network.sendOnClientLink(() =>
-      this.#serverCall?.runOnServer((handler) => handler.message(message)),
+      this.#serverCall?.runOnServer((handler) => handler.onMessage(message)),
     );
   }
 
@@ -180,10 +180,10 @@ export class SimEtcdServerCall {
   /** The send queue: a long message that is sent chunk by chunk, and the messages behind it. */
   #sendQueue: { readonly chunks: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
   /** The RangeStream chunks sent so far, which concatenate into one RangeResponse. It is null for all other methods. */
-  #rangeStreamBytes: string | null = null;
+  #rangeStreamDataSoFar: string | null = null;
   /** The responses in transit, each as the action that the client runs when it arrives. */
   readonly #unreadResponses: (() => void)[] = [];
-  readonly #historyLossesAtStart: number;
+  readonly #historyLossCountAtStart: number;
 
   constructor(
     cluster: SimCluster,
@@ -195,11 +195,13 @@ export class SimEtcdServerCall {
     this.#server = server;
     this.#options = options;
     this.#deliverToClient = arrive;
-    this.#historyLossesAtStart = server.machine.historyLossCount;
+    this.#historyLossCountAtStart = server.machine.pinInvalidationCount;
     const { timeoutUs, caller } = options;
     this.connection = caller ? { remoteAddress: caller.address } : { certificate: SERVER_CERTIFICATE };
     this.#deadlineMs =
-      timeoutUs === undefined ? null : server.process.nowMs() + (SERVER_DEADLINE_FRACTION * timeoutUs) / 1000;
+      timeoutUs === undefined
+        ? null
+        : server.process.nowMs() + (SERVER_TO_CLIENT_TIMEOUT_RATIO * timeoutUs) / 1000;
   }
 
   /**
@@ -207,17 +209,17 @@ export class SimEtcdServerCall {
    * its history limit.
    */
   get mayHaveLostHistory(): boolean {
-    return this.#server.machine.historyLossCount > this.#historyLossesAtStart;
+    return this.#server.machine.pinInvalidationCount > this.#historyLossCountAtStart;
   }
 
   begin({ method, body }: SimEtcdRequest): void {
     this.#path = grpcPathForMethod(method);
     this.#options.caller?.onRequestArrived(this.#server.machine.appliedIndex);
     const serve = defined(this.#server.services.methods.get(this.#path), method);
-    if (method === "KV/RangeStream") this.#rangeStreamBytes = "";
+    if (method === "KV/RangeStream") this.#rangeStreamDataSoFar = "";
     this.#handler = serve(this as unknown as ServerCall);
-    this.#handler.message(body);
-    if (this.#options.isUnary) this.#handler.ended();
+    this.#handler.onMessage(body);
+    if (this.#options.isUnary) this.#handler.onClientFinished();
   }
 
   /** Runs `action` in the server's process, unless the call is over by then. */
@@ -231,7 +233,7 @@ export class SimEtcdServerCall {
     this.runOnServer((handler) => {
       this.end(STATUS.cancelled);
       this.#discardSendQueue();
-      handler.cancelled();
+      handler.onCancelled();
     });
   }
 
@@ -254,11 +256,17 @@ export class SimEtcdServerCall {
     if (sinceRevision === undefined) return name === ROUTED_CALL_HEADER ? formatCallIds(routed) : null;
     const secret = String(routerId).padStart(32, "0");
     return name === RETRY_IDS_HEADER
-      ? formatRetryIdsHeader({ secret, user: "", call, pending, sinceRevision })
+      ? formatRetryIdsHeader({
+          secret,
+          user: "",
+          callNumber: call,
+          oldestPendingCall: pending,
+          sinceRevision,
+        })
       : null;
   }
 
-  send(content: Content): void {
+  send(content: BytesOrProducer): void {
     if (this.isOver) return;
     const bytes = typeof content === "function" ? content() : content;
     this.record.countSent(bytes.length);
@@ -292,11 +300,11 @@ export class SimEtcdServerCall {
     this.end(error.status);
   }
 
-  expire(): void {
+  failWithDeadlineExceeded(): void {
     this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
-  beginWork(): void {}
+  markHandlerRunning(): void {}
   replenishWindow(): void {}
   chargeMemory(): void {}
   sendHeaders(): void {}
@@ -304,14 +312,17 @@ export class SimEtcdServerCall {
   /** Schedules the next chunk of a long message. Chunks are produced lazily, so the store may change between them. */
   #scheduleNextChunk(): void {
     const { random, timeline } = this.#cluster;
-    const delayUs = Math.max(random.skewed(1, MAX_CHUNK_DELAY_US), this.readPausedUntilUs - timeline.nowUs);
+    const delayUs = Math.max(
+      random.intSkewedToMin(1, MAX_CHUNK_DELAY_US),
+      this.readPausedUntilUs - timeline.nowUs,
+    );
     this.#server.process.scheduleInput(delayUs, () => {
       try {
         const chunk = this.#sendQueue[0]?.chunks.next();
         if (chunk?.done === false) this.#write(chunk.value);
         else this.#sendQueue.shift()?.release?.();
       } catch (error) {
-        const known = callErrorOf(error);
+        const known = toGrpcErrorOrNull(error);
         if (known === null) throw error;
         this.#sendToClient(() => this.#options.onError(known));
         this.#discardSendQueue();
@@ -319,7 +330,7 @@ export class SimEtcdServerCall {
       }
       if (this.#sendQueue.length > 0) this.#scheduleNextChunk();
       else if (this.#unreadResponses.length <= MAX_UNREAD_RESPONSES)
-        this.runOnServer((handler) => handler.drained());
+        this.runOnServer((handler) => handler.onDrained());
     });
   }
 
@@ -329,23 +340,23 @@ export class SimEtcdServerCall {
 
   #write(chunk: Uint8Array): void {
     let bytes: Buffer = Buffer.concat([this.#partialMessage, chunk]);
-    while (bytes.length >= PREFIX_BYTES) {
-      const end = PREFIX_BYTES + bytes.readUInt32BE(1);
+    while (bytes.length >= LENGTH_PREFIX_BYTES) {
+      const end = LENGTH_PREFIX_BYTES + bytes.readUInt32BE(1);
       if (end > bytes.length) break;
-      this.#respond(new ProtoFields(bytes.subarray(PREFIX_BYTES, end)));
+      this.#checkAndQueueResponse(new ProtoFields(bytes.subarray(LENGTH_PREFIX_BYTES, end)));
       bytes = bytes.subarray(end);
     }
     this.#partialMessage = bytes;
   }
 
-  #respond(message: ProtoFields): void {
-    if (this.#rangeStreamBytes !== null) this.#rangeStreamBytes += message.bytes(1);
+  #checkAndQueueResponse(message: ProtoFields): void {
+    if (this.#rangeStreamDataSoFar !== null) this.#rangeStreamDataSoFar += message.bytes(1);
     const response =
-      this.#rangeStreamBytes === null
+      this.#rangeStreamDataSoFar === null
         ? message
-        : new ProtoFields(Buffer.from(this.#rangeStreamBytes, "latin1"));
+        : new ProtoFields(Buffer.from(this.#rangeStreamDataSoFar, "latin1"));
     // Wait for the last chunk of a RangeStream, which is the only one with a header.
-    if (this.#rangeStreamBytes !== null && response.messages(1).length === 0)
+    if (this.#rangeStreamDataSoFar !== null && response.messages(1).length === 0)
       return this.#sendToClient(() => {});
     // Pass a failed check straight to the simulator. If the exception propagated, the service would catch it and report
     // an internal error.
@@ -381,7 +392,7 @@ export class SimEtcdServerCall {
       return timeline.schedule(this.readPausedUntilUs - timeline.nowUs, () => this.#deliverNextResponse());
     this.#deliverToClient(defined(this.#unreadResponses.shift(), "each message arrives once"));
     if (this.#unreadResponses.length === MAX_UNREAD_RESPONSES)
-      this.runOnServer((handler) => handler.drained());
+      this.runOnServer((handler) => handler.onDrained());
   }
 }
 

@@ -18,7 +18,7 @@ export interface SimEtcdRequest {
   readonly operation?: KvOperation;
 }
 
-export function request(method: string, ...fields: readonly Field[]): SimEtcdRequest {
+export function etcdRequest(method: string, ...fields: readonly Field[]): SimEtcdRequest {
   return { method, body: encodeMessage(fields) };
 }
 
@@ -41,19 +41,19 @@ export function keyRangeFields(range: KeyRange, keyField = 1, endField = 2): rea
 }
 
 export function compactionRequest(revision: Revision): SimEtcdRequest {
-  return request("KV/Compact", [1, revision]);
+  return etcdRequest("KV/Compact", [1, revision]);
 }
 
 export function leaseGrantRequest(lease: LeaseId, ttlSeconds: number): SimEtcdRequest {
-  return request("Lease/LeaseGrant", [1, ttlSeconds], [2, lease]);
+  return etcdRequest("Lease/LeaseGrant", [1, ttlSeconds], [2, lease]);
 }
 
 export function leaseKeepAliveRequest(lease: LeaseId): SimEtcdRequest {
-  return request("Lease/LeaseKeepAlive", [1, lease]);
+  return etcdRequest("Lease/LeaseKeepAlive", [1, lease]);
 }
 
 export function leaseRevokeRequest(lease: LeaseId): SimEtcdRequest {
-  return request("Lease/LeaseRevoke", [1, lease]);
+  return etcdRequest("Lease/LeaseRevoke", [1, lease]);
 }
 
 /** Reads the fields of a protobuf message by number. An absent field reads as 0 or "". */
@@ -65,41 +65,42 @@ export class ProtoFields {
   }
 
   get encoded(): Buffer {
-    const { bytes, at, end } = this.#cursor;
-    return bytes.subarray(at, end);
+    const { bytes, offset, end } = this.#cursor;
+    return bytes.subarray(offset, end);
   }
 
   integer(field: number): number {
     const cursor = this.#newCursor();
-    return cursor.find(integerTag(field)) ? cursor.integer() : 0;
+    return cursor.seekToTag(integerTag(field)) ? cursor.readInteger() : 0;
   }
 
   bigInteger(field: number): bigint {
     const cursor = this.#newCursor();
-    return cursor.find(integerTag(field)) ? cursor.bigInteger() : 0n;
+    return cursor.seekToTag(integerTag(field)) ? cursor.readBigInt() : 0n;
   }
 
   bytes(field: number): string {
     const cursor = this.#newCursor();
-    return cursor.find(bytesTag(field)) ? cursor.byteString() : "";
+    return cursor.seekToTag(bytesTag(field)) ? cursor.readByteString() : "";
   }
 
   repeatedBytes(field: number): readonly string[] {
     const found: string[] = [];
-    for (const cursor = this.#newCursor(); cursor.find(bytesTag(field));) found.push(cursor.byteString());
+    for (const cursor = this.#newCursor(); cursor.seekToTag(bytesTag(field));)
+      found.push(cursor.readByteString());
     return found;
   }
 
   messages(field: number): readonly ProtoFields[] {
     const found: ProtoFields[] = [];
-    for (const cursor = this.#newCursor(); cursor.find(bytesTag(field));)
-      found.push(new ProtoFields(cursor.message()));
+    for (const cursor = this.#newCursor(); cursor.seekToTag(bytesTag(field));)
+      found.push(new ProtoFields(cursor.readMessage()));
     return found;
   }
 
   #newCursor(): MessageCursor {
-    const { bytes, at, end } = this.#cursor;
-    return new MessageCursor(bytes, at, end);
+    const { bytes, offset, end } = this.#cursor;
+    return new MessageCursor(bytes, offset, end);
   }
 }
 

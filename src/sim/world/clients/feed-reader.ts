@@ -13,20 +13,22 @@ export function checkBackupLogFeed(client: DirectClient): void {
   if (state.kind !== "running") return;
   const { node } = state;
   const read = async (): Promise<void> => {
-    const from = Math.max(1, node.appliedIndex + 1 - random.skewed(0, 100));
-    const batch = await node.feed.read(from);
+    const from = Math.max(1, node.appliedIndex + 1 - random.intSkewedToMin(0, 100));
+    const batch = await node.logFeed.read(from);
     if (batch === null) return;
-    const { entries, mark } = batch;
+    const { entries, stateSummary } = batch;
     const areCommitted = entries.every((entry, n) => {
       const known = checks.committedLog.entryAt(from + n);
       return known?.index === entry.index && known.term === entry.term && isSameEntry(known, entry);
     });
-    const { model, stamps } = checks.stateMachine;
+    const { model, stampChecker } = checks.stateMachineChecker;
     const [{ revision }] = model.statesFrom(from + entries.length - 1);
     const isMarked =
-      mark === null || (mark.revision === revision && mark.timeMs === stamps.timeAfterEntry(mark.index));
+      stateSummary === null ||
+      (stateSummary.revision === revision &&
+        stateSummary.timeMs === stampChecker.latestStampMsAtIndex(stateSummary.index));
     check("Log feed", areCommitted && isMarked, () => {
-      return `server ${id} feeds ${entries.length} entries from ${from} with the mark ${JSON.stringify(mark)}, which the log does not have`;
+      return `server ${id} feeds ${entries.length} entries from ${from} with the mark ${JSON.stringify(stateSummary)}, which the log does not have`;
     });
   };
   state.process.scheduleInput(

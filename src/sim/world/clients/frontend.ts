@@ -4,7 +4,7 @@ import { CallIdAllocator } from "../../../routing/call-ids.ts";
 import type { SimClientRequest } from "./client-call.ts";
 
 export interface FrontendCallHandle {
-  readonly routed: RoutedCall;
+  readonly routedCallIds: RoutedCall;
   /** Records that the call will not be sent again. */
   readonly markFinished: () => void;
   /** Records that the call was answered, and keeps its request so that it can be redelivered late. */
@@ -13,7 +13,7 @@ export interface FrontendCallHandle {
 
 interface FrontendProcess {
   readonly routerId: number;
-  readonly ids: CallIdAllocator;
+  readonly callIdAllocator: CallIdAllocator;
 }
 
 /** A simulated frontend that several clients share. It assigns deduplication ids to their calls, and restarts occasionally. */
@@ -39,11 +39,11 @@ export class SimFrontend {
    */
   assignCallIds(): FrontendCallHandle {
     if (this.#random.chance(this.#restartChance)) this.#process = this.#newFrontendProcess();
-    const { routerId, ids } = this.#process;
-    const { routerCall, pending } = ids.next();
-    const finished = (): void => ids.markFinished({ routerId, routerCall, pending });
+    const { routerId, callIdAllocator } = this.#process;
+    const { routerCall, pending } = callIdAllocator.next();
+    const finished = (): void => callIdAllocator.markFinished({ routerId, routerCall, pending });
     return {
-      routed: { routerId, routerCall, pending },
+      routedCallIds: { routerId, routerCall, pending },
       markFinished: finished,
       markAnswered: (call) => {
         finished();
@@ -64,6 +64,6 @@ export class SimFrontend {
 
   #newFrontendProcess(): FrontendProcess {
     const routerId = this.#nextRouterId();
-    return { routerId, ids: new CallIdAllocator(routerId) };
+    return { routerId, callIdAllocator: new CallIdAllocator(routerId) };
   }
 }

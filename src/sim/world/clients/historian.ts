@@ -5,13 +5,13 @@ import { COMPACTED_MESSAGE, FUTURE_REVISION_MESSAGE } from "../../model/evaluati
 import { etcdHashKv, legacyHashKv } from "../../model/key-hash.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { predictableErrorMessage } from "./etcd-call.ts";
-import { parseResponseHeader, request } from "./etcd-messages.ts";
-import { checkedOperation, checkedWrite } from "./checked-calls.ts";
+import { parseResponseHeader, etcdRequest } from "./etcd-messages.ts";
+import { sendAndCheckOperation, sendAndCheckWrite } from "./checked-calls.ts";
 import { RandomOperations } from "./random-operations.ts";
 import { checkBackupLogFeed } from "./feed-reader.ts";
 import { queryHistoryOrSizes } from "./history-calls.ts";
 
-const MAX_PAUSE_US = 200_000;
+const MAX_THINK_TIME_US = 200_000;
 const COMPACTION_CHANCE = 0.1;
 const HASH_KV_CHANCE = 0.1;
 
@@ -19,13 +19,13 @@ const HASH_KV_CHANCE = 0.1;
 export async function runHistoryReader(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
-  while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
+  while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
     checkBackupLogFeed(client);
     queryHistoryOrSizes(client).catch(client.cluster.fail);
     const revision = operations.revision();
-    if (random.chance(COMPACTION_CHANCE)) await checkedWrite(client, { kind: "compact", revision });
+    if (random.chance(COMPACTION_CHANCE)) await sendAndCheckWrite(client, { kind: "compact", revision });
     else if (random.chance(HASH_KV_CHANCE)) await checkHashKv(client, random.pick([0, revision]));
-    else await checkedOperation(client, { ...operations.range(), revision });
+    else await sendAndCheckOperation(client, { ...operations.range(), revision });
   }
 }
 
@@ -34,8 +34,8 @@ export async function runHistoryReader(client: DirectClient): Promise<void> {
  * server's current revision, which may be behind the model's.
  */
 async function checkHashKv(client: DirectClient, wanted: Revision): Promise<void> {
-  const { model } = client.cluster.checks.stateMachine;
-  const answer = await client.call(request("Maintenance/HashKV", [1, wanted]), { wanted });
+  const { model } = client.cluster.checks.stateMachineChecker;
+  const answer = await client.call(etcdRequest("Maintenance/HashKV", [1, wanted]), { wanted });
   if (answer === null) return;
   if (answer instanceof GrpcError) {
     const possible = [

@@ -3,13 +3,13 @@
  * see (rules H1 to H4).
  */
 import type { HistoryChange, ChangesPage } from "../../../engine/kv/history/history-types.ts";
-import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { intersection, isEmptyRange, prefixKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../../../net/wire/history-codec.ts";
 import type { Rpc } from "../../../net/wire/rpc.ts";
 import { CHILD_SIZES_RPC } from "../../../net/wire/sizes-codec.ts";
 import { check } from "../../checks/violation.ts";
-import { contains } from "../../model/key-history.ts";
+import { rangeContains } from "../../model/key-history.ts";
 import {
   authorOfRevision,
   expectedHistoryChanges,
@@ -23,7 +23,7 @@ import { predictableErrorMessage } from "./etcd-call.ts";
 import { nativeRequest } from "./etcd-messages.ts";
 import { RandomOperations } from "./random-operations.ts";
 
-const MAX_PAGES = 5;
+const MAX_HISTORY_PAGES = 5;
 
 /** Returns the name of the user that the client is currently logged in as. */
 type GetCurrentUser = () => string;
@@ -32,7 +32,7 @@ export async function queryHistoryOrSizes(
   client: DirectClient,
   userOf: GetCurrentUser = () => "root",
 ): Promise<void> {
-  const range = new RandomOperations(client.cluster).anyRange();
+  const range = new RandomOperations(client.cluster).anyKeyRange();
   if (isEmptyRange(range) || client.cluster.random.chance(0.15)) await checkRevisionTimeLookup(client);
   else if (client.cluster.random.chance(0.35)) await checkPrefixSizes(client, userOf(), range);
   else await checkChangeHistory(client, userOf, range);
@@ -68,7 +68,7 @@ function visibilityFor(users: ModelAuthState, user: string, range: KeyRange): Ke
   return {
     isUnrestricted: isFull,
     hidesSomeKeys: !rangesCover(ranges, range),
-    isVisible: (key) => ranges.some((each) => contains(each, key)),
+    isVisible: (key) => ranges.some((each) => rangeContains(each, key)),
   };
 }
 
@@ -78,7 +78,7 @@ async function checkChangeHistory(
   range: KeyRange,
 ): Promise<void> {
   const { random, checks } = client.cluster;
-  const { model, stamps } = checks.stateMachine;
+  const { model, stampChecker } = checks.stateMachineChecker;
   const bound = (): number => (random.chance(0.5) ? 0 : new RandomOperations(client.cluster).revision());
   const query = {
     range,
@@ -93,13 +93,13 @@ async function checkChangeHistory(
   const found: HistoryChange[] = [];
   let [first, cursor]: [ChangesPage | null, string] = [null, ""];
   const hasChanged = (): boolean =>
-    model.currentState.users !== before.users || model.compactedRevision !== before.compactedRevision;
+    model.currentState.authState !== before.authState || model.compactedRevision !== before.compactedRevision;
   const mayRefuse = (error: string): boolean =>
     error.includes("future")
       ? Math.max(query.firstRevision - 1, query.lastRevision) > before.revision
       : error.includes("compacted") &&
         (hasChanged() || (query.firstRevision || query.lastRevision || Infinity) < before.compactedRevision);
-  for (let pages = 0; pages < MAX_PAGES && userOf() === user; pages++) {
+  for (let pages = 0; pages < MAX_HISTORY_PAGES && userOf() === user; pages++) {
     const page: ChangesPage | null = await callAndDecode(
       client,
       HISTORY_CHANGES_RPC,
@@ -119,7 +119,7 @@ async function checkChangeHistory(
         page.isPartial === hidesSomeKeys &&
         (page.cursor !== "" || found.length === expected.length) &&
         found.every(({ stamp, ...change }, at) => {
-          const timeMs = stamps.revisionTimeMs(change.revision);
+          const timeMs = stampChecker.revisionTimeMs(change.revision);
           const logged = {
             ...authorOfRevision(model, change.revision),
             timeMs,
@@ -127,7 +127,7 @@ async function checkChangeHistory(
           };
           return (
             isSameJson(change, expected[at]) &&
-            (stamp === null ? timeMs === 0 || stamps.mayHaveLostStamps : isSameJson(stamp, logged))
+            (stamp === null ? timeMs === 0 || stampChecker.mayHaveLostStamps : isSameJson(stamp, logged))
           );
         })
       );
@@ -137,7 +137,7 @@ async function checkChangeHistory(
       (query.firstRevision || Infinity) >= first.compactedRevision;
     const isRight =
       page.changes.length <= (query.limit || Infinity) &&
-      model.statesFrom(before.index).some(({ users }) => isRightFor(users));
+      model.statesFrom(before.index).some(({ authState }) => isRightFor(authState));
     check("History", isReadable && isRight, () => describeWrongAnswer({ ...query, user, cursor }, page));
     cursor = page.cursor;
     if (cursor === "" || !(await client.sleep(1))) return;
@@ -147,38 +147,40 @@ async function checkChangeHistory(
 /** Looks up the timestamp of a revision, or the revision that was current at a time, and checks the response. */
 async function checkRevisionTimeLookup(client: DirectClient): Promise<void> {
   const { random, checks } = client.cluster;
-  const { model, stamps } = checks.stateMachine;
+  const { model, stampChecker } = checks.stateMachineChecker;
   const [revision, { index }] = [new RandomOperations(client.cluster).revision(), model.currentState];
-  const timeMs = stamps.revisionTimeMs(revision) - random.int(0, 1);
+  const timeMs = stampChecker.revisionTimeMs(revision) - random.int(0, 1);
   const query =
-    stamps.revisionTimeMs(revision - 1) > 0 && timeMs > 0 && random.chance(0.7) ? { timeMs } : { revision };
+    stampChecker.revisionTimeMs(revision - 1) > 0 && timeMs > 0 && random.chance(0.7)
+      ? { timeMs }
+      : { revision };
   const found = await callAndDecode(client, REVISION_TIME_RPC, query);
-  if (found === null || stamps.mayHaveLostStamps) return;
+  if (found === null || stampChecker.mayHaveLostStamps) return;
   const isRight = model.statesFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
-    if ("timeMs" in query && stamps.hasClockSteppedBack) {
+    if ("timeMs" in query && stampChecker.hasClockSteppedBack) {
       // After clocks have jumped back, a lookup by time may fail. If it succeeds, the time must lie between the
       // timestamps of the returned revision and the next one.
       if (found.outcome !== "found") return true;
-      const isLast = found.revision === at || stamps.revisionTimeMs(found.revision + 1) > timeMs;
+      const isLast = found.revision === at || stampChecker.revisionTimeMs(found.revision + 1) > timeMs;
       return isLast && found.timeMs <= timeMs;
     }
-    if ("timeMs" in query) while (stamps.revisionTimeMs(at) > timeMs) at -= 1;
+    if ("timeMs" in query) while (stampChecker.revisionTimeMs(at) > timeMs) at -= 1;
     if (at > point.revision) return found.outcome === "future" && found.revision === point.revision;
     if (at < point.compactedRevision)
       return found.outcome === "compacted" && found.revision === point.compactedRevision;
-    if ("timeMs" in query && stamps.revisionTimeMs(at) === 0)
+    if ("timeMs" in query && stampChecker.revisionTimeMs(at) === 0)
       return found.outcome === "unknown" && found.revision === at + 1;
     return found.outcome === "found" && found.revision === at;
   });
-  check("History", isRight && found.timeMs === stamps.revisionTimeMs(found.revision), () =>
+  check("History", isRight && found.timeMs === stampChecker.revisionTimeMs(found.revision), () =>
     describeWrongAnswer(query, found),
   );
 }
 
 async function checkPrefixSizes(client: DirectClient, user: string, range: KeyRange): Promise<void> {
   const { random, checks } = client.cluster;
-  const { model } = checks.stateMachine;
+  const { model } = checks.stateMachineChecker;
   const query = {
     range,
     prefix: random.pick(["", "r", "r/"]),
@@ -188,13 +190,13 @@ async function checkPrefixSizes(client: DirectClient, user: string, range: KeyRa
     byName: random.chance(0.3),
     withoutDeleted: random.chance(0.3),
   };
-  const [within, { index }] = [intersection(keysWithPrefix(query.prefix), range), model.currentState];
+  const [within, { index }] = [intersection(prefixKeyRange(query.prefix), range), model.currentState];
   const found = isEmptyRange(within) ? null : await callAndDecode(client, CHILD_SIZES_RPC, query);
   if (found === null) return;
   const children = found.children.map(({ name, size }) => ({ name, size }));
   const isRight = model.statesFrom(index).some((point) => {
     if (point.revision !== found.revision) return false;
-    const { hidesSomeKeys, isVisible } = visibilityFor(point.users, user, within);
+    const { hidesSomeKeys, isVisible } = visibilityFor(point.authState, user, within);
     const all = expectedPrefixChildren(model.history, query, point, isVisible);
     const listed = all.filter(({ size }) => size.keys > 0 || !query.withoutDeleted);
     // A server may list fewer child prefixes than the limit if their names are long, but it must list at least one.

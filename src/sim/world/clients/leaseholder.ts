@@ -6,10 +6,10 @@ import {
   leaseGrantRequest,
   parseResponseHeader,
   leaseKeepAliveRequest,
-  request,
+  etcdRequest,
   parseLeaseTtl,
 } from "./etcd-messages.ts";
-import { checkedOperation, checkedWrite } from "./checked-calls.ts";
+import { sendAndCheckOperation, sendAndCheckWrite } from "./checked-calls.ts";
 
 /** The shortest lease TTL in the workload. It equals the servers' minimum TTL when `leaseSpeed` is 1. */
 const SHORT_TTL_SECONDS = 2;
@@ -31,7 +31,7 @@ const AUTO_ID_CHANCE = 0.2;
 export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId): Promise<void> {
   const { random, settings } = client.cluster;
   let lease = firstLease;
-  while (await client.sleep(random.skewed(1, 1_000_000))) {
+  while (await client.sleep(random.intSkewedToMin(1, 1_000_000))) {
     const ttlSeconds =
       random.pick([SHORT_TTL_SECONDS, SHORT_TTL_SECONDS + 1, LONG_TTL_SECONDS]) * settings.leaseSpeed;
     const chosen = random.pick([lease, lease, firstLease, -firstLease, firstLease + 2n ** 62n]);
@@ -48,12 +48,12 @@ export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId
       lease: random.chance(ATTACH_LEASE_CHANCE) ? lease : NO_LEASE,
       wantsFormer: random.chance(0.3),
     }));
-    await checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] });
+    await sendAndCheckOperation(client, { kind: "transaction", compare: [], success, failure: [] });
     await renewAndQueryLease(client, lease);
     if (!random.chance(REVOKE_CHANCE)) continue;
     // Sometimes continue without waiting, to provoke a race. The client revokes an expired lease and grants the same id
     // again, and only then is the leader's revocation of the expired lease applied.
-    const revoked = checkedWrite(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
+    const revoked = sendAndCheckWrite(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
     if (random.chance(0.5)) await revoked;
   }
 }
@@ -63,7 +63,7 @@ async function grantWithId(
   lease: LeaseId,
   ttlSeconds: number,
 ): Promise<LeaseId | null> {
-  const response = await checkedWrite(client, { kind: "grantLease", lease, ttlSeconds });
+  const response = await sendAndCheckWrite(client, { kind: "grantLease", lease, ttlSeconds });
   if (response === null) return null;
   check("Leases", response.bigInteger(2) === lease && parseLeaseTtl(response) === ttlSeconds, () => {
     return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigInteger(2)} of ${parseLeaseTtl(response)} s`;
@@ -73,8 +73,8 @@ async function grantWithId(
 
 /** Grants a lease whose id the server chooses. Resolves to that id, or to null if the call fails. */
 export async function grantWithAutoId(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
-  const { entries } = client.cluster.checks.stateMachine.model;
-  const first = entries.length;
+  const { appliedEntries } = client.cluster.checks.stateMachineChecker.model;
+  const first = appliedEntries.length;
   // To get the minimum TTL, ask for only 1 s. This checks that the server raises a shorter TTL to the minimum.
   const answer = await client.call(
     leaseGrantRequest(NO_LEASE, ttlSeconds === SHORT_TTL_SECONDS ? 1 : ttlSeconds),
@@ -84,7 +84,7 @@ export async function grantWithAutoId(client: DirectClient, ttlSeconds: number):
   );
   if (!(answer instanceof ProtoFields)) return null;
   const lease = answer.bigInteger(2);
-  const isLogged = entries
+  const isLogged = appliedEntries
     .slice(first)
     .some(
       ({ command }) =>
@@ -102,31 +102,31 @@ async function renewAndQueryLease(client: DirectClient, lease: LeaseId): Promise
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
     // Sometimes sleep past the TTL, to test renewals of expired leases.
     if (!(await client.sleep(random.int(1, SHORT_TTL_SECONDS * random.pick([200_000, 1_200_000]))))) return;
-    await (random.chance(0.7) ? checkedLeaseTimeToLive(client, lease) : listLeases(client));
-    if (random.chance(0.7) && (await checkedLeaseRenewal(client, lease)) === 0) return;
+    await (random.chance(0.7) ? queryLeaseTtlAndCheck(client, lease) : listLeases(client));
+    if (random.chance(0.7) && (await renewLeaseAndCheck(client, lease)) === 0) return;
   }
 }
 
 /** Sends a LeaseKeepAlive and checks the response. Resolves to the new TTL in seconds, or null on failure. */
-export async function checkedLeaseRenewal(client: DirectClient, lease: LeaseId): Promise<number | null> {
-  const { leases } = client.cluster.checks;
-  const sent = leases.now;
+export async function renewLeaseAndCheck(client: DirectClient, lease: LeaseId): Promise<number | null> {
+  const { leaseChecker } = client.cluster.checks;
+  const sent = leaseChecker.currentTimeAndRevision;
   const answer = await client.call(leaseKeepAliveRequest(lease), { lease });
   if (!(answer instanceof ProtoFields)) return null;
-  leases.checkRenewal(answer.bigInteger(2), parseLeaseTtl(answer), sent);
+  leaseChecker.checkRenewal(answer.bigInteger(2), parseLeaseTtl(answer), sent);
   return parseLeaseTtl(answer);
 }
 
 /** Calls LeaseTimeToLive and checks the response. Resolves to the remaining seconds, or to null if the call fails. */
-export async function checkedLeaseTimeToLive(client: DirectClient, lease: LeaseId): Promise<number | null> {
+export async function queryLeaseTtlAndCheck(client: DirectClient, lease: LeaseId): Promise<number | null> {
   const { random, checks } = client.cluster;
-  const [sent, wantsKeys] = [checks.leases.now, random.chance(0.7)];
-  const answer = await client.call(request("Lease/LeaseTimeToLive", [1, lease], [2, Number(wantsKeys)]), {
+  const [sent, wantsKeys] = [checks.leaseChecker.currentTimeAndRevision, random.chance(0.7)];
+  const answer = await client.call(etcdRequest("Lease/LeaseTimeToLive", [1, lease], [2, Number(wantsKeys)]), {
     lease,
   });
   if (!(answer instanceof ProtoFields)) return null;
   const [seconds, keys] = [parseLeaseTtl(answer), answer.repeatedBytes(5)];
-  checks.leases.checkTimeToLive(
+  checks.leaseChecker.checkTimeToLive(
     lease,
     { remainingSeconds: seconds, ttlSeconds: answer.integer(4), keys: wantsKeys ? keys : null },
     sent,
@@ -135,8 +135,8 @@ export async function checkedLeaseTimeToLive(client: DirectClient, lease: LeaseI
 }
 
 export async function listLeases(client: DirectClient): Promise<void> {
-  const answer = await client.call(request("Lease/LeaseLeases"), {});
+  const answer = await client.call(etcdRequest("Lease/LeaseLeases"), {});
   if (!(answer instanceof ProtoFields)) return;
   const leases = answer.messages(2).map((lease) => lease.bigInteger(1));
-  client.cluster.checks.leases.checkLeaseList(leases, parseResponseHeader(answer).revision);
+  client.cluster.checks.leaseChecker.checkLeaseList(leases, parseResponseHeader(answer).revision);
 }

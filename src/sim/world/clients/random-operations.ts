@@ -4,7 +4,7 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { Random } from "../../../base/random.ts";
-import { keysWithPrefix, singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-version.ts";
 import type {
   TxnComparison,
@@ -35,7 +35,7 @@ export const RANGE_WORKLOAD_KEYS: readonly [ByteString, ...ByteString[]] = [
     ["", "\0", "a", "ab", "\xff"].map((rest) => `r/${first}${rest}`),
   ),
 ];
-const WORKLOAD_KEY_RANGE: KeyRange = keysWithPrefix("r/");
+const WORKLOAD_KEY_RANGE: KeyRange = prefixKeyRange("r/");
 
 export const NO_REVISION_FILTERS = {
   minModRevision: 0,
@@ -55,22 +55,22 @@ export class RandomOperations {
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
     this.#random = cluster.random;
-    this.#model = cluster.checks.stateMachine.model;
+    this.#model = cluster.checks.stateMachineChecker.model;
   }
 
   /** Returns a random range within RANGE_WORKLOAD_KEYS. Occasionally its end precedes its start. */
-  writableRange(): KeyRange {
+  writableKeyRange(): KeyRange {
     const random = this.#random;
     const [start, other] = [random.pick(RANGE_WORKLOAD_KEYS), random.pick(RANGE_WORKLOAD_KEYS)];
     const between =
       start < other || random.chance(0.1) ? { start, end: other } : { start: other, end: start };
-    return random.pick([singleKey(start), keysWithPrefix(start), between, between, WORKLOAD_KEY_RANGE]);
+    return random.pick([singleKey(start), prefixKeyRange(start), between, between, WORKLOAD_KEY_RANGE]);
   }
 
   /** Returns a random range that may also cover the keys of other workloads. */
-  anyRange(): KeyRange {
+  anyKeyRange(): KeyRange {
     const random = this.#random;
-    if (random.chance(0.7)) return this.writableRange();
+    if (random.chance(0.7)) return this.writableKeyRange();
     const key = `k${random.int(1, this.#cluster.settings.keys)}`;
     const own = random.pick(RANGE_WORKLOAD_KEYS);
     return random.pick([
@@ -98,7 +98,7 @@ export class RandomOperations {
   put(key: ByteString = this.#random.pick(RANGE_WORKLOAD_KEYS), withOptions: number = 0.5): PutOperation {
     const random = this.#random;
     const { timeline, settings } = this.#cluster;
-    const padding = ".".repeat(random.skewed(0, settings.maxValueBytes));
+    const padding = ".".repeat(random.intSkewedToMin(0, settings.maxValueBytes));
     const id = `${random.int(0, 2 ** 30)}r${timeline.nowUs}`;
     // Sometimes put the padding first: a long common prefix makes a sort by value take several passes.
     const unique = random.chance(0.5) ? id + padding : padding + id;
@@ -114,7 +114,7 @@ export class RandomOperations {
 
   /** Returns a transaction that puts about the given fraction of RANGE_WORKLOAD_KEYS. */
   bulkPut(keyFraction: number): TxnOperation {
-    const keys = this.#random.shuffle(this.#random.some(RANGE_WORKLOAD_KEYS, keyFraction));
+    const keys = this.#random.shuffle(this.#random.subset(RANGE_WORKLOAD_KEYS, keyFraction));
     return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
   }
 
@@ -135,12 +135,12 @@ export class RandomOperations {
   }
 
   delete(): DeleteOperation {
-    return { kind: "delete", range: this.writableRange(), wantsFormer: this.#random.chance(0.5) };
+    return { kind: "delete", range: this.writableKeyRange(), wantsFormer: this.#random.chance(0.5) };
   }
 
   range(): RangeOperation {
     const random = this.#random;
-    const range = this.anyRange();
+    const range = this.anyKeyRange();
     const bound = (field: "modRevision" | "createRevision"): Revision =>
       random.chance(0.1)
         ? Math.max(0, (this.#randomKeyValueIn(range)?.[field] ?? 1) + this.#randomOffByOne())
@@ -199,7 +199,7 @@ export class RandomOperations {
 
   #comparison(): TxnComparison {
     const random = this.#random;
-    const range = random.chance(0.3) ? singleKey(random.pick(RANGE_WORKLOAD_KEYS)) : this.anyRange();
+    const range = random.chance(0.3) ? singleKey(random.pick(RANGE_WORKLOAD_KEYS)) : this.anyKeyRange();
     const [field, relation] = [random.pick(COMPARE_TARGETS), random.pick(COMPARE_RESULT_NAMES)];
     const pair = this.#randomKeyValueIn(range);
     if (field === "value")

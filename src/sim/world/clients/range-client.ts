@@ -1,9 +1,9 @@
 import type { DirectClient } from "./direct-client.ts";
-import { checkedOperation, checkedRead, checkedWrite } from "./checked-calls.ts";
+import { sendAndCheckOperation, sendAndCheckRead, sendAndCheckWrite } from "./checked-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
 import { NO_REVISION_FILTERS, RandomOperations } from "./random-operations.ts";
 
-const MAX_PAUSE_US = 300_000;
+const MAX_THINK_TIME_US = 300_000;
 /**
  * The longest delay before each call of a concurrent group is sent. Most delays are much shorter, so reads often arrive
  * while the group's write is being applied.
@@ -16,16 +16,16 @@ export async function runRangeWorkload(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   const soon = async (call: () => Promise<unknown>): Promise<void> => {
-    if (await client.sleep(random.skewed(1, MAX_CONCURRENT_CALL_DELAY_US))) await call();
+    if (await client.sleep(random.intSkewedToMin(1, MAX_CONCURRENT_CALL_DELAY_US))) await call();
   };
-  while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
+  while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
     const compacts = random.chance(COMPACTION_CHANCE);
     // Pair a compaction with a slow scan, so that garbage collection relocates values while the scan reads them.
     const change = compacts
-      ? () => checkedOperation(client, operations.slowCompareTxn(random.int(1, 4)))
+      ? () => sendAndCheckOperation(client, operations.slowCompareTxn(random.int(1, 4)))
       : () => sendRandomWrite(client, operations);
     await Promise.all([
-      compacts && checkedWrite(client, { kind: "compact", revision: operations.revision() }),
+      compacts && sendAndCheckWrite(client, { kind: "compact", revision: operations.revision() }),
       soon(change),
       soon(() => sendRandomRead(client, operations)),
       soon(() => sendRandomRead(client, operations)),
@@ -41,13 +41,13 @@ export function sendRandomWrite(client: DirectClient, operations: RandomOperatio
     () => operations.transaction(true),
     () => operations.transaction(true),
   ]);
-  return checkedOperation(client, draw());
+  return sendAndCheckOperation(client, draw());
 }
 
 export function sendRandomRead(client: DirectClient, operations: RandomOperations): Promise<void> {
   const { random } = client.cluster;
-  if (random.chance(0.4)) return checkedOperation(client, operations.transaction(false));
-  if (random.chance(0.7)) return checkedOperation(client, operations.range());
+  if (random.chance(0.4)) return sendAndCheckOperation(client, operations.transaction(false));
+  if (random.chance(0.7)) return sendAndCheckOperation(client, operations.range());
   const streamed = { ...operations.range(), ...NO_REVISION_FILTERS, order: "none" } as const;
-  return checkedRead(client, streamed, { ...operationRequest(streamed), method: "KV/RangeStream" });
+  return sendAndCheckRead(client, streamed, { ...operationRequest(streamed), method: "KV/RangeStream" });
 }

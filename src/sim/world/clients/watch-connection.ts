@@ -18,7 +18,7 @@ import {
 export interface ClientWatch {
   readonly options: SimWatchOptions;
   /** The events that the watch must receive; null until the client knows its start revision. */
-  expectedEvents: WatchEventChecker | null;
+  eventChecker: WatchEventChecker | null;
 }
 
 /** The state of a watch on one Watch stream. */
@@ -28,9 +28,9 @@ interface StreamWatch {
   state: "requested" | "created" | "ended";
   isCancelRequested: boolean;
   /** The events received so far of a fragmented response. */
-  readonly fragments: ReceivedWatchEvent[];
+  readonly bufferedEvents: ReceivedWatchEvent[];
   /** Whether the server has reported that the watch is caught up. */
-  wasCaughtUp: boolean;
+  wasReportedCaughtUp: boolean;
 }
 
 /**
@@ -74,7 +74,7 @@ export class WatchConnection {
 
   /** The number of events received in fragments whose final fragment is still outstanding. */
   get bufferedEventCount(): number {
-    return this.#watches.values().reduce((sum, { fragments }) => sum + fragments.length, 0);
+    return this.#watches.values().reduce((sum, { bufferedEvents }) => sum + bufferedEvents.length, 0);
   }
 
   add(watch: ClientWatch): void {
@@ -99,15 +99,15 @@ export class WatchConnection {
   #registerWatch(watch: ClientWatch): Buffer {
     const { size } = this.#watches;
     const id = size < 2 ? size : EXPLICIT_WATCH_ID_BASE + size;
-    const from = watch.expectedEvents?.nextRevision ?? 0;
+    const from = watch.eventChecker?.nextRevision ?? 0;
     const isFromNow = from === 0;
     this.#watches.set(id, {
       watch,
       startsAtCurrentRevision: isFromNow,
       state: "requested",
       isCancelRequested: false,
-      fragments: [],
-      wasCaughtUp: false,
+      bufferedEvents: [],
+      wasReportedCaughtUp: false,
     });
     this.#trace("watches", { id, ...watch.options, from });
     return watchCreateMessage(size < 2 ? 0 : id, watch.options, from);
@@ -117,66 +117,66 @@ export class WatchConnection {
    * Checks that compaction never cancels a watch that has caught up, because the server keeps the revisions that such a
    * watch needs (rule W7).
    */
-  #checkNoNeedlessCancel({ kind, id }: WatchMessage, mayHaveLostHistory: boolean): void {
+  #checkNoNeedlessCancel({ kind, watchId }: WatchMessage, mayHaveLostHistory: boolean): void {
     for (const [openedId, opened] of this.#watches) {
-      const isTold = id === openedId || (id === NO_WATCH_ID && opened.state === "created");
+      const isTold = watchId === openedId || (watchId === NO_WATCH_ID && opened.state === "created");
       if (!isTold) continue;
       if (kind === "progress" || (kind === "created" && opened.startsAtCurrentRevision))
-        opened.wasCaughtUp = true;
-      check("Watches", kind !== "compacted" || !opened.wasCaughtUp || mayHaveLostHistory, () => {
+        opened.wasReportedCaughtUp = true;
+      check("Watches", kind !== "compacted" || !opened.wasReportedCaughtUp || mayHaveLostHistory, () => {
         return "a server ends a watch that had every change";
       });
     }
   }
 
   #receive(message: WatchMessage): void {
-    const { kind, id, revision, events } = message;
+    const { kind, watchId, revision, events } = message;
     this.#trace(`gets ${kind}`, {
-      id,
+      id: watchId,
       revision,
-      events: events.map(({ pair }) => `${pair.key}@${pair.modRevision}`),
+      events: events.map(({ keyValue }) => `${keyValue.key}@${keyValue.modRevision}`),
     });
     if (kind === "refused") {
       this.#expectedRefusalCount -= 1;
       return check("Watches", this.#expectedRefusalCount >= 0, () => "a valid watch is refused");
     }
-    if (kind === "progress" && id === NO_WATCH_ID) {
+    if (kind === "progress" && watchId === NO_WATCH_ID) {
       for (const { state, watch } of this.#watches.values())
-        if (state === "created") watch.expectedEvents?.checkProgress(revision);
+        if (state === "created") watch.eventChecker?.checkProgress(revision);
       return;
     }
-    const opened = this.#watches.get(id);
+    const opened = this.#watches.get(watchId);
     // `requestInvalidWatch` requests a duplicate watch id and expects a refusal. The server may accept that request if the
     // original watch has ended meanwhile. The client does not track the new watch, so it closes the stream.
     if (kind === "created" && opened?.state === "ended" && this.#expectedRefusalCount > 0)
       return this.call.close();
     check("Watches", opened !== undefined && isResponseAllowed(opened, message), () => {
-      return `watch ${id}, which is ${opened?.state ?? "unknown"}, gets "${kind}" without having asked for that`;
+      return `watch ${watchId}, which is ${opened?.state ?? "unknown"}, gets "${kind}" without having asked for that`;
     });
     if (opened !== undefined) this.#applyResponse(opened, message);
   }
 
   #applyResponse(opened: StreamWatch, { kind, revision, events, isFragment }: WatchMessage): void {
-    const { watch, fragments } = opened;
+    const { watch, bufferedEvents } = opened;
     opened.state = kind === "compacted" || kind === "cancelled" ? "ended" : "created";
-    watch.expectedEvents ??= new WatchEventChecker(
-      this.#cluster.checks.stateMachine.model,
+    watch.eventChecker ??= new WatchEventChecker(
+      this.#cluster.checks.stateMachineChecker.model,
       watch.options,
       revision + 1,
     );
-    fragments.push(...events);
-    if (kind === "events" && !isFragment) watch.expectedEvents.checkEvents(fragments.splice(0), revision);
-    else if (kind === "progress") watch.expectedEvents.checkProgress(revision);
-    else if (kind === "compacted") watch.expectedEvents.checkCompacted(revision);
+    bufferedEvents.push(...events);
+    if (kind === "events" && !isFragment) watch.eventChecker.checkEvents(bufferedEvents.splice(0), revision);
+    else if (kind === "progress") watch.eventChecker.checkProgress(revision);
+    else if (kind === "compacted") watch.eventChecker.checkCompacted(revision);
   }
 }
 
 function isResponseAllowed(
-  { state, watch, isCancelRequested, fragments }: StreamWatch,
+  { state, watch, isCancelRequested, bufferedEvents }: StreamWatch,
   { kind, isFragment }: WatchMessage,
 ): boolean {
   if (state !== (kind === "created" ? "requested" : "created")) return false;
   if (kind === "events") return !isFragment || watch.options.mayBeSplit;
-  if (fragments.length > 0) return false;
+  if (bufferedEvents.length > 0) return false;
   return kind === "progress" ? watch.options.wantsProgress : kind !== "cancelled" || isCancelRequested;
 }

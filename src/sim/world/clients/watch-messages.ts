@@ -43,7 +43,7 @@ export function watchCancelMessage(id: number): Buffer {
 
 export interface WatchMessage {
   readonly kind: "refused" | "created" | "events" | "progress" | "compacted" | "cancelled";
-  readonly id: number;
+  readonly watchId: number;
   /** The compact revision if `kind` is "compacted", otherwise the header's revision. */
   readonly revision: Revision;
   readonly events: readonly ReceivedWatchEvent[];
@@ -55,13 +55,13 @@ export function parseWatchMessage(response: ProtoFields): WatchMessage {
   const events = response.messages(11).flatMap((event) =>
     event.messages(2).map((pair) => ({
       isDeletion: event.integer(1) !== 0,
-      pair: parseKeyValueFields(pair),
-      former: event.messages(3).map(parseKeyValueFields)[0] ?? null,
+      keyValue: parseKeyValueFields(pair),
+      prevKv: event.messages(3).map(parseKeyValueFields)[0] ?? null,
     })),
   );
   return {
     kind: events.length > 0 ? "events" : classifyControlResponse(response),
-    id: response.integer(2),
+    watchId: response.integer(2),
     revision: response.integer(5) || parseResponseHeader(response).revision,
     events,
     isFragment: response.integer(7) !== 0,

@@ -21,14 +21,14 @@ const NEW_WATCH_CHANCE = 0.1;
  * The probability of each disruptive action per connection. The actions are pausing reads, cancelling a watch, and
  * requesting an invalid watch.
  */
-const MISBEHAVIOUR_CHANCE = 0.25;
+const WATCH_DISRUPTION_CHANCE = 0.25;
 
 export class SimWatcher {
   readonly #id: number;
   readonly #cluster: SimCluster;
   readonly #randomOperations: RandomOperations;
   /** Increases with each connection, to select the servers in round-robin order. */
-  #roundRobinCounter: number;
+  #serverRotationIndex: number;
   /**
    * Setting this makes the client catch up on all events. It then connects only to these servers, and no longer pauses,
    * cancels or replaces its watches.
@@ -49,14 +49,14 @@ export class SimWatcher {
     this.#id = id;
     this.#cluster = cluster;
     this.#randomOperations = new RandomOperations(cluster);
-    this.#roundRobinCounter = cluster.random.int(0, cluster.servers.length - 1);
+    this.#serverRotationIndex = cluster.random.int(0, cluster.servers.length - 1);
     this.#watches = range(watches).map(() => this.#newWatch());
     this.#connect();
   }
 
   /** Whether every watch has received all events committed so far. */
   get hasReceivedAllEvents(): boolean {
-    return this.#watches.every(({ expectedEvents }) => expectedEvents?.hasReceivedAllEvents ?? false);
+    return this.#watches.every(({ eventChecker }) => eventChecker?.hasReceivedAllEvents ?? false);
   }
 
   /** Stops reconnecting once the current connection ends. */
@@ -66,33 +66,33 @@ export class SimWatcher {
 
   #connect(): void {
     const { timeline, random } = this.#cluster;
-    this.#roundRobinCounter += 1;
+    this.#serverRotationIndex += 1;
     const isFree = this.catchUpServers === null;
     const servers = this.catchUpServers ?? this.#servers;
-    const server = servers[this.#roundRobinCounter % servers.length] ?? this.#cluster.servers[0];
+    const server = servers[this.#serverRotationIndex % servers.length] ?? this.#cluster.servers[0];
     this.#watches = this.#watches.map((watch) =>
       isFree && random.chance(NEW_WATCH_CHANCE) ? this.#newWatch() : watch,
     );
     const [first = this.#newWatch(), ...others] = random.shuffle(this.#watches);
     const connection = new WatchConnection(this.#cluster, server, first, (what, detail) =>
-      this.#cluster.record({
+      this.#cluster.recordTraceEvent({
         subject: `watcher ${this.#id}`,
         what: `${what} at server ${server.id}`,
         detail,
       }),
     );
     const { call } = connection;
-    const lastsUs = random.skewed(MIN_CONNECTION_LIFETIME_US, MAX_CONNECTION_LIFETIME_US);
+    const lastsUs = random.intSkewedToMin(MIN_CONNECTION_LIFETIME_US, MAX_CONNECTION_LIFETIME_US);
     const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
     for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
     // Request progress notifications, which expose a watch that has dropped events. Otherwise the next reconnect would
     // replay those events and hide the bug.
     for (const share of [0.2, 0.8])
       timeline.schedule(share * lastsUs, () => call.send(WATCH_PROGRESS_REQUEST));
-    if (isFree && random.chance(MISBEHAVIOUR_CHANCE))
+    if (isFree && random.chance(WATCH_DISRUPTION_CHANCE))
       sometime(() => call.pauseReading(random.int(1, lastsUs / 2)));
-    if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.cancelRandomWatch());
-    if (random.chance(MISBEHAVIOUR_CHANCE))
+    if (isFree && random.chance(WATCH_DISRUPTION_CHANCE)) sometime(() => connection.cancelRandomWatch());
+    if (random.chance(WATCH_DISRUPTION_CHANCE))
       sometime(() => connection.requestInvalidWatch(this.#randomWatchOptions()));
     timeline.schedule(lastsUs, () => this.#closeAndReconnect(connection, 0));
   }
@@ -116,7 +116,7 @@ export class SimWatcher {
   /** Returns a random watch that starts now, in the past, or in the near future. */
   #newWatch(): ClientWatch {
     const { random, checks } = this.#cluster;
-    const { model } = checks.stateMachine;
+    const { model } = checks.stateMachineChecker;
     const options = this.#randomWatchOptions();
     if (isEmptyRange(options.range)) return this.#newWatch();
     const start = random.pick([
@@ -126,13 +126,13 @@ export class SimWatcher {
       this.#randomOperations.revision(),
       model.revision + random.int(1, 4),
     ]);
-    return { options, expectedEvents: start === 0 ? null : new WatchEventChecker(model, options, start) };
+    return { options, eventChecker: start === 0 ? null : new WatchEventChecker(model, options, start) };
   }
 
   #randomWatchOptions(): SimWatchOptions {
     const { random, settings } = this.#cluster;
     const key = singleKey(`k${random.int(1, settings.keys)}`);
-    const some = settings.rangeClients > 0 ? this.#randomOperations.anyRange() : key;
+    const some = settings.rangeClients > 0 ? this.#randomOperations.anyKeyRange() : key;
     return {
       range: random.pick([{ start: "\0", end: null }, key, some, some]),
       wantsPuts: random.chance(0.85),

@@ -1,5 +1,5 @@
 /** Carries the encoded messages of unary calls, watches and snapshots between simulated processes, in place of sockets and HTTP/2. */
-import type { GrpcPort } from "../../../api/rpc-server.ts";
+import type { GrpcListener } from "../../../api/rpc-server.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { pause } from "../../../base/clock.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
@@ -20,17 +20,17 @@ export interface SimPort extends RpcEndpoint {
   readonly address: string;
   readonly options: GrpcServerOptions;
   /** Callbacks that reset each connection when the port closes. */
-  readonly onClose: Set<() => void>;
+  readonly closeListeners: Set<() => void>;
 }
 
 export interface ArrivedCall {
   readonly caller: RpcEndpoint;
   /** The host of the server that received the call. */
-  readonly host: string;
+  readonly serverHost: string;
   readonly connection: object;
   readonly path: string;
   readonly message: Buffer;
-  readonly call: { readonly isOver: boolean };
+  readonly callState: { readonly isOver: boolean };
 }
 
 export class RpcNetwork {
@@ -42,14 +42,14 @@ export class RpcNetwork {
   readonly isCut: (from: string, to: string) => boolean;
   /** Called for every request and response, with the host of the RPC's client. */
   onMessage: (caller: string) => void = () => {};
-  onCall: ((arrived: ArrivedCall) => void) | null = null;
+  onCallArrived: ((arrived: ArrivedCall) => void) | null = null;
   /** Maps a host to the hosts that it cannot reach, although other hosts can. */
   readonly unreachableHostsBySender: Map<string, readonly string[]> = new Map();
   /**
    * The time at which each machine's firewall last lost its connection table. The firewall drops the packets of
    * connections that were opened earlier.
    */
-  readonly #firewallResetAtUs = new Map<string, number>();
+  readonly #firewallResetAtUsByHost = new Map<string, number>();
 
   constructor(environment: SimEnvironment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
@@ -57,7 +57,7 @@ export class RpcNetwork {
       from !== to && (isCut(from, to) || this.unreachableHostsBySender.get(from)?.includes(to) === true);
   }
 
-  newServer(owner: RpcEndpoint, options: GrpcServerOptions): GrpcPort {
+  newServer(owner: RpcEndpoint, options: GrpcServerOptions): GrpcListener {
     let open: SimPort | null = null;
     return {
       serve: () => {},
@@ -65,7 +65,7 @@ export class RpcNetwork {
       listen: async (_, port) => {
         const address = `${owner.host}:${port}`;
         if (this.ports.has(address)) throw new RaftKvError("io", `${address} is in use`);
-        open = { ...owner, address, options, onClose: new Set() };
+        open = { ...owner, address, options, closeListeners: new Set() };
         this.ports.set(address, open);
         return port;
       },
@@ -73,7 +73,7 @@ export class RpcNetwork {
         if (open === null || this.ports.get(open.address) !== open) return;
         this.ports.delete(open.address);
         await pause(owner.clock, CLOSE_GRACE_MS);
-        for (const closed of open.onClose) closed();
+        for (const closed of open.closeListeners) closed();
       },
     };
   }
@@ -82,7 +82,7 @@ export class RpcNetwork {
     for (const port of this.ports.values()) {
       if (port.clock !== clock) continue;
       this.ports.delete(port.address);
-      for (const closed of port.onClose) closed();
+      for (const closed of port.closeListeners) closed();
     }
   }
 
@@ -91,20 +91,20 @@ export class RpcNetwork {
    * connection table.
    */
   blackholeConnections(host: string): void {
-    this.#firewallResetAtUs.set(host, this.environment.timeline.nowUs);
+    this.#firewallResetAtUsByHost.set(host, this.environment.timeline.nowUs);
   }
 
   /** Returns whether the packets of a connection are dropped. */
   dropsPackets(from: string, to: string, madeAtUs: number): boolean {
     const forgottenAtUs = Math.max(
-      this.#firewallResetAtUs.get(from) ?? 0,
-      this.#firewallResetAtUs.get(to) ?? 0,
+      this.#firewallResetAtUsByHost.get(from) ?? 0,
+      this.#firewallResetAtUsByHost.get(to) ?? 0,
     );
     return madeAtUs < forgottenAtUs || this.isCut(from, to);
   }
 
   latencyUs(): number {
     const { random, settings } = this.environment;
-    return random.skewed(settings.network.latencyMinUs, settings.network.latencyMaxUs);
+    return random.intSkewedToMin(settings.network.latencyMinUs, settings.network.latencyMaxUs);
   }
 }

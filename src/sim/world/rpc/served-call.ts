@@ -1,10 +1,10 @@
 import type { Clock } from "../../../base/clock.ts";
-import type { Content } from "../../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
+import type { BytesOrProducer } from "../../../net/grpc/http2/stream.ts";
+import { LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { Metadata } from "../../../net/grpc/metadata.ts";
 import type { CallHandler, ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
-import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { toGrpcErrorOrNull, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { CallMemory } from "../../../net/grpc/server/call-memory.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 
@@ -43,7 +43,7 @@ export class ServedCall {
   readonly #onOutcome: (outcome: Buffer | GrpcError) => void;
   readonly #sentChunks: Buffer[] = [];
   protected readonly clock: Clock;
-  #isSendingLongMessage = false;
+  #isSendingChunkedMessage = false;
 
   constructor(
     clock: Clock,
@@ -66,8 +66,8 @@ export class ServedCall {
       if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
       authorize?.(call, path);
       const handler = (this.handler = method(call));
-      handler.message(message);
-      if (isLastRequest) handler.ended();
+      handler.onMessage(message);
+      if (isLastRequest) handler.onClientFinished();
     });
   }
 
@@ -76,7 +76,7 @@ export class ServedCall {
     return name === ":path" ? path : (metadata.find(([key]) => key === name)?.[1].toString() ?? null);
   }
 
-  send(content: Content): void {
+  send(content: BytesOrProducer): void {
     this.#sentChunks.push(Buffer.from(typeof content === "function" ? content() : content));
   }
 
@@ -91,12 +91,12 @@ export class ServedCall {
           if (chunk.value.length === 0) return void this.clock.setTimer(CHUNK_RETRY_DELAY_MS, sendRest);
           this.send(chunk.value);
         }
-        this.#isSendingLongMessage = false;
+        this.#isSendingChunkedMessage = false;
         this.end();
       });
       if (this.isOver) release?.();
     };
-    this.#isSendingLongMessage = true;
+    this.#isSendingChunkedMessage = true;
     sendRest();
   }
 
@@ -105,20 +105,21 @@ export class ServedCall {
   }
 
   end(): void {
-    if (!this.#isSendingLongMessage) this.#end(Buffer.concat(this.#sentChunks).subarray(PREFIX_BYTES));
+    if (!this.#isSendingChunkedMessage)
+      this.#end(Buffer.concat(this.#sentChunks).subarray(LENGTH_PREFIX_BYTES));
   }
 
   fail(error: GrpcError): void {
     this.#end(error);
   }
 
-  expire(): void {
+  failWithDeadlineExceeded(): void {
     this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
   sendHeaders(): void {}
   attachTrafficCounters(): void {}
-  beginWork(): void {}
+  markHandlerRunning(): void {}
   replenishWindow(): void {}
 
   chargeMemory(): void {}
@@ -136,7 +137,7 @@ export class ServedCall {
     try {
       work();
     } catch (error) {
-      const known = callErrorOf(error);
+      const known = toGrpcErrorOrNull(error);
       if (known === null) throw error;
       this.fail(known);
     }

@@ -1,5 +1,5 @@
-import type { Content } from "../../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
+import type { BytesOrProducer } from "../../../net/grpc/http2/stream.ts";
+import { LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
 import { CHUNK_RETRY_DELAY_MS, ServedCall } from "./served-call.ts";
 
@@ -14,11 +14,11 @@ export class ServedStream extends ServedCall {
   /** The bytes of a response message that is not complete yet. */
   #partialMessage: Buffer = Buffer.alloc(0);
 
-  override send(content: Content): void {
+  override send(content: BytesOrProducer): void {
     this.#enqueue([typeof content === "function" ? content() : content]);
   }
 
-  sendPart(content: Content): void {
+  sendPart(content: BytesOrProducer): void {
     this.send(content);
   }
 
@@ -35,7 +35,7 @@ export class ServedStream extends ServedCall {
     if (this.isOver) return;
     this.isOver = true;
     this.onCancelled?.();
-    this.handler?.cancelled();
+    this.handler?.onCancelled();
   }
 
   #enqueue(chunks: Iterable<Uint8Array>, release?: () => void): void {
@@ -55,16 +55,16 @@ export class ServedStream extends ServedCall {
     });
     if (this.isOver) for (const { release } of this.#sendQueue.splice(0)) release?.();
     this.isDrained = this.#sendQueue.length === 0;
-    if (this.isDrained) this.handler?.drained();
+    if (this.isDrained) this.handler?.onDrained();
     else this.clock.setTimer(CHUNK_RETRY_DELAY_MS, () => this.#flush());
   }
 
   #write(bytes: Uint8Array): void {
     this.#partialMessage = Buffer.concat([this.#partialMessage, bytes]);
-    while (this.#partialMessage.length >= PREFIX_BYTES) {
-      const end = PREFIX_BYTES + this.#partialMessage.readUInt32BE(1);
+    while (this.#partialMessage.length >= LENGTH_PREFIX_BYTES) {
+      const end = LENGTH_PREFIX_BYTES + this.#partialMessage.readUInt32BE(1);
       if (end > this.#partialMessage.length) return;
-      this.onMessage(this.#partialMessage.subarray(PREFIX_BYTES, end));
+      this.onMessage(this.#partialMessage.subarray(LENGTH_PREFIX_BYTES, end));
       this.#partialMessage = this.#partialMessage.subarray(end);
     }
   }

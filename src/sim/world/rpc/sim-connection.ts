@@ -3,9 +3,13 @@ import { ByteChain } from "../../../base/byte-chain.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
 import type { GrpcCallOptions, ClientCall, ResponseHandler } from "../../../net/grpc/client/client-call.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
-import type { ClientConnection, ConnectDone, ConnectionOwner } from "../../../net/grpc/client/connector.ts";
+import type {
+  ClientConnection,
+  ConnectCallback,
+  ConnectionOwner,
+} from "../../../net/grpc/client/connector.ts";
 import type { OutgoingContent } from "../../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES } from "../../../net/grpc/message.ts";
+import { LENGTH_PREFIX_BYTES } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { RPC } from "../../../net/methods.ts";
 import type { RpcEndpoint, SimPort, RpcNetwork } from "./rpc-network.ts";
@@ -17,10 +21,10 @@ const KEEPALIVE_TIMEOUT_MS = 40_000;
 /** The interval at which an unanswered TCP SYN is retransmitted. */
 const SYN_RETRY_INTERVAL_MS = 1000;
 
-const REFUSED = new GrpcError(STATUS.unavailable, "connection refused");
-const RESET = new GrpcError(STATUS.unavailable, "the connection was closed");
-const TIMED_OUT = new GrpcError(STATUS.deadlineExceeded, "the deadline has passed");
-const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
+const CONNECTION_REFUSED_ERROR = new GrpcError(STATUS.unavailable, "connection refused");
+const CONNECTION_RESET_ERROR = new GrpcError(STATUS.unavailable, "the connection was closed");
+const DEADLINE_EXCEEDED_ERROR = new GrpcError(STATUS.deadlineExceeded, "the deadline has passed");
+const CALL_CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
 const STREAMING_METHOD_PATHS: ReadonlySet<string> = new Set([
   RPC.Watch.Watch.path,
@@ -34,21 +38,21 @@ export class SimCall {
   onEnd: () => void = () => {};
   readonly handler: ResponseHandler;
   readonly options: GrpcCallOptions;
-  readonly #timer: Timer;
+  readonly #deadlineTimer: Timer;
   #request: Buffer | null = null;
   #transmit: ((request: Buffer) => void) | null = null;
 
   constructor(clock: Clock, handler: ResponseHandler, options: GrpcCallOptions, onTimeout: () => void) {
     this.handler = handler;
     this.options = options;
-    this.#timer = clock.setTimer(options.timeoutMs, () => {
+    this.#deadlineTimer = clock.setTimer(options.timeoutMs, () => {
       onTimeout();
-      this.fail(TIMED_OUT);
+      this.fail(DEADLINE_EXCEEDED_ERROR);
     });
   }
 
   send(content: OutgoingContent): void {
-    this.#request = contentToBuffer(content).subarray(PREFIX_BYTES);
+    this.#request = contentToBuffer(content).subarray(LENGTH_PREFIX_BYTES);
     if (!this.isOver) this.#transmit?.(this.#request);
   }
 
@@ -59,7 +63,7 @@ export class SimCall {
   }
 
   cancel(): void {
-    this.fail(CANCELLED);
+    this.fail(CALL_CANCELLED_ERROR);
   }
 
   fail(error: GrpcError): void {
@@ -69,9 +73,12 @@ export class SimCall {
   end(error: GrpcError | null): void {
     if (this.isOver) return;
     this.isOver = true;
-    this.#timer.cancel();
+    this.#deadlineTimer.cancel();
     this.onEnd();
-    this.handler.ended({ error, isUnprocessed: error === REFUSED || this.#transmit === null });
+    this.handler.onCallEnded({
+      error,
+      isUnprocessed: error === CONNECTION_REFUSED_ERROR || this.#transmit === null,
+    });
   }
 
   chargeMemory(): void {}
@@ -84,10 +91,10 @@ export class SimConnection implements ClientConnection {
   /** The client's IP address, as the server sees it. */
   readonly remoteAddress: string;
   readonly hasLargeRequest = false;
-  canOpen = true;
+  canOpenStream = true;
   isClosed = false;
-  receivedAtMs = 0;
-  awaitsAnswer = false;
+  lastReceivedAtMs = 0;
+  isSilentSinceLastCall = false;
   onClose: () => void = () => {};
   readonly #network: RpcNetwork;
   readonly #clientEndpoint: RpcEndpoint;
@@ -113,8 +120,8 @@ export class SimConnection implements ClientConnection {
   }
 
   /** Simulates the connection handshake, and calls `done` with the failure or null. */
-  open(timeoutMs: number, done: ConnectDone): this {
-    const settle: ConnectDone = (failure) => {
+  open(timeoutMs: number, done: ConnectCallback): this {
+    const settle: ConnectCallback = (failure) => {
       timer.cancel();
       this.onClose = () => {};
       if (failure !== null) this.close();
@@ -123,7 +130,7 @@ export class SimConnection implements ClientConnection {
     const timer = this.#clientEndpoint.clock.setTimer(timeoutMs, () =>
       settle({ cause: "silent", detail: "no handshake in time" }),
     );
-    this.onClose = () => settle({ cause: "refused", detail: REFUSED.message });
+    this.onClose = () => settle({ cause: "refused", detail: CONNECTION_REFUSED_ERROR.message });
     this.#sendSyn(() => settle(null));
     return this;
   }
@@ -137,7 +144,7 @@ export class SimConnection implements ClientConnection {
     this.#connectedAtUs = environment.timeline.nowUs;
     this.#port = ports.get(`${this.#serverHost}:${splitAddress(this.address).port}`) ?? null;
     if (this.#port === null) this.#sendResetToClient();
-    this.#port?.onClose.add(this.#sendResetToClient);
+    this.#port?.closeListeners.add(this.#sendResetToClient);
     this.#sendToServer(() => this.#sendToClient(onReady));
   }
 
@@ -145,16 +152,16 @@ export class SimConnection implements ClientConnection {
     this.#connectionOwner = user;
   }
 
-  start(given: ClientCall, path: string): void {
+  startCall(given: ClientCall, path: string): void {
     const call = given as unknown as SimCall;
     let stream: ServedStream | null = null;
-    this.awaitsAnswer = true;
+    this.isSilentSinceLastCall = true;
     this.#calls.add(call);
     call.onEnd = () => {
       this.#calls.delete(call);
       if (STREAMING_METHOD_PATHS.has(path))
         this.#port?.clock.scheduleInput(this.#latencyUs, () => stream?.cancel());
-      if (!this.canOpen && this.#calls.size === 0) this.close();
+      if (!this.canOpenStream && this.#calls.size === 0) this.close();
     };
     call.start(this.#clientEndpoint.clock.nowMs(), (message) => {
       this.#network.onMessage(this.#clientEndpoint.host);
@@ -162,7 +169,7 @@ export class SimConnection implements ClientConnection {
     });
   }
 
-  multiplex(): boolean {
+  tryMultiplexedCall(): boolean {
     return false;
   }
 
@@ -171,8 +178,8 @@ export class SimConnection implements ClientConnection {
   }
 
   drain(): void {
-    if (!this.canOpen) return;
-    this.canOpen = false;
+    if (!this.canOpenStream) return;
+    this.canOpenStream = false;
     this.#connectionOwner?.onDraining();
     if (this.#calls.size === 0) this.close();
   }
@@ -180,9 +187,9 @@ export class SimConnection implements ClientConnection {
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
-    this.#port?.onClose.delete(this.#sendResetToClient);
+    this.#port?.closeListeners.delete(this.#sendResetToClient);
     this.drain();
-    for (const call of this.#calls) call.fail(RESET);
+    for (const call of this.#calls) call.fail(CONNECTION_RESET_ERROR);
     this.onClose();
   }
 
@@ -194,32 +201,32 @@ export class SimConnection implements ClientConnection {
     };
     const answer = (outcome: Buffer | GrpcError): void =>
       reply(() => {
-        if (outcome === REFUSED) this.drain();
+        if (outcome === CONNECTION_REFUSED_ERROR) this.drain();
         if (outcome instanceof GrpcError) return call.end(outcome);
-        if (!STREAMING_METHOD_PATHS.has(path)) call.handler.message(outcome);
+        if (!STREAMING_METHOD_PATHS.has(path)) call.handler.onMessage(outcome);
         call.end(null);
       });
     const { timeoutMs, hidesTimeout = false } = call.options;
     const metadata = [...(this.#connectionOwner?.metadata ?? []), ...(call.options.metadata ?? [])];
     const request = { path, message, metadata, timeoutMs: hidesTimeout ? null : timeoutMs };
     if (this.#network.ports.get(port.address) !== port) {
-      answer(REFUSED);
+      answer(CONNECTION_REFUSED_ERROR);
       return null;
     }
-    this.#network.onCall?.({
+    this.#network.onCallArrived?.({
       caller: this.#clientEndpoint,
-      host: port.host,
+      serverHost: port.host,
       connection: this,
       path,
       message,
-      call,
+      callState: call,
     });
     if (!STREAMING_METHOD_PATHS.has(path)) {
       new ServedCall(port.clock, this, request, answer).serve(port.options);
       return null;
     }
     const stream = new ServedStream(port.clock, this, request, answer);
-    stream.onMessage = (response) => reply(() => call.handler.message(response));
+    stream.onMessage = (response) => reply(() => call.handler.onMessage(response));
     stream.serve(port.options, path !== RPC.Watch.Watch.path);
     return stream;
   }
@@ -235,8 +242,8 @@ export class SimConnection implements ClientConnection {
     const { clock } = this.#clientEndpoint;
     clock.scheduleInput(this.#latencyUs, () => {
       if (this.isClosed) return;
-      this.receivedAtMs = clock.nowMs();
-      this.awaitsAnswer = false;
+      this.lastReceivedAtMs = clock.nowMs();
+      this.isSilentSinceLastCall = false;
       arrive();
     });
   }

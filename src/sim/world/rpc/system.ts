@@ -10,12 +10,12 @@ import type { System } from "../../../server/system.ts";
 import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimDialer } from "./sim-dialer.ts";
 
-export const PORT = 2380;
+export const PEER_PORT = 2380;
 
 const GIB = 1024 ** 3;
 const START_WALL_TIME_MS = 1_700_000_000_000;
 /**
- * A member divides its disk size by this ratio to choose the size of its log files (`logFileBytes`). The simulator
+ * A member divides its disk size by this ratio to choose the size of its log files (`logFileBytesForSmallDisk`). The simulator
  * therefore controls that file size through the disk size that it reports.
  */
 const DISK_TO_LOG_FILE_SIZE_RATIO = 64;
@@ -36,7 +36,7 @@ export function trueTimeMs({ nowUs }: { readonly nowUs: number }): number {
 
 type LogListener = ((line: string) => void) | null;
 
-interface Storage extends Pick<System, "fileSystem"> {
+interface Storage extends Pick<System, "createFileSystem"> {
   readonly freeBytes: () => number;
 }
 
@@ -52,24 +52,24 @@ export function simulatedOptions(
     ...DEFAULT_OPTIONS,
     system: simulatedSystem(network, owner, storage, onLog),
     dialer: new SimDialer(network, owner, urls),
-    listening: { hosts: [owner.host], port: PORT, isDefaultAddress: false, tls: null },
-    version: "simulated",
-    pages: async () => null,
+    peerListenOptions: { hosts: [owner.host], port: PEER_PORT, isDefaultAddress: false, tls: null },
+    releaseVersion: "simulated",
+    webPageHandler: async () => null,
   };
 }
 
 function simulatedSystem(
   network: RpcNetwork,
   owner: RpcEndpoint,
-  { fileSystem, freeBytes }: Storage,
+  { createFileSystem, freeBytes }: Storage,
   onLog: LogListener,
 ): System {
-  const { random, timeline, settings, record } = network.environment;
+  const { random, timeline, settings, recordTraceEvent } = network.environment;
   const { host, clock } = owner;
   const randomNumber = (): number => random.int(1, 2 ** 31);
   const log = (what: string, detail?: LogFields): void => {
     if (THROTTLED_LOG_PATTERN.test(what)) return;
-    record({ subject: host, what, detail });
+    recordTraceEvent({ subject: host, what, detail });
     onLog?.(
       [`${host}:`, what, ...Object.values(detail ?? {}).filter((each) => typeof each === "string")].join(" "),
     );
@@ -82,7 +82,7 @@ function simulatedSystem(
     newSecret: () => String(randomNumber()).padStart(43, "s"),
     newRouterId: randomNumber,
     createLogger: () => ({ debug: () => {}, info: log, warn: log, error: log }),
-    fileSystem,
+    createFileSystem,
     diskSize: async () => ({
       totalBytes: DISK_TO_LOG_FILE_SIZE_RATIO * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),

@@ -5,7 +5,7 @@ import type { ShownEvent } from "../events/journal.ts";
 import { formatMinute, formatEventTime, formatTimeOfDay } from "../format.ts";
 import { useRerenderOnEvent } from "../hooks.ts";
 import { choosePeriod } from "./period.ts";
-import type { ChartKind, ChartLine } from "./series.ts";
+import type { ChartDefinition, ChartLine } from "./series.ts";
 import { MINUTE_MS } from "../../../base/time.ts";
 
 const DARK_MODE_QUERY = matchMedia("(prefers-color-scheme: dark)");
@@ -22,18 +22,18 @@ const LINE_COLOUR_VARIABLES = ["accent", "good", "warning", "text", "bad"];
 const LINE_DASH_PATTERNS = [[], [6, 3], [2, 2]];
 
 /** The tooltip lists the events near the pointer. This is the maximum distance, as a fraction of the chart's time range. */
-const HOVER_TIME_RANGE_FRACTION = 0.01;
+const EVENT_HOVER_RADIUS_FRACTION = 0.01;
 const MAX_TOOLTIP_EVENTS = 4;
 
 interface ChartProps {
   readonly title: string;
-  readonly kind: ChartKind;
-  readonly members: readonly MemberSeries[];
+  readonly definition: ChartDefinition;
+  readonly memberSeries: readonly MemberSeries[];
   readonly times: readonly number[];
   readonly nowMs: number;
   readonly events: readonly ShownEvent[];
   /** The start of the minute that the user has selected; null if none is. */
-  readonly atMs: number | null;
+  readonly selectedMinuteMs: number | null;
 }
 
 /**
@@ -41,8 +41,8 @@ interface ChartProps {
  * latest values. Screen readers get the legend instead of the plot.
  */
 export function Chart(props: ChartProps) {
-  const { title, kind, members, times, nowMs, events, atMs } = props;
-  const lines = useMemo(() => kind.linesOf(members, times), [members, times]);
+  const { title, definition, memberSeries, times, nowMs, events, selectedMinuteMs } = props;
+  const lines = useMemo(() => definition.linesOf(memberSeries, times), [memberSeries, times]);
   const container = useRef<HTMLDivElement>(null);
   const latest = useRef(props);
   latest.current = props;
@@ -60,15 +60,15 @@ export function Chart(props: ChartProps) {
     };
     const scales: Plot.Scales = {
       x: { range: () => [latest.current.times[0] ?? 0, latest.current.nowMs] },
-      y: kind.isLogarithmic ? LOG_SCALE : LINEAR_SCALE,
+      y: definition.isLogarithmic ? LOG_SCALE : LINEAR_SCALE,
     };
     const created = new Plot(
-      { ...plotStyleOptions(lines, kind), ...size(), scales, hooks },
+      { ...plotStyleOptions(lines, definition), ...size(), scales, hooks },
       toPlotData(times, lines),
       element,
     );
     created.over.addEventListener("click", ({ offsetX }) =>
-      choosePeriod({ atMs: created.data[0][created.posToIdx(offsetX)] ?? null }),
+      choosePeriod({ selectedMinuteMs: created.data[0][created.posToIdx(offsetX)] ?? null }),
     );
     const observer = new ResizeObserver(() => created.setSize(size()));
     observer.observe(element);
@@ -78,12 +78,12 @@ export function Chart(props: ChartProps) {
       created.destroy();
     };
   }, [DARK_MODE_QUERY.matches]);
-  useEffect(() => plot?.setData(toPlotData(times, lines)), [plot, lines, events, atMs]);
+  useEffect(() => plot?.setData(toPlotData(times, lines)), [plot, lines, events, selectedMinuteMs]);
 
-  const step = pointedAt ?? times.findLastIndex((timeMs) => timeMs <= (atMs ?? nowMs));
+  const step = pointedAt ?? times.findLastIndex((timeMs) => timeMs <= (selectedMinuteMs ?? nowMs));
   const shownMs = times.at(step) ?? nowMs;
   const near = events.filter(
-    ({ timeMs }) => Math.abs(timeMs - shownMs) <= HOVER_TIME_RANGE_FRACTION * (nowMs - (times[0] ?? 0)),
+    ({ timeMs }) => Math.abs(timeMs - shownMs) <= EVENT_HOVER_RADIUS_FRACTION * (nowMs - (times[0] ?? 0)),
   );
   return (
     <section class="card stack chart" aria-label={title}>
@@ -91,7 +91,7 @@ export function Chart(props: ChartProps) {
         <h2 class="grow">{title}</h2>
         <p class="muted small">{formatEventTime(shownMs)}</p>
       </div>
-      <p class="muted small">{kind.about}</p>
+      <p class="muted small">{definition.about}</p>
       <dl class="legend">
         {lines.map(({ label, values }, at) => {
           const value = values.at(step) ?? null;
@@ -100,7 +100,7 @@ export function Chart(props: ChartProps) {
               <dt class="muted small">
                 <span class="stroke" style={{ color: lineColour(at) }} /> {label}
               </dt>
-              <dd>{value === null ? "–" : kind.format(value)}</dd>
+              <dd>{value === null ? "–" : definition.format(value)}</dd>
             </div>
           );
         })}
@@ -130,16 +130,24 @@ function toPlotData(times: readonly number[], lines: readonly ChartLine[]): Plot
  * Shades the selected minute, and draws a mark above the plot for each event. The most severe events are drawn last, so
  * that their marks stay on top.
  */
-function drawEventsAndSelection(plot: Plot, { events, atMs, times: [startMs = 0] }: ChartProps): void {
+function drawEventsAndSelection(
+  plot: Plot,
+  { events, selectedMinuteMs, times: [startMs = 0] }: ChartProps,
+): void {
   const { ctx, bbox } = plot;
   const pixel = devicePixelRatio;
   const xOf = (timeMs: number): number =>
     Math.min(Math.round(plot.valToPos(timeMs, "x", true)), bbox.left + bbox.width);
   ctx.save();
-  if (atMs !== null && atMs >= startMs) {
+  if (selectedMinuteMs !== null && selectedMinuteMs >= startMs) {
     ctx.globalAlpha = 0.2;
     ctx.fillStyle = resolveCssColour("accent");
-    ctx.fillRect(xOf(atMs), bbox.top, Math.max(3 * pixel, xOf(atMs + MINUTE_MS) - xOf(atMs)), bbox.height);
+    ctx.fillRect(
+      xOf(selectedMinuteMs),
+      bbox.top,
+      Math.max(3 * pixel, xOf(selectedMinuteMs + MINUTE_MS) - xOf(selectedMinuteMs)),
+      bbox.height,
+    );
   }
   ctx.globalAlpha = 1;
   for (const tone of ["muted", "accent", "warning", "bad"]) {
@@ -169,7 +177,7 @@ function lineColour(at: number): string {
 
 function plotStyleOptions(
   lines: readonly ChartLine[],
-  { isLogarithmic, format }: ChartKind,
+  { isLogarithmic, format }: ChartDefinition,
 ): Omit<Plot.Options, "width" | "height"> {
   const axis = { stroke: resolveCssColour("muted"), font: "11px system-ui", ticks: { show: false } };
   const series = lines.map((_, at) => ({

@@ -3,7 +3,7 @@ import type { SeriesReply } from "../../../net/wire/wire.ts";
 import { call } from "../api.ts";
 import type { ShownEvent } from "../events/journal.ts";
 import { usePolling } from "../hooks.ts";
-import { MissingMembers } from "../missing-members.tsx";
+import { MissingMemberDataWarnings } from "../missing-members.tsx";
 import { Chart } from "./chart.tsx";
 import { choosePeriod, CHART_RANGE_SECONDS, type Period } from "./period.ts";
 import { CHARTS, intervalStartTimes } from "./series.ts";
@@ -14,11 +14,11 @@ import { memberName, type NamedMember } from "../../../health/naming.ts";
  * because each refresh fetches the whole range from all members.
  */
 const REFRESHES_PER_TIME_RANGE = 60;
-const MAX_POLL_MS = 60_000;
+const MAX_POLL_INTERVAL_MS = 60_000;
 
 interface ChartsProps {
   /** Fallback names for the members. A frontend's Series reply has no name for a member that is down. */
-  readonly names: readonly NamedMember[];
+  readonly fallbackMemberNames: readonly NamedMember[];
   /** The titles of the charts to show. Default: all. */
   readonly titles?: readonly string[];
   readonly period: Period;
@@ -27,45 +27,60 @@ interface ChartsProps {
   readonly children: ComponentChildren;
 }
 
-export function Charts({ names, titles, period: { range, atMs }, events, children }: ChartsProps) {
-  const seconds = CHART_RANGE_SECONDS.get(range) ?? 0;
+export function Charts({
+  fallbackMemberNames,
+  titles,
+  period: { rangeLabel, selectedMinuteMs },
+  events,
+  children,
+}: ChartsProps) {
+  const seconds = CHART_RANGE_SECONDS.get(rangeLabel) ?? 0;
   const fetchSeries = async () => {
     const reply = await call<SeriesReply>("raftkv/Series", { seconds });
     const members = reply.members.map((member) => ({
       ...member,
-      name: member.name || memberName(names, member.id),
+      name: member.name || memberName(fallbackMemberNames, member.id),
     }));
-    return { ...reply, members, times: intervalStartTimes(reply, seconds) };
+    return { ...reply, memberSeries: members, times: intervalStartTimes(reply, seconds) };
   };
-  const pauseMs = Math.min(MAX_POLL_MS, (1000 * seconds) / REFRESHES_PER_TIME_RANGE);
-  const { value: series, error } = usePolling(fetchSeries, pauseMs, range);
+  const pauseMs = Math.min(MAX_POLL_INTERVAL_MS, (1000 * seconds) / REFRESHES_PER_TIME_RANGE);
+  const { value: series, error } = usePolling(fetchSeries, pauseMs, rangeLabel);
   const shown = Object.entries(CHARTS).filter(([title]) => titles?.includes(title) ?? true);
   return (
     <div class="stack">
       <div class="row period">
         <select
           aria-label="Range"
-          value={range}
-          onChange={(event) => choosePeriod({ range: event.currentTarget.value })}
+          value={rangeLabel}
+          onChange={(event) => choosePeriod({ rangeLabel: event.currentTarget.value })}
         >
           {Array.from(CHART_RANGE_SECONDS.keys(), (name) => (
             <option value={name}>Last {name}</option>
           ))}
         </select>
         {children}
-        {atMs !== null && <button onClick={() => choosePeriod({ atMs: null })}>Now</button>}
+        {selectedMinuteMs !== null && (
+          <button onClick={() => choosePeriod({ selectedMinuteMs: null })}>Now</button>
+        )}
       </div>
       {error !== null && <p class="warning small">The charts are not up to date. {error}</p>}
       {series !== null && (
         <>
-          <MissingMembers
+          <MissingMemberDataWarnings
             what="figures"
-            members={series.members.map((each) => ({ ...each, warnings: [each.warning] }))}
+            members={series.memberSeries.map((each) => ({ ...each, warnings: [each.warning] }))}
           />
           {/* The key recreates the plots when the member count changes, because a plot has a fixed number of lines. */}
-          <div class="columns charts" key={series.members.length}>
+          <div class="columns charts" key={series.memberSeries.length}>
             {shown.map(([title, kind]) => (
-              <Chart key={title} title={title} kind={kind} events={events} atMs={atMs} {...series} />
+              <Chart
+                key={title}
+                title={title}
+                definition={kind}
+                events={events}
+                selectedMinuteMs={selectedMinuteMs}
+                {...series}
+              />
             ))}
           </div>
         </>

@@ -11,9 +11,9 @@ export const CHART_RANGE_SECONDS: ReadonlyMap<string, number> = new Map([
 ]);
 
 export interface Period {
-  readonly range: string;
+  readonly rangeLabel: string;
   /** The start of the selected minute, or null to show the present. */
-  readonly atMs: number | null;
+  readonly selectedMinuteMs: number | null;
 }
 
 export function periodFromUrlHash(hash: string): Period {
@@ -21,13 +21,13 @@ export function periodFromUrlHash(hash: string): Period {
   const range = query.get("range") ?? "";
   const atMs = Date.parse(query.get("at") ?? "");
   return {
-    range: CHART_RANGE_SECONDS.has(range) ? range : "15m",
-    atMs: atMs > 0 ? atMs - (atMs % MINUTE_MS) : null,
+    rangeLabel: CHART_RANGE_SECONDS.has(range) ? range : "15m",
+    selectedMinuteMs: atMs > 0 ? atMs - (atMs % MINUTE_MS) : null,
   };
 }
 
-export function periodToUrlQuery({ range, atMs }: Period): string {
-  return `?range=${range}${atMs === null ? "" : `&at=${new Date(atMs).toISOString().slice(0, -8)}Z`}`;
+export function periodToUrlQuery({ rangeLabel, selectedMinuteMs }: Period): string {
+  return `?range=${rangeLabel}${selectedMinuteMs === null ? "" : `&at=${new Date(selectedMinuteMs).toISOString().slice(0, -8)}Z`}`;
 }
 
 export function choosePeriod(change: Partial<Period>): void {

@@ -1,14 +1,14 @@
 /** Turns the members' metric time series into the lines of charts. */
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { MemberSeries, SeriesPoint, SeriesReply } from "../../../net/wire/wire.ts";
-import { formatDuration, formatRate, formatRounded } from "../format.ts";
+import { formatDuration, formatRate, formatCompactNumber } from "../format.ts";
 import { memberName } from "../../../health/naming.ts";
 
 /**
  * Charts omit the most recent data for this long. Each member takes a sample only every 5 seconds, so a cluster-wide
  * sum of newer data would be incomplete.
  */
-const SAMPLE_DELAY_MS = 6000;
+const OMITTED_RECENT_DATA_MS = 6000;
 
 export interface ChartLine {
   readonly label: string;
@@ -19,7 +19,7 @@ export interface ChartLine {
 /** Computes a chart value from the points of one time step. There is always at least one point. */
 type PointAggregator = (points: readonly SeriesPoint[]) => number | null;
 
-export interface ChartKind {
+export interface ChartDefinition {
   readonly about: string;
   readonly format: (value: number) => string;
   /** Whether the y axis is logarithmic, so that spikes do not flatten all other values. */
@@ -27,16 +27,16 @@ export interface ChartKind {
   readonly linesOf: (members: readonly MemberSeries[], times: readonly number[]) => readonly ChartLine[];
 }
 
-export const CHARTS: Readonly<Record<string, ChartKind>> = {
+export const CHARTS: Readonly<Record<string, ChartDefinition>> = {
   Throughput: {
     about: "Successful calls of the cluster",
     format: formatRate,
-    linesOf: clusterWideLines({ Writes: perSecondRateOf("writes"), Reads: perSecondRateOf("reads") }),
+    linesOf: clusterWideLines({ Writes: perSecondAggregator("writes"), Reads: perSecondAggregator("reads") }),
   },
   Errors: {
     about: "Calls that have failed",
     format: formatRate,
-    linesOf: perMemberLines(perSecondRateOf("errors")),
+    linesOf: perMemberLines(perSecondAggregator("errors")),
   },
   Latency: {
     about: "Reads and writes, also failed ones",
@@ -44,23 +44,23 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
     isLogarithmic: true,
     linesOf: clusterWideLines({
       Mean: meanLatencyMs,
-      "Highest p99": maxLatencyMs("latencyP99Us", "timedCalls"),
+      "Highest p99": maxLatencyAggregator("latencyP99Us", "timedCalls"),
     }),
   },
   Fsync: {
     about: "Highest p99 of syncing the log",
     format: formatDuration,
     isLogarithmic: true,
-    linesOf: perMemberLines(maxLatencyMs("fsyncP99Us", "fsyncs")),
+    linesOf: perMemberLines(maxLatencyAggregator("fsyncP99Us", "fsyncs")),
   },
   Calls: {
     about: "All calls of clients",
     format: formatRate,
-    linesOf: perMemberLines(perSecondRateOf("calls")),
+    linesOf: perMemberLines(perSecondAggregator("calls")),
   },
   CPU: {
     about: "100 % is one core",
-    format: (percent) => `${formatRounded(percent)} %`,
+    format: (percent) => `${formatCompactNumber(percent)} %`,
     linesOf: perMemberLines((points) => sum(points, "cpuUs") / sum(points, "durationMs") / 10),
   },
   Memory: {
@@ -78,11 +78,11 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
 /** Returns the start time of every interval of `stepMs` in the last `seconds`, including intervals without data. */
 export function intervalStartTimes({ nowMs, stepMs }: SeriesReply, seconds: number): readonly number[] {
   const first = Math.ceil((nowMs - 1000 * seconds) / stepMs);
-  const last = Math.floor((nowMs - SAMPLE_DELAY_MS) / stepMs);
+  const last = Math.floor((nowMs - OMITTED_RECENT_DATA_MS) / stepMs);
   return Array.from({ length: last - first + 1 }, (_, step) => (first + step) * stepMs);
 }
 
-function clusterWideLines(measures: Readonly<Record<string, PointAggregator>>): ChartKind["linesOf"] {
+function clusterWideLines(measures: Readonly<Record<string, PointAggregator>>): ChartDefinition["linesOf"] {
   return (members, times) => {
     const all = members.flatMap(({ points }) => points);
     return Object.entries(measures).map(([label, measure]) => ({
@@ -92,7 +92,7 @@ function clusterWideLines(measures: Readonly<Record<string, PointAggregator>>): 
   };
 }
 
-function perMemberLines(measure: PointAggregator): ChartKind["linesOf"] {
+function perMemberLines(measure: PointAggregator): ChartDefinition["linesOf"] {
   return (members, times) =>
     members.map(({ id, points }) => ({
       label: memberName(members, id),
@@ -120,7 +120,7 @@ function sum(points: readonly SeriesPoint[], field: keyof SeriesPoint): number {
  * Computes a rate per second as the members' total count divided by their longest sample duration. Summing the members'
  * own rates would count a client twice if it moves between members.
  */
-function perSecondRateOf(field: keyof SeriesPoint): PointAggregator {
+function perSecondAggregator(field: keyof SeriesPoint): PointAggregator {
   return (points) => (1000 * sum(points, field)) / Math.max(...points.map(({ durationMs }) => durationMs));
 }
 
@@ -129,7 +129,7 @@ function meanLatencyMs(points: readonly SeriesPoint[]): number | null {
   return calls === 0 ? null : sum(points, "latencySumUs") / calls / 1000;
 }
 
-function maxLatencyMs(field: keyof SeriesPoint, count: keyof SeriesPoint): PointAggregator {
+function maxLatencyAggregator(field: keyof SeriesPoint, count: keyof SeriesPoint): PointAggregator {
   return (points) =>
     sum(points, count) === 0 ? null : Math.max(...points.map((point) => point[field])) / 1000;
 }

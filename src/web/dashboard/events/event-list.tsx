@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import { formatCount, formatEventTime } from "../format.ts";
 import type { PollResult } from "../hooks.ts";
-import { MissingMembers } from "../missing-members.tsx";
+import { MissingMemberDataWarnings } from "../missing-members.tsx";
 import type { ShownJournal } from "./journal.ts";
 
 const EVENTS_PER_PAGE = 100;
@@ -10,10 +10,10 @@ export function EventsCard({ value: journal, error }: PollResult<ShownJournal>) 
   const [search, setSearch] = useState("");
   const [limit, setLimit] = useState(EVENTS_PER_PAGE);
   const [showsWarnings, setShowsWarnings] = useState(false);
-  const { events = [], eventsIncludingWarnings = [] } = journal ?? {};
-  const warnings = eventsIncludingWarnings.length - events.length;
-  const found = (showsWarnings || search !== "" ? eventsIncludingWarnings : events).filter(
-    ({ kind, text, detail }) => `${kind} ${text} ${detail}`.toLowerCase().includes(search.toLowerCase()),
+  const { events = [], allEvents = [] } = journal ?? {};
+  const warnings = allEvents.length - events.length;
+  const found = (showsWarnings || search !== "" ? allEvents : events).filter(({ kind, text, detail }) =>
+    `${kind} ${text} ${detail}`.toLowerCase().includes(search.toLowerCase()),
   );
   return (
     <section class="card stack" aria-label="Events">
@@ -27,7 +27,7 @@ export function EventsCard({ value: journal, error }: PollResult<ShownJournal>) 
         />
       </div>
       {error !== null && <p class="warning small">The events are not up to date. {error}</p>}
-      <MissingMembers what="records" members={journal?.members ?? []} />
+      <MissingMemberDataWarnings what="records" members={journal?.members ?? []} />
       {journal?.isRedacted && (
         <p class="muted small">Log in as root to see all events, with their authors.</p>
       )}

@@ -5,7 +5,7 @@ import { call, type ViewerRights } from "../api.ts";
 import { formatCount, formatEventTime, capitalizedMessage, toUtf8ByteString } from "../format.ts";
 import type { StatusColour } from "../health.ts";
 import { usePolling, type PollResult } from "../hooks.ts";
-import { formatName } from "../load/name.ts";
+import { formatKeyOrUserName } from "../load/name.ts";
 import { memberName } from "../../../health/naming.ts";
 
 const POLL_MS = 30_000;
@@ -17,7 +17,7 @@ const FAST_POLL_DURATION_MS = 6000;
 const TONE_BY_LOG_LEVEL = { info: "muted", warn: "warning", error: "bad" } as const;
 
 /** The event kinds that show whether a member is running. */
-const LIFECYCLE_KINDS: ReadonlySet<string> = new Set([
+const LIFECYCLE_EVENT_KINDS: ReadonlySet<string> = new Set([
   "started",
   "stopped",
   "crashed",
@@ -34,7 +34,7 @@ export interface ShownEvent extends JournalEvent {
 export interface ShownJournal extends EventsReply {
   /** All events except logged warnings, such as those about slow calls. Under load, the warnings would flood the list. */
   readonly events: readonly ShownEvent[];
-  readonly eventsIncludingWarnings: readonly ShownEvent[];
+  readonly allEvents: readonly ShownEvent[];
 }
 
 export function useJournal(
@@ -50,7 +50,7 @@ export function useJournal(
   const fetchJournal = async (): Promise<ShownJournal> => {
     const reply = await call<EventsReply>(authEnabled && user === "" ? "raftkv/Timeline" : "raftkv/Events");
     const all = reply.events.map((event) => toShownEvent(event, reply.members));
-    return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), eventsIncludingWarnings: all };
+    return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), allEvents: all };
   };
   return usePolling(fetchJournal, state === settled ? POLL_MS : FAST_POLL_MS, `${state} ${authEnabled}`);
 }
@@ -62,7 +62,7 @@ function toShownEvent(event: JournalEvent, members: EventsReply["members"]): Sho
     droppedMs > 0 && `events of this kind up to ${formatEventTime(droppedMs)} were dropped`,
     address !== "" && `from ${address}`,
     // The user name comes last, so that a crafted name cannot imitate an address.
-    user !== "" && `by ${formatName(toUtf8ByteString(user))}`,
+    user !== "" && `by ${formatKeyOrUserName(toUtf8ByteString(user))}`,
   ];
   return {
     ...event,
@@ -77,6 +77,6 @@ export function cleanStopTimeMs(
   events: readonly Pick<JournalEvent, "kind" | "member" | "timeMs">[],
   id: number,
 ): number | null {
-  const last = events.findLast(({ kind, member }) => member === id && LIFECYCLE_KINDS.has(kind));
+  const last = events.findLast(({ kind, member }) => member === id && LIFECYCLE_EVENT_KINDS.has(kind));
   return last?.kind === "stopped" ? last.timeMs : null;
 }

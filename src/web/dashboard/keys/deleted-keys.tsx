@@ -13,12 +13,18 @@ interface DeletedKeysProps {
   readonly substringFilter: ByteString;
   /** The changes from the live watch. They reveal keys that were created again after the search found them deleted. */
   readonly liveChanges: readonly ChangePreview[];
-  readonly selected: ByteString | null;
+  readonly selectedKey: ByteString | null;
   readonly onSelect: (key: ByteString) => void;
 }
 
 /** Lists deleted keys. The search starts only on a click, because it reads all changes of the range. */
-export function DeletedKeys({ range, substringFilter, liveChanges, selected, onSelect }: DeletedKeysProps) {
+export function DeletedKeys({
+  range,
+  substringFilter,
+  liveChanges,
+  selectedKey,
+  onSelect,
+}: DeletedKeysProps) {
   const [deletions, setDeletions] = useState<DeletionSearch | null>(null);
   const { isRunning, error, run } = useAction();
   const search = (known: DeletionSearch | null): void =>
@@ -35,7 +41,7 @@ export function DeletedKeys({ range, substringFilter, liveChanges, selected, onS
         <ul class="lines choices">
           {changes.map(({ key, revision, stamp }) => (
             <li key={key}>
-              <button aria-current={key === selected} onClick={() => onSelect(key)}>
+              <button aria-current={key === selectedKey} onClick={() => onSelect(key)}>
                 <span class="grow">
                   <span class="line mono">{displayText(key)}</span>
                   <span class="line muted small">{describeStamp(stamp)}</span>

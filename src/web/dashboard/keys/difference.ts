@@ -36,8 +36,8 @@ export function diffValues(before: ByteString, after: ByteString): readonly Diff
   const [oldText, newText] = [editableText(before), editableText(after)];
   const isText = oldText !== null && newText !== null;
   const runs = isText
-    ? computeDiffSections(oldText, newText, compareText)
-    : computeDiffSections(before, after, compareBytes);
+    ? computeDiffSections(oldText, newText, diffByWords)
+    : computeDiffSections(before, after, diffByBytes);
   const parts = runs.slice(0, MAX_DIFF_SECTIONS).flatMap((run) => elideMiddle(run, isText));
   const rest = runs.slice(MAX_DIFF_SECTIONS).some(({ kind }) => kind !== "same");
   return rest ? [...parts, { kind: "omitted", text: "further changes are not shown" }] : parts;
@@ -46,10 +46,10 @@ export function diffValues(before: ByteString, after: ByteString): readonly Diff
 /** A diff algorithm. It returns undefined if it exceeds the limits in `DIFF_LIMITS`. */
 type DiffAlgorithm = (before: string, after: string) => readonly Change[] | undefined;
 
-const compareText: DiffAlgorithm = (before, after) =>
+const diffByWords: DiffAlgorithm = (before, after) =>
   diffWordsWithSpace(before, after, DIFF_LIMITS) ?? diffLines(before, after, DIFF_LIMITS);
 
-const compareBytes: DiffAlgorithm = (before, after) => diffChars(before, after, DIFF_LIMITS);
+const diffByBytes: DiffAlgorithm = (before, after) => diffChars(before, after, DIFF_LIMITS);
 
 function computeDiffSections(before: string, after: string, compare: DiffAlgorithm): readonly DiffSection[] {
   const [old, next] = [Array.from(before), Array.from(after)];

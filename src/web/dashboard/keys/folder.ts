@@ -2,14 +2,19 @@
 import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
-import { intersection, isEmptyRange, keysWithPrefix } from "../../../engine/kv/key-range.ts";
-import type { PrefixChild, Size, Sizes, SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
+import { intersection, isEmptyRange, prefixKeyRange } from "../../../engine/kv/key-range.ts";
+import type {
+  PrefixChild,
+  KeyspaceSize,
+  PrefixSizes,
+  SizesQuery,
+} from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";
 import { capitalizedMessage } from "../format.ts";
 import { listKeys } from "./store.ts";
 
-const TIMEOUT_MS = 40_000;
-const RETRY_MS = 2000;
+const FETCH_TIMEOUT_MS = 40_000;
+const FETCH_RETRY_DELAY_MS = 2000;
 const MIN_REFRESH_DELAY_MS = 300;
 /**
  * The pause before a folder is fetched again, as a multiple of the last fetch's duration. A large folder that keeps
@@ -22,7 +27,7 @@ export type FolderQuery = Omit<SizesQuery, "separator" | "withoutDeleted">;
 export interface FolderEntry extends Pick<PrefixChild, "name" | "stem"> {
   readonly isFolder: boolean;
   /** The size of the key or folder; null if the leader's release does not report sizes. */
-  readonly size: Size | null;
+  readonly size: KeyspaceSize | null;
 }
 
 export interface Folder {
@@ -32,7 +37,7 @@ export interface Folder {
    * The folder's size, or null if the leader runs an older release that reports no sizes. In that case `entries` is a
    * flat list of keys, and the query's substring filter has no effect.
    */
-  readonly total: Size | null;
+  readonly total: KeyspaceSize | null;
   readonly entries: readonly FolderEntry[];
   readonly otherEntries: number;
 }
@@ -68,7 +73,7 @@ export function useFolder(query: FolderQuery, revision: number): Pick<FolderStat
       const pauseMs =
         result.error === null
           ? Math.max(MIN_REFRESH_DELAY_MS, REFRESH_DELAY_TO_FETCH_RATIO * (endMs - startMs))
-          : RETRY_MS;
+          : FETCH_RETRY_DELAY_MS;
       if (!attempt.signal.aborted) setLoaded({ ...result, queryJson: asked, nextAtMs: endMs + pauseMs });
     };
     const timer = setTimeout(
@@ -85,7 +90,7 @@ export function useFolder(query: FolderQuery, revision: number): Pick<FolderStat
 
 async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Folder> {
   const { prefix, containing, limit, byName } = query;
-  const range = intersection(query.range, keysWithPrefix(prefix));
+  const range = intersection(query.range, prefixKeyRange(prefix));
   if (isEmptyRange(range)) {
     const total = { keys: 0, bytes: 0, historyBytes: 0 };
     return { revision: Infinity, keys: 0, total, entries: [], otherEntries: 0 };
@@ -100,22 +105,22 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
     withoutDeleted: true,
   };
   try {
-    const either = AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]);
+    const either = AbortSignal.any([signal, AbortSignal.timeout(FETCH_TIMEOUT_MS)]);
     const response = await post("raftkv/Children", request, either);
-    const { revision, total, children, otherChildren }: Sizes<string> = await response.json();
+    const { revision, total, children, otherChildren }: PrefixSizes<string> = await response.json();
     const entries = children.map(({ name, stem, size }) => {
       return { name: atob(name), stem: atob(stem), isFolder: size.keys > 1, size };
     });
     return { revision, keys: total.keys, total, entries, otherEntries: otherChildren };
   } catch (error) {
     if (!isUnimplemented(error)) throw error;
-    const { keys, count, revision } = await listKeys(range, limit);
+    const { keys, totalKeyCount, readAtRevision } = await listKeys(range, limit);
     return {
-      revision,
-      keys: count,
+      revision: readAtRevision,
+      keys: totalKeyCount,
       total: null,
       entries: keys.map(entryForPlainKey),
-      otherEntries: count - keys.length,
+      otherEntries: totalKeyCount - keys.length,
     };
   }
 }

@@ -3,15 +3,15 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
-import { formatLease, formatEventTime } from "../format.ts";
-import { rangeJson, type Version } from "./store.ts";
+import { formatLeaseId, formatEventTime } from "../format.ts";
+import { keyRangeToJson, type Version } from "./store.ts";
 import type { AsJson, ChangesReply, PastVersion, Stamp } from "../../../net/wire/wire.ts";
 
 const VERSIONS_PER_PAGE = 10;
 const CHANGES_PER_SEARCH_PAGE = 1000;
-/** A search for deleted keys pauses after MAX_PAGES_PER_SEARCH pages or MAX_KEYS_PER_SEARCH keys, until the user asks for more. */
+/** A search for deleted keys pauses after MAX_PAGES_PER_SEARCH pages or MAX_DELETIONS_PER_SEARCH keys, until the user asks for more. */
 const MAX_PAGES_PER_SEARCH = 20;
-const MAX_KEYS_PER_SEARCH = 100;
+const MAX_DELETIONS_PER_SEARCH = 100;
 
 export interface StampedVersion extends Version {
   /** The time and author of the change; null if they are unknown. */
@@ -64,7 +64,7 @@ export interface DeletionSearch extends LoadedHistory {
 
 /** Continues a search for the keys of a range whose last change is a deletion. */
 export async function findDeletions(range: KeyRange, known: DeletionSearch | null): Promise<DeletionSearch> {
-  const { key, range_end: rangeEnd } = rangeJson(range);
+  const { key, range_end: rangeEnd } = keyRangeToJson(range);
   const seen = new Set(known?.seenKeys);
   const found: StampedVersion[] = [];
   let cursor = known?.cursor ?? "";
@@ -75,7 +75,7 @@ export async function findDeletions(range: KeyRange, known: DeletionSearch | nul
       seen.add(change.key);
     }
     cursor = page.cursor;
-    if (cursor === "" || pages === MAX_PAGES_PER_SEARCH || found.length >= MAX_KEYS_PER_SEARCH) {
+    if (cursor === "" || pages === MAX_PAGES_PER_SEARCH || found.length >= MAX_DELETIONS_PER_SEARCH) {
       return { ...page, changes: [...(known?.changes ?? []), ...found], seenKeys: seen };
     }
   }
@@ -87,7 +87,7 @@ export function describeStamp(stamp: Stamp | null): string {
   const { timeMs, user, address, lease, expired } = stamp;
   const facts = [
     formatEventTime(timeMs),
-    lease === "" ? "" : `lease ${formatLease(lease)} ${expired ? "expired" : "revoked"}`,
+    lease === "" ? "" : `lease ${formatLeaseId(lease)} ${expired ? "expired" : "revoked"}`,
     // The user name comes last, so that a crafted name cannot imitate an address or a lease.
     address === "" ? "" : `from ${address}`,
     user === "" ? "" : `by ${user}`,

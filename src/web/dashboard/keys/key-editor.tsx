@@ -3,7 +3,7 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { hasErrorName } from "../../../client-core/classify.ts";
 import { Alert } from "../alert.tsx";
-import { editableText, formatCount, formatLease, displayText, toUtf8ByteString } from "../format.ts";
+import { editableText, formatCount, formatLeaseId, displayText, toUtf8ByteString } from "../format.ts";
 import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { KeyHistoryPanel } from "./key-history.tsx";
@@ -38,14 +38,14 @@ async function restoreVersion({ key, value, lease }: Version, seen: KeyState): P
   if (seen.current !== null) return writeKey(key, value, seen.current);
   // Another client may have created and deleted the key since it was read. A transaction's comparison cannot detect
   // that, so check the key's history.
-  if (await hasChangedAfter(key, seen.revision)) {
+  if (await hasChangedAfter(key, seen.readAtRevision)) {
     throw new Error("Nothing was written: another client has changed the key.");
   }
   try {
     await writeKey(key, value, null, lease);
   } catch (cause) {
     if (!hasErrorName(cause, "leaseNotFound")) throw cause;
-    const ended = `lease ${formatLease(lease)} has ended`;
+    const ended = `lease ${formatLeaseId(lease)} has ended`;
     if (!confirm(`The ${ended}. Restore the key without a lease, so that it never expires?`)) {
       throw new Error(`Nothing was written: the ${ended}.`, { cause });
     }
@@ -61,9 +61,9 @@ function useFocusOnMount<E extends HTMLElement>() {
 }
 
 interface KeyEditorProps {
-  readonly name: ByteString;
+  readonly keyName: ByteString;
   /** The revision of the key's latest change that the page's watch has reported. */
-  readonly latestRevision: number;
+  readonly latestModRevision: number;
   readonly mayWrite: boolean;
   readonly onWritten: (key: ByteString) => void;
 }
@@ -72,33 +72,33 @@ interface KeyEditorProps {
  * Edits one key. A change by another client never replaces the draft, and a save never overwrites a version that the
  * user has not seen.
  */
-export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEditorProps) {
+export function KeyEditor({ keyName, latestModRevision, mayWrite, onWritten }: KeyEditorProps) {
   const heading = useFocusOnMount<HTMLHeadingElement>();
   const [state, setState] = useState<KeyState | null>(null);
   const [loads, setLoads] = useState(0);
   const [draft, setDraft] = useState(draftFromVersion(null));
   const { isRunning, error, run } = useAction();
   const current = state?.current ?? null;
-  const isOutdated = !isRunning && state !== null && latestRevision > state.revision;
+  const isOutdated = !isRunning && state !== null && latestModRevision > state.readAtRevision;
 
   const load = async (): Promise<void> => {
-    const loaded = await fetchKey(name);
+    const loaded = await fetchKey(keyName);
     setState(loaded);
     setLoads((count) => count + 1);
     setDraft(draftFromVersion(loaded.current));
   };
   const change = async (write: Promise<void>): Promise<void> => {
     await write;
-    onWritten(name);
+    onWritten(keyName);
     await load();
   };
-  const save = async (): Promise<void> => change(writeKey(name, draftToBytes(draft), current));
+  const save = async (): Promise<void> => change(writeKey(keyName, draftToBytes(draft), current));
   const remove = async (): Promise<void> => {
-    if (confirm(`Delete ${displayText(name)}?`)) await change(writeKey(name, null, current));
+    if (confirm(`Delete ${displayText(keyName)}?`)) await change(writeKey(keyName, null, current));
   };
   const restore = async (version: Version, seen: KeyState): Promise<void> => {
     await restoreVersion(version, seen);
-    onWritten(name);
+    onWritten(keyName);
     run(load);
     heading.current?.focus();
   };
@@ -108,7 +108,7 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
     <section class="card stack" aria-label="Editor">
       <div>
         <h2 ref={heading} class="mono" tabIndex={-1}>
-          {displayText(name)}
+          {displayText(keyName)}
         </h2>
         <p class="muted small" role="status">
           {state === null ? isRunning && "Loading…" : describeVersion(current)}
@@ -154,8 +154,8 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
       {state !== null && (
         <KeyHistoryPanel
           key={loads}
-          name={name}
-          revision={state.revision}
+          keyName={keyName}
+          readAtRevision={state.readAtRevision}
           onRestore={mayWrite ? (version) => restore(version, state) : null}
         />
       )}
@@ -167,16 +167,16 @@ function describeVersion(shown: Version | null): string {
   if (shown === null) return "This key does not exist.";
   const { version, revision, value, lease } = shown;
   const facts = `Version ${formatCount(version)} · revision ${formatCount(revision)} · ${formatSize(value.length)}`;
-  return lease === "0" ? facts : `${facts} · lease ${formatLease(lease)}`;
+  return lease === "0" ? facts : `${facts} · lease ${formatLeaseId(lease)}`;
 }
 
-interface NewKeyProps {
+interface NewKeyFormProps {
   readonly prefix: string;
   /** Called with the created key, or with null if the user has cancelled. */
   readonly onDone: (key: ByteString | null) => void;
 }
 
-export function NewKey({ prefix, onDone }: NewKeyProps) {
+export function NewKeyForm({ prefix, onDone }: NewKeyFormProps) {
   const input = useFocusOnMount<HTMLInputElement>();
   const [key, setKey] = useState(prefix);
   const [value, setValue] = useState("");

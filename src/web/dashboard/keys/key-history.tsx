@@ -11,18 +11,19 @@ import { formatObjectsForDiff, valueSummary } from "../kubernetes/stored-object.
 import type { Version } from "./store.ts";
 
 interface KeyHistoryProps {
-  readonly name: ByteString;
+  readonly keyName: ByteString;
   /** The revision at which the editor read the key. Later changes are not listed, so that the list matches the editor. */
-  readonly revision: number;
+  readonly readAtRevision: number;
   /** Restores an old version; null if the user may not write the key. */
   readonly onRestore: ((version: Version) => Promise<void>) | null;
 }
 
-export function KeyHistoryPanel({ name, revision, onRestore }: KeyHistoryProps) {
+export function KeyHistoryPanel({ keyName, readAtRevision, onRestore }: KeyHistoryProps) {
   const [history, setHistory] = useState<LoadedHistory | null>(null);
   const [selected, setSelected] = useState<StampedVersion | null>(null);
   const { isRunning, error, run } = useAction();
-  const loadMore = (): void => run(async () => setHistory(await fetchKeyHistory(name, revision, history)));
+  const loadMore = (): void =>
+    run(async () => setHistory(await fetchKeyHistory(keyName, readAtRevision, history)));
   useLayoutEffect(loadMore, []);
   const changes = history?.changes ?? [];
 
@@ -54,8 +55,8 @@ export function KeyHistoryPanel({ name, revision, onRestore }: KeyHistoryProps) 
       {selected !== null && (
         <VersionComparison
           key={selected.revision}
-          change={selected}
-          changes={changes}
+          selectedVersion={selected}
+          loadedVersions={changes}
           onRestore={onRestore}
         />
       )}
@@ -84,25 +85,28 @@ export function EndOfHistoryNotice({
 }
 
 interface VersionComparisonProps extends Pick<KeyHistoryProps, "onRestore"> {
-  readonly change: StampedVersion;
-  readonly changes: readonly StampedVersion[];
+  readonly selectedVersion: StampedVersion;
+  readonly loadedVersions: readonly StampedVersion[];
 }
 
 /** Shows the diff between a version of a key and its previous version. The user can pick a different version to compare with. */
-function VersionComparison({ change, changes, onRestore }: VersionComparisonProps) {
+function VersionComparison({ selectedVersion, loadedVersions, onRestore }: VersionComparisonProps) {
   const [other, setOther] = useState<Version | null>(null);
   const { isRunning, error, run } = useAction();
-  const others = changes.filter((each) => each !== change && each.version > 0);
-  const base = other ?? change.previous;
-  const [older, newer] = base !== null && base.revision > change.revision ? [change, base] : [base, change];
+  const others = loadedVersions.filter((each) => each !== selectedVersion && each.version > 0);
+  const base = other ?? selectedVersion.previous;
+  const [older, newer] =
+    base !== null && base.revision > selectedVersion.revision
+      ? [selectedVersion, base]
+      : [base, selectedVersion];
   // For a deletion, the deleted version is shown and can be restored.
-  const shown = change.version === 0 ? change.previous : change;
-  const isPresent = change === changes[0] && change.version > 0;
+  const shown = selectedVersion.version === 0 ? selectedVersion.previous : selectedVersion;
+  const isPresent = selectedVersion === loadedVersions[0] && selectedVersion.version > 0;
 
   return (
     <section class="stack" aria-label="Difference">
       <div class="row">
-        <h3>Revision {formatCount(change.revision)}</h3>
+        <h3>Revision {formatCount(selectedVersion.revision)}</h3>
         <span class="grow" />
         <label class="row">
           <span class="muted">Compare with</span>
@@ -111,19 +115,19 @@ function VersionComparison({ change, changes, onRestore }: VersionComparisonProp
             {others.map((each) => (
               <option key={each.revision}>
                 revision {formatCount(each.revision)}
-                {each === changes[0] && " (latest)"}
+                {each === loadedVersions[0] && " (latest)"}
               </option>
             ))}
           </select>
         </label>
       </div>
       <ObjectView value={shown?.value ?? ""} comparedValue={base?.value ?? ""}>
-        {base === null && change.isPreviousCompacted ? (
+        {base === null && selectedVersion.isPreviousCompacted ? (
           <p class="muted">The version before was compacted.</p>
         ) : (
-          <Difference older={older} newer={newer} />
+          <VersionDiff older={older} newer={newer} />
         )}
-        {shown !== null && <WholeValue version={shown} />}
+        {shown !== null && <FullValueView version={shown} />}
       </ObjectView>
       <Alert error={error} />
       {shown !== null && onRestore !== null && !isPresent && (
@@ -138,7 +142,7 @@ function VersionComparison({ change, changes, onRestore }: VersionComparisonProp
 }
 
 /** Shows the diff between two versions. `older` is null if the key did not exist. */
-function Difference({ older, newer }: { readonly older: Version | null; readonly newer: Version }) {
+function VersionDiff({ older, newer }: { readonly older: Version | null; readonly newer: Version }) {
   const [parts, isByFields] = useMemo(() => {
     const values = [older?.value ?? "", newer.value] as const;
     const outlines = formatObjectsForDiff(...values);
@@ -175,7 +179,7 @@ function renderDiffPart({ kind, text }: DifferencePart) {
 }
 
 /** Shows a whole value in a collapsed section. It is rendered only when opened, because a value can be megabytes long. */
-function WholeValue({ version: { value, revision } }: { readonly version: Version }) {
+function FullValueView({ version: { value, revision } }: { readonly version: Version }) {
   const [isOpen, setOpen] = useState(false);
   const text = useMemo(() => editableText(value), [value]);
   const title = `All of revision ${formatCount(revision)}${text === null ? ", in base64" : ""}`;

@@ -4,25 +4,25 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import {
   DEFAULT_LISTED_CHILDREN,
   MAX_LISTED_CHILDREN,
-  type Size,
+  type KeyspaceSize,
 } from "../../../engine/kv/sizes/size-types.ts";
-import { OutageContext, BackgroundErrorAlert } from "../alert.tsx";
+import { OutageReasonContext, BackgroundErrorAlert } from "../alert.tsx";
 import { formatCount, formatKeyCount, preview, displayText } from "../format.ts";
 import { useFolder, type FolderEntry, type Folder, type FolderQuery } from "./folder.ts";
 
 interface TreeProps {
   readonly query: Omit<FolderQuery, "limit">;
   /** The newest revision that the page has seen. Folders that were loaded before it are reloaded. */
-  readonly revision: number;
+  readonly newestSeenRevision: number;
   readonly watchError: string | null;
-  readonly selected: ByteString | null;
+  readonly selectedKey: ByteString | null;
   readonly onSelect: (key: ByteString) => void;
 }
 
 /** Shows the keys as a tree, with "/" as the folder separator. A folder is loaded when it is opened. */
 export function KeyTree(tree: TreeProps) {
   const [limit, setLimit] = useState(DEFAULT_LISTED_CHILDREN);
-  const { folder, error } = useFolder({ ...tree.query, limit }, tree.revision);
+  const { folder, error } = useFolder({ ...tree.query, limit }, tree.newestSeenRevision);
   if (folder === null) return <LoadingOrError error={error ?? tree.watchError} />;
   const { keys, total } = folder;
   return (
@@ -47,55 +47,75 @@ export function KeyTree(tree: TreeProps) {
             </>
           )}
         </p>
-        <Entries tree={tree} folder={folder} parent="" limit={limit} onLimitChange={setLimit} />
+        <Entries
+          treeProps={tree}
+          folder={folder}
+          parentPrefix=""
+          maxEntries={limit}
+          onMaxEntriesChange={setLimit}
+        />
       </div>
     </>
   );
 }
 
 function LoadingOrError({ error }: { readonly error: string | null }) {
-  if (useContext(OutageContext) !== null)
+  if (useContext(OutageReasonContext) !== null)
     return <p class="muted">The keys appear when the cluster serves again.</p>;
   return error === null ? <p class="muted small">Loading…</p> : <BackgroundErrorAlert error={error} />;
 }
 
-function OpenFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefix: ByteString }) {
+function ExpandedFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefix: ByteString }) {
   const [limit, setLimit] = useState(DEFAULT_LISTED_CHILDREN);
-  const { folder, error } = useFolder({ ...tree.query, prefix, limit }, tree.revision);
+  const { folder, error } = useFolder({ ...tree.query, prefix, limit }, tree.newestSeenRevision);
   return (
     <div class="tree-level">
       {(folder === null || error !== null) && <LoadingOrError error={error} />}
       {folder !== null && (
-        <Entries tree={tree} folder={folder} parent={prefix} limit={limit} onLimitChange={setLimit} />
+        <Entries
+          treeProps={tree}
+          folder={folder}
+          parentPrefix={prefix}
+          maxEntries={limit}
+          onMaxEntriesChange={setLimit}
+        />
       )}
     </div>
   );
 }
 
 interface EntriesProps {
-  readonly tree: TreeProps;
+  readonly treeProps: TreeProps;
   readonly folder: Folder;
   /** The prefix that the parent folder's row already shows. It is cut from the entries' names. */
-  readonly parent: ByteString;
-  readonly limit: number;
-  readonly onLimitChange: (limit: number) => void;
+  readonly parentPrefix: ByteString;
+  readonly maxEntries: number;
+  readonly onMaxEntriesChange: (limit: number) => void;
 }
 
-function Entries({ tree, folder, parent, limit, onLimitChange }: EntriesProps) {
+function Entries({ treeProps, folder, parentPrefix, maxEntries, onMaxEntriesChange }: EntriesProps) {
   const { entries, otherEntries } = folder;
   // With very long names, the server returns fewer entries than `limit`. A higher limit would then not help.
-  const canGrow = limit < MAX_LISTED_CHILDREN && entries.length >= limit;
+  const canGrow = maxEntries < MAX_LISTED_CHILDREN && entries.length >= maxEntries;
   return (
     <>
       <ul>
         {entries.map((entry) => (
-          <Row key={entry.name} tree={tree} entry={entry} parent={parent} folder={folder} />
+          <Row
+            key={entry.name}
+            treeProps={treeProps}
+            entry={entry}
+            parentPrefix={parentPrefix}
+            folder={folder}
+          />
         ))}
       </ul>
       {otherEntries > 0 && (
         <p class="row muted small tree-more">
           {canGrow && (
-            <button onClick={() => onLimitChange(Math.min(MAX_LISTED_CHILDREN, 2 * limit))}>Show more</button>
+            <button onClick={() => onMaxEntriesChange(Math.min(MAX_LISTED_CHILDREN, 2 * maxEntries))}>
+              Show more
+            </button>
           )}
           {formatCount(otherEntries)} more. Search to find them.
         </p>
@@ -104,18 +124,18 @@ function Entries({ tree, folder, parent, limit, onLimitChange }: EntriesProps) {
   );
 }
 
-interface RowProps extends Pick<EntriesProps, "tree" | "folder" | "parent"> {
+interface RowProps extends Pick<EntriesProps, "treeProps" | "folder" | "parentPrefix"> {
   readonly entry: FolderEntry;
 }
 
-function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps) {
-  const hasSelected = tree.selected?.startsWith(stem) === true;
+function Row({ treeProps, entry: { stem, isFolder, size }, parentPrefix, folder }: RowProps) {
+  const hasSelected = treeProps.selectedKey?.startsWith(stem) === true;
   const [isOpen, setOpen] = useState(hasSelected || folder.entries.length === 1);
   useEffect(() => {
     if (hasSelected) setOpen(true);
-  }, [tree.selected]);
+  }, [treeProps.selectedKey]);
   // A key that equals its folder's prefix is shown in full, instead of as an empty name.
-  const name = stem.slice(parent.length) || stem;
+  const name = stem.slice(parentPrefix.length) || stem;
   const share =
     size && folder.total ? (100 * bytesIncludingHistory(size)) / bytesIncludingHistory(folder.total) : 0;
   return (
@@ -124,11 +144,13 @@ function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps
         class="tree-row"
         style={{ "--share": `${share}%` }}
         aria-expanded={isFolder ? isOpen : undefined}
-        aria-current={!isFolder && stem === tree.selected}
-        onClick={() => (isFolder ? setOpen(!isOpen) : tree.onSelect(stem))}
+        aria-current={!isFolder && stem === treeProps.selectedKey}
+        onClick={() => (isFolder ? setOpen(!isOpen) : treeProps.onSelect(stem))}
       >
         <span class="grow">
-          <bdi class="mono">{name.length > MAX_NAME_BYTES ? `${preview(name)}…` : displayText(name)}</bdi>{" "}
+          <bdi class="mono">
+            {name.length > MAX_SHOWN_NAME_BYTES ? `${preview(name)}…` : displayText(name)}
+          </bdi>{" "}
           {isFolder && size !== null && <span class="muted small count">{formatKeyCount(size.keys)}</span>}
         </span>
         {size !== null && (
@@ -138,14 +160,14 @@ function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps
           </>
         )}
       </button>
-      {isFolder && isOpen && <OpenFolder key={stem} tree={tree} prefix={stem} />}
+      {isFolder && isOpen && <ExpandedFolder key={stem} tree={treeProps} prefix={stem} />}
     </li>
   );
 }
 
 /** The tree truncates longer key names. The editor shows them in full. */
-const MAX_NAME_BYTES = 400;
+const MAX_SHOWN_NAME_BYTES = 400;
 
-function bytesIncludingHistory({ bytes, historyBytes }: Size): number {
+function bytesIncludingHistory({ bytes, historyBytes }: KeyspaceSize): number {
   return bytes + historyBytes;
 }

@@ -5,20 +5,20 @@ import {
   intersection,
   isEmptyRange,
   isInRange,
-  keysWithPrefix,
+  prefixKeyRange,
   onlyKeyOf,
   singleKey,
   type KeyRange,
 } from "../../../engine/kv/key-range.ts";
-import { OutageContext } from "../alert.tsx";
+import { OutageReasonContext } from "../alert.tsx";
 import type { ViewerRights } from "../api.ts";
 import { DeletedKeys } from "./deleted-keys.tsx";
 import { editableText, formatCount, displayText, toUtf8ByteString } from "../format.ts";
 import { useRerenderOnEvent } from "../hooks.ts";
-import { KeyEditor, NewKey } from "./key-editor.tsx";
+import { KeyEditor, NewKeyForm } from "./key-editor.tsx";
 import { keyLinkToUrlHash, keyLinkFromUrlHash, type KeyLink } from "./key-link.ts";
 import { KeyTree } from "./key-tree.tsx";
-import { MAX_CHANGES_PER_SECOND, useLiveKeys, type ChangePreview } from "./live-keys.ts";
+import { MAX_CHANGES_PER_SECOND, useLiveChanges, type ChangePreview } from "./live-keys.ts";
 
 /** The debounce delay of the search field. */
 const SEARCH_DEBOUNCE_MS = 200;
@@ -73,7 +73,7 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
       <KeyBrowser
         link={link}
         readableRange={scope}
-        mayCreate={permissions.some(({ access }) => access !== "read")}
+        mayCreateKeys={permissions.some(({ access }) => access !== "read")}
         mayWrite={(key) => writable.covers(singleKey(key))}
       />
     </>
@@ -83,11 +83,11 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
 interface KeyBrowserProps {
   readonly link: KeyLink;
   readonly readableRange: KeyRange;
-  readonly mayCreate: boolean;
+  readonly mayCreateKeys: boolean;
   readonly mayWrite: (key: ByteString) => boolean;
 }
 
-function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProps) {
+function KeyBrowser({ link, readableRange, mayCreateKeys, mayWrite }: KeyBrowserProps) {
   const { search, match, key: selected } = link;
   const [prefix, containing] = match === "prefix" ? [search, ""] : ["", search];
   const [isCreating, setCreating] = useState(false);
@@ -98,8 +98,8 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
   // by all tabs.
   useRerenderOnEvent(document, "visibilitychange");
   const isLive = watch === "live" && !document.hidden;
-  const range = intersection(readableRange, keysWithPrefix(prefix));
-  const { revision, changes, error } = useLiveKeys({
+  const range = intersection(readableRange, prefixKeyRange(prefix));
+  const { newestSeenRevision, changes, error } = useLiveChanges({
     range,
     isLive,
     reloadCount: reloads,
@@ -121,7 +121,7 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
     <>
       <div class="columns">
         <section class="card stack" aria-label="Keys">
-          <Search link={link} />
+          <KeySearchField link={link} />
           <div class="row">
             <select
               aria-label="Order"
@@ -131,14 +131,14 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
               <option selected={!byName}>Largest first</option>
             </select>
             <span class="grow" />
-            {mayCreate && <button onClick={() => setCreating(true)}>New key</button>}
+            {mayCreateKeys && <button onClick={() => setCreating(true)}>New key</button>}
           </div>
           <KeyTree
             key={searched}
             query={{ prefix, containing, range: readableRange, byName }}
-            revision={revision ?? 0}
+            newestSeenRevision={newestSeenRevision ?? 0}
             watchError={error}
-            selected={selected}
+            selectedKey={selected}
             onSelect={select}
           />
           {prefix !== "" && prefix !== selected && isInRange(prefix, readableRange) && (
@@ -150,20 +150,20 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
               range={range}
               substringFilter={containing}
               liveChanges={changes}
-              selected={selected}
+              selectedKey={selected}
               onSelect={select}
             />
           )}
         </section>
-        {isCreating && <NewKey prefix={editableText(prefix) ?? ""} onDone={onWritten} />}
+        {isCreating && <NewKeyForm prefix={editableText(prefix) ?? ""} onDone={onWritten} />}
         {!isCreating && selected === null && (
           <p class="card empty muted">Select a key to see its value and its history.</p>
         )}
         {!isCreating && selected !== null && (
           <KeyEditor
             key={selected}
-            name={selected}
-            latestRevision={changes.find(({ key }) => key === selected)?.revision ?? 0}
+            keyName={selected}
+            latestModRevision={changes.find(({ key }) => key === selected)?.revision ?? 0}
             mayWrite={mayWrite(selected)}
             onWritten={onWritten}
           />
@@ -172,7 +172,7 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
       <LiveChangesCard
         changes={changes.filter(({ key }) => isInRange(key, range) && key.includes(containing))}
         state={watch}
-        isConnected={revision !== null}
+        isConnected={newestSeenRevision !== null}
         onStateChange={setWatch}
       />
     </>
@@ -183,7 +183,7 @@ function KeyBrowser({ link, readableRange, mayCreate, mayWrite }: KeyBrowserProp
  * The search field. It replaces the URL instead of adding to the browser's history, so that "back" does not undo single
  * letters.
  */
-function Search({ link: { search, match } }: { readonly link: KeyLink }) {
+function KeySearchField({ link: { search, match } }: { readonly link: KeyLink }) {
   const [typed, setTyped] = useState<string | null>(null);
   useEffect(() => {
     if (typed === null) return undefined;
@@ -229,7 +229,7 @@ interface LiveChangesCardProps {
 
 function LiveChangesCard({ changes, state, isConnected, onStateChange }: LiveChangesCardProps) {
   const isLive = state === "live";
-  const isServed = useContext(OutageContext) === null;
+  const isServed = useContext(OutageReasonContext) === null;
   return (
     <section class="card stack" aria-label="Watch">
       <div class="row">
@@ -274,7 +274,7 @@ function describeRange(range: KeyRange): string {
   const start = displayText(range.start);
   if (onlyKeyOf(range) !== null) return start;
   if (range.end === null) return range.start <= "\0" ? "all keys" : `from ${start}`;
-  return range.end === keysWithPrefix(range.start).end
+  return range.end === prefixKeyRange(range.start).end
     ? `${start}…`
     : `${start} to ${displayText(range.end)}`;
 }

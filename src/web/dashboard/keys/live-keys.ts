@@ -5,7 +5,7 @@ import { valueSummary } from "../kubernetes/stored-object.ts";
 import { listKeys, watchKeys, type Version } from "./store.ts";
 
 const MAX_LISTED_CHANGES = 100;
-const RETRY_MS = 2000;
+const WATCH_RETRY_DELAY_MS = 2000;
 /** Changes that arrive within this time are rendered together. */
 const RENDER_DELAY_MS = 50;
 
@@ -19,15 +19,15 @@ export interface ChangePreview extends Pick<Version, "key" | "revision" | "versi
   readonly preview: string;
 }
 
-interface LiveKeys {
+interface LiveChanges {
   /** The newest revision that the page has seen; null while it is not connected. */
-  readonly revision: number | null;
+  readonly newestSeenRevision: number | null;
   /** The most recent changes, newest first. */
   readonly changes: readonly ChangePreview[];
   readonly error: string | null;
 }
 
-interface LiveKeysOptions {
+interface LiveChangesOptions {
   readonly range: KeyRange;
   readonly isLive: boolean;
   /** A counter that the caller increments to read the revision again. */
@@ -36,29 +36,34 @@ interface LiveKeysOptions {
 }
 
 /** Watches a range. After a failure, it starts again at the present revision. */
-export function useLiveKeys({ range, isLive, reloadCount, onTooManyChanges }: LiveKeysOptions): LiveKeys {
-  const [state, setState] = useState<LiveKeys>({ revision: null, changes: [], error: null });
+export function useLiveChanges({
+  range,
+  isLive,
+  reloadCount,
+  onTooManyChanges,
+}: LiveChangesOptions): LiveChanges {
+  const [state, setState] = useState<LiveChanges>({ newestSeenRevision: null, changes: [], error: null });
   useEffect(() => {
     let { changes } = state;
     let attempt = new AbortController();
 
     const follow = async (signal: AbortSignal): Promise<void> => {
-      if (isEmptyRange(range)) return setState({ revision: 0, changes, error: null });
-      let { revision } = await listKeys(range, 1);
+      if (isEmptyRange(range)) return setState({ newestSeenRevision: 0, changes, error: null });
+      let { readAtRevision } = await listKeys(range, 1);
       let rendering: number | null = null;
       const render = (): void => {
         rendering = null;
-        if (!signal.aborted) setState({ revision, changes, error: null });
+        if (!signal.aborted) setState({ newestSeenRevision: readAtRevision, changes, error: null });
       };
       render();
       if (!isLive) return;
       let second = { endMs: 0, changes: 0 };
-      for await (const change of watchKeys(range, revision, signal)) {
+      for await (const change of watchKeys(range, readAtRevision, signal)) {
         if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
         if (++second.changes > MAX_CHANGES_PER_SECOND) break;
         const { value, ...rest } = change;
         changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_LISTED_CHANGES);
-        revision = change.revision;
+        readAtRevision = change.revision;
         rendering ??= window.setTimeout(render, RENDER_DELAY_MS);
       }
       render();
@@ -70,8 +75,8 @@ export function useLiveKeys({ range, isLive, reloadCount, onTooManyChanges }: Li
       follow(attempt.signal).catch((error: unknown) => {
         if (attempt.signal.aborted) return;
         attempt.abort();
-        setState({ revision: null, changes, error: capitalizedMessage(error) });
-        timer = setTimeout(start, RETRY_MS);
+        setState({ newestSeenRevision: null, changes, error: capitalizedMessage(error) });
+        timer = setTimeout(start, WATCH_RETRY_DELAY_MS);
       });
     };
 

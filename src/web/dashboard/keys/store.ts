@@ -19,19 +19,19 @@ export interface Version {
 interface KeyListing {
   readonly keys: readonly ByteString[];
   /** The number of keys in the whole range. */
-  readonly count: number;
-  readonly revision: number;
+  readonly totalKeyCount: number;
+  readonly readAtRevision: number;
 }
 
 type KeyValueJson = Partial<Record<"key" | "value" | "mod_revision" | "version" | "lease", string>>;
 
-interface RangeJson {
+interface RangeResponseJson {
   readonly header: { readonly revision: string };
   readonly kvs?: readonly KeyValueJson[];
   readonly count?: string;
 }
 
-interface WatchJson {
+interface WatchResponseJson {
   readonly result?: {
     readonly events?: readonly { readonly kv: KeyValueJson }[];
     readonly canceled?: boolean;
@@ -41,11 +41,15 @@ interface WatchJson {
 }
 
 export async function listKeys(range: KeyRange, limit: number): Promise<KeyListing> {
-  const { header, kvs = [], count = 0 } = await readRange({ ...rangeJson(range), limit, keys_only: true });
+  const {
+    header,
+    kvs = [],
+    count = 0,
+  } = await readRange({ ...keyRangeToJson(range), limit, keys_only: true });
   return {
     keys: kvs.map(({ key = "" }) => atob(key)),
-    count: Number(count),
-    revision: Number(header.revision),
+    totalKeyCount: Number(count),
+    readAtRevision: Number(header.revision),
   };
 }
 
@@ -53,12 +57,12 @@ export interface KeyState {
   /** The key's current version; null if it does not exist. */
   readonly current: Version | null;
   /** The store's revision at the time of the read. */
-  readonly revision: number;
+  readonly readAtRevision: number;
 }
 
 export async function fetchKey(key: ByteString): Promise<KeyState> {
   const { header, kvs = [] } = await readRange({ key: btoa(key) });
-  return { current: kvs.map(versionFromJson)[0] ?? null, revision: Number(header.revision) };
+  return { current: kvs.map(versionFromJson)[0] ?? null, readAtRevision: Number(header.revision) };
 }
 
 /**
@@ -90,7 +94,7 @@ export async function* watchKeys(
   revision: number,
   signal: AbortSignal,
 ): AsyncGenerator<Version> {
-  const request = { ...rangeJson(range), start_revision: revision + 1, fragment: true };
+  const request = { ...keyRangeToJson(range), start_revision: revision + 1, fragment: true };
   const { body } = await post("watch", { create_request: request }, signal);
   const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -98,7 +102,7 @@ export async function* watchKeys(
     const lines = (rest + read.value).split("\n");
     rest = lines.pop() ?? "";
     for (const line of lines) {
-      const { result, error }: WatchJson = JSON.parse(line);
+      const { result, error }: WatchResponseJson = JSON.parse(line);
       if (result === undefined || result.canceled === true) {
         throw new Error(error?.message ?? result?.cancel_reason ?? "The watch was cancelled.");
       }
@@ -109,7 +113,7 @@ export async function* watchKeys(
 }
 
 /** Converts a key range to the fields of an etcd request, in which a zero byte means no lower or upper bound. */
-export function rangeJson({ start, end }: KeyRange): Record<"key" | "range_end", string> {
+export function keyRangeToJson({ start, end }: KeyRange): Record<"key" | "range_end", string> {
   return { key: btoa(start || "\0"), range_end: btoa(end ?? "\0") };
 }
 
@@ -130,9 +134,9 @@ function versionFromJson({
 }
 
 /** Reads a range linearizably. A standby cluster refuses linearizable reads, so it is asked again with a serializable one. */
-function readRange(request: object): Promise<RangeJson> {
-  return call<RangeJson>("kv/range", request).catch((error: unknown) => {
+function readRange(request: object): Promise<RangeResponseJson> {
+  return call<RangeResponseJson>("kv/range", request).catch((error: unknown) => {
     if (!hasErrorName(error, "standby")) throw error;
-    return call<RangeJson>("kv/range", { ...request, serializable: true });
+    return call<RangeResponseJson>("kv/range", { ...request, serializable: true });
   });
 }

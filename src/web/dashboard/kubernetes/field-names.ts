@@ -84,9 +84,9 @@ const POD_STATUS: FieldSchema = {
   9: "qosClass",
 };
 
-const SELECTOR = ["selector", { 1: ["matchLabels", "map"] }] as const;
+const SELECTOR_FIELD = ["selector", { 1: ["matchLabels", "map"] }] as const;
 const POD_TEMPLATE_FIELD = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC] }] as const;
-const REPLICA_SET_SPEC: FieldSchema = { 1: "replicas", 2: SELECTOR, 3: POD_TEMPLATE_FIELD };
+const REPLICA_SET_SPEC: FieldSchema = { 1: "replicas", 2: SELECTOR_FIELD, 3: POD_TEMPLATE_FIELD };
 
 /** The fields of each known Kubernetes type, keyed by "apiVersion kind". */
 export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, FieldSchema>([
@@ -180,7 +180,7 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
   [
     "apps/v1 DaemonSet",
     {
-      2: ["spec", { 1: SELECTOR, 2: POD_TEMPLATE_FIELD }],
+      2: ["spec", { 1: SELECTOR_FIELD, 2: POD_TEMPLATE_FIELD }],
       3: ["status", { 3: "desiredNumberScheduled", 4: "numberReady" }],
     },
   ],

@@ -16,7 +16,7 @@ import {
   type DisplayField,
 } from "./protobuf-fields.ts";
 
-const MAX_LINES = 1000;
+const MAX_SHOWN_LINES = 1000;
 const MAX_DEPTH = 16;
 const MAX_TEXT_CHARS = 1000;
 const MAX_TITLE_CHARS = 200;
@@ -40,9 +40,9 @@ export interface KubernetesValue {
 
 /** Parses a value that the Kubernetes API server has stored. Returns null for any other value, and never throws. */
 export function parseKubernetesValue(value: ByteString): KubernetesValue | null {
-  if (value.startsWith("k8s\0")) return protobufObject(value.slice(4));
-  if (value.startsWith("k8s:enc:")) return encryptedObject(value);
-  return /^\s*\{/.test(value) && value.includes('"kind"') ? jsonObject(value) : null;
+  if (value.startsWith("k8s\0")) return parseProtobufObject(value.slice(4));
+  if (value.startsWith("k8s:enc:")) return parseEncryptedObject(value);
+  return /^\s*\{/.test(value) && value.includes('"kind"') ? parseJsonObject(value) : null;
 }
 
 /** Returns a one-line summary of a value. It never includes the data of a Kubernetes Secret. */
@@ -59,15 +59,15 @@ export function formatObjectsForDiff(
   after: ByteString,
 ): readonly [ByteString, ByteString] | null {
   if (!before.startsWith("k8s\0") || !after.startsWith("k8s\0")) return null;
-  const outlines = [formatObjectWithSecrets(before), formatObjectWithSecrets(after)] as const;
+  const outlines = [formatObjectRevealingSecrets(before), formatObjectRevealingSecrets(after)] as const;
   return outlines[0] === outlines[1] ? null : outlines;
 }
 
-function formatObjectWithSecrets(value: ByteString): ByteString {
-  return toUtf8ByteString(formatObjectFields(protobufObject(value.slice(4)), true));
+function formatObjectRevealingSecrets(value: ByteString): ByteString {
+  return toUtf8ByteString(formatObjectFields(parseProtobufObject(value.slice(4)), true));
 }
 
-function protobufObject(envelope: ByteString): KubernetesValue {
+function parseProtobufObject(envelope: ByteString): KubernetesValue {
   const [apiVersion, kind] = [
     textOrSize(bytesAtFieldPath(envelope, 1, 1)),
     textOrSize(bytesAtFieldPath(envelope, 1, 2)),
@@ -87,7 +87,7 @@ function protobufObject(envelope: ByteString): KubernetesValue {
   };
 }
 
-function encryptedObject(value: ByteString): KubernetesValue {
+function parseEncryptedObject(value: ByteString): KubernetesValue {
   const [, provider = "unknown", key = "unknown"] =
     /^k8s:enc:(\w{1,40}:v\d{1,4}):([ -9;-~]{1,200}):/.exec(value) ?? [];
   return {
@@ -101,7 +101,7 @@ function encryptedObject(value: ByteString): KubernetesValue {
   };
 }
 
-function jsonObject(value: ByteString): KubernetesValue | null {
+function parseJsonObject(value: ByteString): KubernetesValue | null {
   let parsed: {
     apiVersion?: unknown;
     kind?: unknown;
@@ -157,7 +157,7 @@ function escapeAndTruncate(text: string, maxLength: number): string {
 /** Formats the fields as indented lines. The values in a Secret are replaced by a placeholder unless `isRevealed` is true. */
 export function formatObjectFields({ fields, isSecret }: KubernetesValue, isRevealed: boolean): string {
   const lines: string[] = [];
-  let budget = MAX_LINES;
+  let budget = MAX_SHOWN_LINES;
   const add = (children: readonly DisplayField[], path: string, depth: number): void => {
     for (const { name, content } of children) {
       if (budget-- <= 0) return;

@@ -9,7 +9,7 @@ import {
 } from "../../../engine/kv/limits.ts";
 import { call, callWrite } from "../api.ts";
 import { formatCount, toUtf8ByteString } from "../format.ts";
-import { formatName } from "./name.ts";
+import { formatKeyOrUserName } from "./name.ts";
 import type { AsJson, Limit as WireLimit, LimitList, MeasureUse } from "../../../net/wire/wire.ts";
 
 export const MEASURE_LABELS: Readonly<Record<LimitMeasure, string>> = {
@@ -63,7 +63,7 @@ export async function dropLimit(subject: LimitSubject): Promise<void> {
 }
 
 export function describeSubject({ scope, name }: LimitSubject): string {
-  return name === "" ? "all keys" : `the ${scope} ${formatName(name)}`;
+  return name === "" ? "all keys" : `the ${scope} ${formatKeyOrUserName(name)}`;
 }
 
 function isMeasuredInBytes(measure: LimitMeasure): boolean {

@@ -2,13 +2,13 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import {
   isSameSubject,
   LIMIT_MEASURES,
-  RATES,
+  RATE_MEASURES,
   type Limit,
   type LimitSubject,
 } from "../../../engine/kv/limits.ts";
 import { Alert } from "../alert.tsx";
 import { toUtf8ByteString } from "../format.ts";
-import { formatName } from "./name.ts";
+import { formatKeyOrUserName } from "./name.ts";
 import { useAction } from "../hooks.ts";
 import { describeSubject, MEASURE_LABELS, parseAmount, saveLimit } from "./limit-calls.ts";
 
@@ -30,7 +30,7 @@ export function LimitForm({ initialSubject, limits, onClose }: LimitFormProps) {
     name: initialSubject.name,
   });
   const { isRunning, error, run } = useAction();
-  const measures = subject.scope === "user" ? RATES : LIMIT_MEASURES;
+  const measures = subject.scope === "user" ? RATE_MEASURES : LIMIT_MEASURES;
 
   const save = async (form: FormData): Promise<void> => {
     const amounts = measures.flatMap((measure) => {
@@ -70,7 +70,7 @@ export function LimitForm({ initialSubject, limits, onClose }: LimitFormProps) {
             aria-label="Name"
             autocapitalize="none"
             spellcheck={false}
-            defaultValue={formatName(initialSubject.name)}
+            defaultValue={formatKeyOrUserName(initialSubject.name)}
             onInput={(event) => setSubject({ ...subject, name: toUtf8ByteString(event.currentTarget.value) })}
           />
         </div>

@@ -11,14 +11,14 @@ import {
 } from "./limit-calls.ts";
 
 interface LimitListProps {
-  readonly list: LimitsWithUsage | null;
+  readonly limitsWithUsage: LimitsWithUsage | null;
   /** Why the list is missing or out of date. */
   readonly listError: string | null;
   readonly onEdit: (subject: LimitSubject) => void;
   readonly onRemoved: () => void;
 }
 
-export function LimitsCard({ list, listError, onEdit, onRemoved }: LimitListProps) {
+export function LimitsCard({ limitsWithUsage, listError, onEdit, onRemoved }: LimitListProps) {
   const { isRunning, error, run } = useAction();
   const remove = async (subject: LimitSubject): Promise<void> => {
     if (!confirm(`Remove the limit for ${describeSubject(subject)}?`)) return;
@@ -33,10 +33,10 @@ export function LimitsCard({ list, listError, onEdit, onRemoved }: LimitListProp
       </div>
       <Alert error={error} />
       <BackgroundErrorAlert error={listError} />
-      {list?.limits.length === 0 && <p class="muted">There are no limits.</p>}
-      {list !== null && list.limits.length > 0 && (
+      {limitsWithUsage?.limits.length === 0 && <p class="muted">There are no limits.</p>}
+      {limitsWithUsage !== null && limitsWithUsage.limits.length > 0 && (
         <ul class="lines">
-          {list.limits.map(({ limit, uses }) => (
+          {limitsWithUsage.limits.map(({ limit, uses }) => (
             <li key={subjectId(limit)}>
               <span class="grow">
                 <span class="line">
@@ -64,9 +64,11 @@ export function LimitsCard({ list, listError, onEdit, onRemoved }: LimitListProp
           ))}
         </ul>
       )}
-      {list !== null && list.limits.length > 0 && list.silentMembers.length > 0 && (
-        <p class="muted small">The counts of {list.silentMembers.join(", ")} are missing.</p>
-      )}
+      {limitsWithUsage !== null &&
+        limitsWithUsage.limits.length > 0 &&
+        limitsWithUsage.silentMembers.length > 0 && (
+          <p class="muted small">The counts of {limitsWithUsage.silentMembers.join(", ")} are missing.</p>
+        )}
     </section>
   );
 }

@@ -1,17 +1,17 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { LoadFigures } from "../../../net/wire/wire.ts";
-import { formatCount, formatDuration, formatRounded } from "../format.ts";
-import { formatName } from "./name.ts";
+import { formatCount, formatDuration, formatCompactNumber } from "../format.ts";
+import { formatKeyOrUserName } from "./name.ts";
 import type { LoadRow, TopLoadReport } from "./top.ts";
 
-const COLUMNS: Readonly<Record<string, (load: LoadFigures, seconds: number) => string>> = {
-  "Calls/s": ({ calls }, seconds) => formatRounded(calls / seconds),
-  "Writes/s": ({ writes }, seconds) => formatRounded(writes / seconds),
+const COLUMN_FORMATTERS: Readonly<Record<string, (load: LoadFigures, seconds: number) => string>> = {
+  "Calls/s": ({ calls }, seconds) => formatCompactNumber(calls / seconds),
+  "Writes/s": ({ writes }, seconds) => formatCompactNumber(writes / seconds),
   "In/s": ({ bytesIn }, seconds) => formatSize(Math.round(bytesIn / seconds)),
   "Out/s": ({ bytesOut }, seconds) => formatSize(Math.round(bytesOut / seconds)),
   "Time/s": ({ timeUs }, seconds) => formatDuration(timeUs / 1000 / seconds),
-  "Errors/s": ({ errors }, seconds) => formatRounded(errors / seconds),
+  "Errors/s": ({ errors }, seconds) => formatCompactNumber(errors / seconds),
   Watches: ({ watches }) => formatCount(watches),
   Lagging: ({ laggingWatches }) => formatCount(laggingWatches),
 };
@@ -19,11 +19,11 @@ const COLUMNS: Readonly<Record<string, (load: LoadFigures, seconds: number) => s
 interface LoadTableProps {
   readonly title: "Clients" | "Hosts" | "Prefixes";
   readonly rows: readonly LoadRow[];
-  readonly top: TopLoadReport;
+  readonly report: TopLoadReport;
   readonly onSetLimit: (subject: LimitSubject) => void;
 }
 
-export function LoadTable({ title, rows, top: { total, windowSeconds }, onSetLimit }: LoadTableProps) {
+export function LoadTable({ title, rows, report: { total, windowSeconds }, onSetLimit }: LoadTableProps) {
   return (
     <section class="card stack" aria-label={title}>
       <h2>{title}</h2>
@@ -34,7 +34,7 @@ export function LoadTable({ title, rows, top: { total, windowSeconds }, onSetLim
           <table>
             <thead class="muted small">
               <tr>
-                {["Name", "Share", ...Object.keys(COLUMNS), "Limit"].map((name) => (
+                {["Name", "Share", ...Object.keys(COLUMN_FORMATTERS), "Limit"].map((name) => (
                   <th key={name}>{name}</th>
                 ))}
               </tr>
@@ -53,13 +53,13 @@ export function LoadTable({ title, rows, top: { total, windowSeconds }, onSetLim
                       {Math.round(100 * share)} %
                       <progress value={share} aria-hidden="true" />
                     </td>
-                    {Object.entries(COLUMNS).map(([column, textOf]) => (
+                    {Object.entries(COLUMN_FORMATTERS).map(([column, textOf]) => (
                       <td key={column}>{textOf(load, windowSeconds)}</td>
                     ))}
                     <td>
                       {limitSubject !== null && (
                         <button
-                          aria-label={`Limit the ${limitSubject.scope} ${formatName(limitSubject.name)}`}
+                          aria-label={`Limit the ${limitSubject.scope} ${formatKeyOrUserName(limitSubject.name)}`}
                           onClick={() => onSetLimit(limitSubject)}
                         >
                           Limit…

@@ -10,14 +10,14 @@ import { choosePeriod, type Period } from "../charts/period.ts";
 import { useJournal } from "../events/journal.ts";
 import { formatEventTime } from "../format.ts";
 import { usePolling } from "../hooks.ts";
-import { MissingMembers } from "../missing-members.tsx";
+import { MissingMemberDataWarnings } from "../missing-members.tsx";
 import { fetchLimits } from "./limit-calls.ts";
 import { LimitForm } from "./limit-form.tsx";
 import { LimitsCard } from "./limit-list.tsx";
 import { LoadTable } from "./load-table.tsx";
-import { fetchTop } from "./top.ts";
+import { fetchTopLoad } from "./top.ts";
 
-const POLL_MS = 2000;
+const LIVE_LOAD_POLL_MS = 2000;
 const HISTORICAL_LOAD_POLL_MS = 15_000;
 
 interface LoadViewProps {
@@ -38,26 +38,35 @@ export function LoadView(props: LoadViewProps) {
 
 function ClusterLoad({ status, rights, period }: LoadViewProps) {
   const { value: journal } = useJournal(status, rights);
-  const { value: list, error: listError, refresh } = usePolling(fetchLimits, POLL_MS);
+  const { value: list, error: listError, refresh } = usePolling(fetchLimits, LIVE_LOAD_POLL_MS);
   const [edited, setEdited] = useState<LimitSubject | null>(null);
   const move = (minutes: number): void =>
-    choosePeriod({ atMs: (period.atMs ?? Date.now()) + minutes * MINUTE_MS });
+    choosePeriod({ selectedMinuteMs: (period.selectedMinuteMs ?? Date.now()) + minutes * MINUTE_MS });
   return (
     <>
       <h1>Load</h1>
-      <Charts names={status.members} titles={["Calls", "CPU"]} period={period} events={journal?.events ?? []}>
-        <MinutePicker atMs={period.atMs} />
+      <Charts
+        fallbackMemberNames={status.members}
+        titles={["Calls", "CPU"]}
+        period={period}
+        events={journal?.events ?? []}
+      >
+        <MinutePicker selectedMinuteMs={period.selectedMinuteMs} />
         <button aria-label="Previous minute" onClick={() => move(-1)}>
           ‹
         </button>
-        {period.atMs !== null && (
+        {period.selectedMinuteMs !== null && (
           <button aria-label="Next minute" onClick={() => move(1)}>
             ›
           </button>
         )}
       </Charts>
-      <TopLoadTables key={period.atMs} atMs={period.atMs} onSetLimit={setEdited} />
-      <LimitsCard list={list} listError={listError} onEdit={setEdited} onRemoved={refresh} />
+      <TopLoadTables
+        key={period.selectedMinuteMs}
+        selectedMinuteMs={period.selectedMinuteMs}
+        onSetLimit={setEdited}
+      />
+      <LimitsCard limitsWithUsage={list} listError={listError} onEdit={setEdited} onRemoved={refresh} />
       {edited !== null && (
         <LimitForm
           initialSubject={edited}
@@ -76,12 +85,15 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
  * An input for choosing a minute. Its value is set only when `atMs` changes, and not on every render. Otherwise each
  * background refresh of the page would erase a half-typed time.
  */
-function MinutePicker({ atMs }: Pick<Period, "atMs">) {
+function MinutePicker({ selectedMinuteMs }: Pick<Period, "selectedMinuteMs">) {
   const field = useRef<HTMLInputElement>(null);
   useEffect(() => {
     if (field.current === null) return;
-    field.current.valueAsNumber = atMs === null ? NaN : atMs - new Date(atMs).getTimezoneOffset() * MINUTE_MS;
-  }, [atMs]);
+    field.current.valueAsNumber =
+      selectedMinuteMs === null
+        ? NaN
+        : selectedMinuteMs - new Date(selectedMinuteMs).getTimezoneOffset() * MINUTE_MS;
+  }, [selectedMinuteMs]);
   return (
     <input
       ref={field}
@@ -89,20 +101,20 @@ function MinutePicker({ atMs }: Pick<Period, "atMs">) {
       aria-label="Minute"
       onChange={(event) => {
         const timeMs = Date.parse(event.currentTarget.value);
-        if (timeMs > 0) choosePeriod({ atMs: timeMs });
+        if (timeMs > 0) choosePeriod({ selectedMinuteMs: timeMs });
       }}
     />
   );
 }
 
-interface TopLoadTablesProps extends Pick<Period, "atMs"> {
+interface TopLoadTablesProps extends Pick<Period, "selectedMinuteMs"> {
   readonly onSetLimit: (subject: LimitSubject) => void;
 }
 
-function TopLoadTables({ atMs, onSetLimit }: TopLoadTablesProps) {
+function TopLoadTables({ selectedMinuteMs, onSetLimit }: TopLoadTablesProps) {
   const { value: latest, error } = usePolling(
-    () => fetchTop(atMs),
-    atMs === null ? POLL_MS : HISTORICAL_LOAD_POLL_MS,
+    () => fetchTopLoad(selectedMinuteMs),
+    selectedMinuteMs === null ? LIVE_LOAD_POLL_MS : HISTORICAL_LOAD_POLL_MS,
   );
   // Each poll reorders the rows, so the user can pause the tables to read or copy a row.
   const [paused, setPaused] = useState<typeof latest>(null);
@@ -114,23 +126,25 @@ function TopLoadTables({ atMs, onSetLimit }: TopLoadTablesProps) {
       <div class="row">
         <p class="grow">
           <strong>
-            {atMs === null
+            {selectedMinuteMs === null
               ? `The last ${Math.round(top.windowSeconds)} s`
-              : `The minute from ${formatEventTime(atMs)}`}
+              : `The minute from ${formatEventTime(selectedMinuteMs)}`}
             :
           </strong>{" "}
           {perSecond(top.total.bytesIn)} in, {perSecond(top.total.bytesOut)} out. ~ marks an estimate.
         </p>
-        {atMs === null && (
+        {selectedMinuteMs === null && (
           <button onClick={() => setPaused(paused === null ? latest : null)}>
             {paused === null ? "Pause" : "Resume"} the tables
           </button>
         )}
       </div>
-      <MissingMembers what="calls" members={top.members} />
-      <LoadTable title="Prefixes" rows={top.prefixes} top={top} onSetLimit={onSetLimit} />
-      <LoadTable title="Clients" rows={top.clients} top={top} onSetLimit={onSetLimit} />
-      {top.hosts.length > 1 && <LoadTable title="Hosts" rows={top.hosts} top={top} onSetLimit={onSetLimit} />}
+      <MissingMemberDataWarnings what="calls" members={top.members} />
+      <LoadTable title="Prefixes" rows={top.prefixes} report={top} onSetLimit={onSetLimit} />
+      <LoadTable title="Clients" rows={top.clients} report={top} onSetLimit={onSetLimit} />
+      {top.hosts.length > 1 && (
+        <LoadTable title="Hosts" rows={top.hosts} report={top} onSetLimit={onSetLimit} />
+      )}
     </>
   );
 }

@@ -5,7 +5,7 @@ import { escapeUnprintableBytes, displayText } from "../format.ts";
  * Formats a key or user name for display on one line. Uses escapes if any character is invisible or could reverse the
  * text direction.
  */
-export function formatName(bytes: ByteString): string {
+export function formatKeyOrUserName(bytes: ByteString): string {
   const text = displayText(bytes);
   return /[\p{C}\p{Zl}\p{Zp}]/u.test(text) ? escapeUnprintableBytes(bytes) : text;
 }

@@ -4,9 +4,9 @@ import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { ClientLoad, LoadFigures, PrefixLoad, TopReply, AsJson } from "../../../net/wire/wire.ts";
 import { call } from "../api.ts";
 import { toUtf8ByteString } from "../format.ts";
-import { formatName } from "./name.ts";
+import { formatKeyOrUserName } from "./name.ts";
 
-const WINDOW_SECONDS = 5;
+const LIVE_LOAD_WINDOW_SECONDS = 5;
 const ROWS_PER_TABLE = 15;
 
 export interface LoadRow {
@@ -28,9 +28,9 @@ export interface TopLoadReport extends Pick<TopReply, "total" | "members"> {
   readonly prefixes: readonly LoadRow[];
 }
 
-/** Fetches the load during the minute that starts at `atMs`, or during the last `WINDOW_SECONDS` if `atMs` is null. */
-export async function fetchTop(atMs: number | null): Promise<TopLoadReport> {
-  const when = atMs === null ? { seconds: WINDOW_SECONDS } : { atMs };
+/** Fetches the load during the minute that starts at `atMs`, or during the last `LIVE_LOAD_WINDOW_SECONDS` if `atMs` is null. */
+export async function fetchTopLoad(atMs: number | null): Promise<TopLoadReport> {
+  const when = atMs === null ? { seconds: LIVE_LOAD_WINDOW_SECONDS } : { atMs };
   const reply = await call<AsJson<TopReply>>("raftkv/Top", { ...when, limit: ROWS_PER_TABLE });
   if (atMs !== null && reply.atMs === undefined)
     throw new Error("The release of these members keeps no past load.");
@@ -50,8 +50,8 @@ function clientRow({ address, port, user, method, key, load }: AsJson<ClientLoad
   const name: ByteString = toUtf8ByteString(user);
   return {
     // The user name comes last, so that a crafted name cannot imitate an address.
-    name: `${formatName(toUtf8ByteString(port === 0 ? address || "unknown" : `${host}:${port}`))}${user === "" ? "" : ` · ${formatName(name)}`}`,
-    detail: `${method} ${formatName(atob(key))}`,
+    name: `${formatKeyOrUserName(toUtf8ByteString(port === 0 ? address || "unknown" : `${host}:${port}`))}${user === "" ? "" : ` · ${formatKeyOrUserName(name)}`}`,
+    detail: `${method} ${formatKeyOrUserName(atob(key))}`,
     load,
     limitSubject: user === "" ? null : { scope: "user", name },
   };
@@ -64,7 +64,7 @@ function prefixRow({ prefix, isRest, isNested, load }: AsJson<PrefixLoad>): Load
     isNested && "part of a shorter prefix",
   ];
   return {
-    name: formatName(name) || "(other keys)",
+    name: formatKeyOrUserName(name) || "(other keys)",
     detail: detail.filter(Boolean).join("; "),
     load,
     limitSubject: name === "" ? null : { scope: "prefix", name },

@@ -10,7 +10,7 @@ function member(value: string = "v", clusterVersion: number = 4) {
   const machine = new KvStateMachine();
   machine.setInitialClusterVersion(clusterVersion);
   const hashes = new CompactionHashes(machine, new TurnQueue());
-  machine.onCompacting = (revision) => hashes.beforeCompaction(revision, true);
+  machine.onBeforeCompaction = (revision) => hashes.saveHashBeforeCompaction(revision, true);
   applyAll(
     machine,
     Array.from("aabacbadefghijklmn", (key) => put(key, value)),
@@ -51,7 +51,7 @@ test("ten hashes are kept, and a stop ends their computation", async () => {
 test("a large store reads nothing, and keeps an answer that was valid until the compaction", async () => {
   const { store, hashes, compact } = member("v".repeat(1_200_000));
   const answer = { hash: 7, compactedRevision: 0 };
-  for (const revision of [4, 6]) hashes.rememberHash(store, revision, answer);
+  for (const revision of [4, 6]) hashes.cacheHashKvResult(store, revision, answer);
   compact(4, 6);
   expect(store.usage.pins).toBe(0);
   expect([await hashes.savedHashAt(4), await hashes.savedHashAt(6)]).toEqual([answer, undefined]);

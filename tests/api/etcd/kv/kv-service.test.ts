@@ -42,7 +42,7 @@ longTest.each([
       headers: new ResponseHeaders("c", 0, () => 1),
       queue: new TurnQueue(),
       requestLimits: DEFAULT_REQUEST_LIMITS,
-      rights: { isEnabled: false },
+      rights: { isAuthEnabled: false },
       clock: new VirtualClock(),
       access: {
         registerLeaderHandler: () => {},
@@ -60,7 +60,7 @@ longTest.each([
       isOver: false,
       header: () => null,
       chargeMemory() {},
-      beginWork() {},
+      markHandlerRunning() {},
       record: new CallRecord(),
       replenishWindow() {},
       memory: { keepRequestMemory() {}, reserveForHandler: () => true },
@@ -69,8 +69,8 @@ longTest.each([
     };
     for (let n = 0; n < CALLS; n += 1) {
       const handler = method?.(call as unknown as ServerCall);
-      handler?.message(request);
-      handler?.ended();
+      handler?.onMessage(request);
+      handler?.onClientFinished();
     }
     await waitFor("all reads wait", () => counts.waiting === CALLS);
     confirmation.resolve();
@@ -86,7 +86,7 @@ test("a transaction that a frontend repeats compares and reads as it did the fir
     headers: new ResponseHeaders("c", 0, () => 1),
     queue: new TurnQueue(),
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights: { isEnabled: false },
+    rights: { isAuthEnabled: false },
     clock: new VirtualClock(),
     access: { registerLeaderHandler: () => {}, prepareLinearizableRead: async () => {} },
   };
@@ -138,7 +138,7 @@ test.each<[string, Buffer, object | string]>([
     machine: machineAfter([]),
     queue: new TurnQueue(),
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights: { isEnabled: false },
+    rights: { isAuthEnabled: false },
     access,
   };
   const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));

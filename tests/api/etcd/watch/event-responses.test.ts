@@ -19,7 +19,7 @@ test.each([
   const changes = new ChangeList(store);
   for (const id of store.latestVersionIds(FULL_KEY_RANGE, 6) ?? []) changes.addVersion(id);
   const responses = new WatchResponseEncoder(HEADERS, 200);
-  const creation = { wantsPuts: true, wantsDeletions: true, wantsFormer: false } as CreateWatchRequest;
+  const creation = { wantsPuts: true, wantsDeletions: true, wantsPrevKv: false } as CreateWatchRequest;
   const selection = responses.filterEvents(creation, changes);
   expect([selection.runFilterStep(), selection.chunks.length]).toEqual([true, 6]);
 

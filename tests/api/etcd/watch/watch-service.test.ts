@@ -142,7 +142,7 @@ longTest("a client that does not read costs little memory, delays nobody, and mi
   watch.cancel();
   // All watches together would get 50 MB.
   expect(sentBytes).toBeLessThan(5_000_000);
-  expect(hub.counts.pendingEvents).toBeGreaterThan(0);
+  expect(hub.metricCounts.pendingEvents).toBeGreaterThan(0);
   let events = 0;
   for await (const response of slow) {
     // The rest of an event is small.
@@ -150,7 +150,7 @@ longTest("a client that does not read costs little memory, delays nobody, and mi
     if (events === watches * changes - watches / 2) break;
   }
   expect(events).toBe(watches * changes - watches / 2);
-  expect(hub.counts.pendingEvents).toBe(0);
+  expect(hub.metricCounts.pendingEvents).toBe(0);
   slow.call.cancel();
 });
 

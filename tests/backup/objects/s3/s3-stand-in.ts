@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { createServer as createTlsServer } from "node:https";
 import type { AddressInfo } from "node:net";
-import { objectBytes } from "../../../../src/backup/objects/object-store.ts";
+import { contentToBuffer } from "../../../../src/backup/objects/object-store.ts";
 
 const PAGE_KEYS = 2;
 
@@ -43,7 +43,7 @@ export class S3StandIn implements Disposable {
   }
 
   async #handle(request: IncomingMessage, response: ServerResponse): Promise<void> {
-    const body = await objectBytes(request);
+    const body = await contentToBuffer(request);
     const { pathname, searchParams } = new URL(request.url ?? "", this.url);
     this.requests.push(`${request.method} ${pathname}`);
     if (this.intercept(request, response)) return;

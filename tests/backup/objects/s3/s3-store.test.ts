@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type AddressInfo, type Socket } from "node:net";
-import { objectBytes } from "../../../../src/backup/objects/object-store.ts";
+import { contentToBuffer } from "../../../../src/backup/objects/object-store.ts";
 import type { S3Settings } from "../../../../src/backup/objects/s3/s3-client.ts";
 import { S3Store } from "../../../../src/backup/objects/s3/s3-store.ts";
 import { createCa, createCertificate } from "../../../../src/cli/shared/certificates.ts";
@@ -47,7 +47,11 @@ function open(
 ): Promise<S3Store> {
   Object.assign(process.env, variables);
   const all = { endpoint: null, region: null, caFile: null, usesInstanceMetadata: false, ...settings };
-  return S3Store.open("s3://bucket/my archive", all, { attempts: 3, backoffMs: 1, idleTimeoutMs: silenceMs });
+  return S3Store.open("s3://bucket/my archive", all, {
+    maxAttempts: 3,
+    firstBackoffMs: 1,
+    idleTimeoutMs: silenceMs,
+  });
 }
 
 async function accessKeyOf(store: Promise<S3Store>): Promise<string> {
@@ -94,7 +98,7 @@ test.each([
 ])("HTTP %d with %s is %s after %d attempts", async (status, name, code, attempts) => {
   server.intercept = (_, response) => refuse(response, status, name);
   const message = `cannot read s3://bucket/my archive/a: ${name} (HTTP ${status}): refused`;
-  await expect(objectBytes((await open()).get("a"))).rejects.toMatchObject({ code, message });
+  await expect(contentToBuffer((await open()).get("a"))).rejects.toMatchObject({ code, message });
   expect(server.requests).toHaveLength(attempts);
 });
 
@@ -113,7 +117,7 @@ test("an endpoint that hangs before or within its answer is given up", async () 
   await expect(store.put("a", Buffer.from("value"))).rejects.toThrow("did not answer in time");
   server.intercept = (_, response) => response.writeHead(200, { "Content-Length": 99 }).write("<") || true;
   await expect(store.list("")).rejects.toMatchObject({ code: "unavailable" });
-  await expect(objectBytes(store.get("a"))).rejects.toMatchObject({ code: "unavailable" });
+  await expect(contentToBuffer(store.get("a"))).rejects.toMatchObject({ code: "unavailable" });
 });
 
 test("an endpoint that stops reading an upload is given up", async () => {
@@ -202,7 +206,7 @@ test("wrong settings are refused before any request", async () => {
 longTest("an endpoint with a private CA is trusted only with that CA", async () => {
   const ca = await createCa();
   using secure = await S3StandIn.start(
-    await createCertificate(ca, { name: "s3", hosts: ["127.0.0.1"], days: 1 }),
+    await createCertificate(ca, { commonName: "s3", hosts: ["127.0.0.1"], validityDays: 1 }),
   );
   await expect((await open(KEYS, { endpoint: secure.url })).list("")).rejects.toThrow("--s3-ca FILE");
   const store = await open(KEYS, { endpoint: secure.url, caFile: await file("ca.crt", ca.cert) });
@@ -225,7 +229,7 @@ longTest.each([301, 307, 400])(
       return true;
     };
     await (await open()).put("a", Buffer.from("value"));
-    expect(String(await objectBytes((await open()).get("a")))).toBe("value");
+    expect(String(await contentToBuffer((await open()).get("a")))).toBe("value");
     await (await open()).delete("a");
     await checkStoreContract(await open(), status === 301 ? 9 * MIB : 1000);
     expect(redirects).toBe(4);

@@ -6,7 +6,7 @@ import type { Problem, ProblemKind } from "../../../../src/health/problems.ts";
 import {
   CORRUPT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
-  serverFiles,
+  serverPaths,
 } from "../../../../src/engine/storage/server-files.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -74,7 +74,7 @@ class Operator {
 async function loseDisks(cluster: Deployment, ids: readonly number[]): Promise<void> {
   await cluster.kill(ids);
   for (const id of ids) {
-    const { stateDir, stateFile, directory } = serverFiles(cluster.dataDirectory(id), id);
+    const { stateDir, stateFile, directory } = serverPaths(cluster.dataDirectory(id), id);
     for (const path of cluster.options.style === "etcd" ? [stateDir] : [stateFile, directory])
       await rm(path, { recursive: true });
   }
@@ -168,7 +168,7 @@ longTest("a learner beside one voter cannot rejoin, and the printed commands add
 longTest("a member with the alarm CORRUPT prints how to save and replace it", async () => {
   await using cluster = await Deployment.create();
   const operator = await bootstrapped(cluster, [2]);
-  const { directory } = serverFiles(cluster.stateDirectory, 0);
+  const { directory } = serverPaths(cluster.stateDirectory, 0);
   await cluster.stop([0]);
   await Bun.write(`${directory}/${CORRUPT_MARKER_FILE}`, "");
   const flags = printed((await cluster.launch(0).ended).output, "--rejoin");
@@ -215,7 +215,7 @@ longTest("a restore that a rejoin undoes is reported until a restart", async () 
 longTest("repeated crashes are reported until a clean restart", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   const operator = await bootstrapped(cluster, [0], [0]);
-  const journal = `${serverFiles(cluster.dataDirectory(0), 0).directory}/events.jsonl`;
+  const journal = `${serverPaths(cluster.dataDirectory(0), 0).directory}/events.jsonl`;
   for (let starts = 1; starts <= 4; starts++) {
     await waitFor("the start is saved", async () => {
       const text = await Bun.file(journal).text();
@@ -270,7 +270,7 @@ longTest(
     await using cluster = await Deployment.create({ style: "etcd" });
     const operator = await bootstrapped(cluster, [0]);
     await cluster.stop(ALL);
-    await Bun.write(serverFiles(cluster.dataDirectory(0), 0).stateFile, "destroyed");
+    await Bun.write(serverPaths(cluster.dataDirectory(0), 0).stateFile, "destroyed");
     const damaged = cluster.launch(0, { peers: ALL });
     await waitFor("the member waits", () => damaged.output().includes("As a last resort"));
     const advice = damaged.output().replaceAll(String.raw`\"`, '"');

@@ -54,7 +54,7 @@ test.concurrent("--files ignores the variables of etcdctl", async () => {
 async function memberWith(text: string) {
   const server = new RpcServer();
   const reply = async () => ({ events: [{ id: text, kind: "userChanged", text }], members: [{ id: 0 }] });
-  server.add("Journal", { Events: reply, Timeline: reply });
+  server.addService("Journal", { Events: reply, Timeline: reply });
   const address = `127.0.0.1:${await server.listen(["127.0.0.1"], 0)}`;
   return { address, text, [Symbol.asyncDispose]: () => server.close() };
 }

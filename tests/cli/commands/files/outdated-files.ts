@@ -3,7 +3,7 @@ import { readdir, rm } from "node:fs/promises";
 import { defined } from "../../../../src/base/assert.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { isLogFile, serverFiles } from "../../../../src/engine/storage/server-files.ts";
+import { isLogFile, serverPaths } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { append, compact, group, IDENTITY, puts, term } from "../../../engine/storage/sample-log.ts";
 import { prepareSnapshot } from "../../../engine/storage/sample-snapshot.ts";
@@ -18,10 +18,10 @@ export async function writeOutdated(
   keepsLog: boolean,
   lastSnapshot = 20,
 ): Promise<string> {
-  const { stateFile, directory } = serverFiles(stateDir, 1);
+  const { stateFile, directory } = serverPaths(stateDir, 1);
   await createServerStorage(fs, stateDir, IDENTITY);
   const { storage } = await openServerStorage(fs, stateDir, 1, { maxLogFileBytes: 300 });
-  defined(storage.replacedFiles, "real storage").policy = { nowMs: () => 0, toDelete: () => [] };
+  defined(storage.replacedFiles, "real storage").policy = { nowMs: () => 0, selectFilesToDelete: () => [] };
   const snapshotAt = async (index: number) => {
     await prepareSnapshot(storage, { index, term: 1 }, ENTRIES);
     await storage.persist(group(null, compact(index, 1)));
@@ -43,5 +43,9 @@ export async function salvage(stateFile: string) {
 }
 
 export function force(stateDir: string) {
-  return forceNewClusterOnDisk(fs, stateDir, 1, { clusterId: "next", bump: 0, check: async () => {} });
+  return forceNewClusterOnDisk(fs, stateDir, 1, {
+    clusterId: "next",
+    revisionBump: 0,
+    checkBeforeRewrite: async () => {},
+  });
 }

@@ -13,7 +13,7 @@ test.each(CASES)("salvage and a forced start keep every key: %j", async ({ hadSn
   await using directory = await temporaryDirectory();
   const stateFile = await writeOutdated(directory.path, hadSnapshot, keepsLog);
   expect(await salvage(stateFile)).toMatchObject({ ok: true, keys: 20 });
-  expect(await force(directory.path)).toMatchObject({ keys: 20, lostEnd: null });
+  expect(await force(directory.path)).toMatchObject({ keyCount: 20, lostLogTailMessage: null });
 });
 
 test.each([
@@ -25,7 +25,7 @@ test.each([
   const stateFile = await writeOutdated(directory.path, true, true);
   for (const name of lost) await rm(`${directory.path}/server_1/${name}`);
   expect(await salvage(stateFile)).toMatchObject({ ok: true, keys: 20 });
-  expect(await force(directory.path)).toMatchObject({ keys: 20, lostEnd: null });
+  expect(await force(directory.path)).toMatchObject({ keyCount: 20, lostLogTailMessage: null });
 });
 
 test("salvage reports a lost log, also without the mark of its end", async () => {

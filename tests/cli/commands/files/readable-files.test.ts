@@ -1,8 +1,8 @@
 /** Salvage and a forced start get as far as the intact files lead, whatever the two state files name. */
 import { expect } from "bun:test";
 import { cp, rm } from "node:fs/promises";
-import { expectedError, RaftKvError } from "../../../../src/base/errors.ts";
-import { logFileName, serverFiles, STATE_COPY_FILE } from "../../../../src/engine/storage/server-files.ts";
+import { raftKvErrorOrRethrow, RaftKvError } from "../../../../src/base/errors.ts";
+import { logFileName, serverPaths, STATE_COPY_FILE } from "../../../../src/engine/storage/server-files.ts";
 import { longTest } from "../../../long-test.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 import { force, salvage, writeOutdated } from "./outdated-files.ts";
@@ -41,14 +41,17 @@ for (const outdated of ["none", "state", "both"])
       if (outdated === "both") await cp(state, copy);
       for (const harmed of ONE_OR_TWO) {
         const stateDir = `${temporary.path}/${harmed.join("+")}`;
-        const { stateFile, directory } = serverFiles(stateDir, 1);
+        const { stateFile, directory } = serverPaths(stateDir, 1);
         await cp(original, stateDir, { recursive: true });
         for (const name of harmed) await harm(`${directory}/${name}`);
         const keys = readableKeys(harmed);
         expect(await salvage(stateFile), stateDir).toMatchObject({ keys, ok: keys === 20 });
-        const forced = await force(stateDir).catch(expectedError);
+        const forced = await force(stateDir).catch(raftKvErrorOrRethrow);
         // A forced start may leave a loss to salvage.
         if (keys < 20 && forced instanceof RaftKvError) continue;
-        expect(forced, stateDir).toMatchObject({ keys, lostEnd: keys === 20 ? null : expect.anything() });
+        expect(forced, stateDir).toMatchObject({
+          keyCount: keys,
+          lostLogTailMessage: keys === 20 ? null : expect.anything(),
+        });
       }
     });

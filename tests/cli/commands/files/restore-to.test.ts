@@ -36,7 +36,7 @@ longTest(
     const receiver = new RestoreReceiver(fs, cluster.directory);
     await receiver.expectBackupFor(order);
     const files = clientTlsFilesIn(`${cluster.directory}/server`);
-    const tls = serverTls({ files, allowsPlain: false, onProblem: () => {} }, true);
+    const tls = serverTls({ files, allowsPlain: false, onReloadFailed: () => {} }, true);
     await whileHoldingPort(
       { ...newServer(cluster.basePort, 0), tls },
       () => waitFor("the backup", () => receiver.isComplete),
@@ -44,8 +44,8 @@ longTest(
         Restore: (args) => receiver.receive(args).then(() => ({})),
       },
     );
-    await using backup = await readBackupFile(fs, receiver.path);
-    expect(backup.state.store.size).toBe(1);
+    await using backup = await readBackupFile(fs, receiver.backupPath);
+    expect(backup.state.store.keyCount).toBe(1);
     expect((await sender.stop("SIGTERM")).code).toBe(0);
   },
   120_000,

@@ -8,7 +8,7 @@ import { initialConfiguration } from "../../../../src/engine/raft/configuration.
 import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { latestUsers } from "../../../../src/engine/storage/users-file.ts";
+import { loadLatestUsers } from "../../../../src/engine/storage/users-file.ts";
 import { readClusterRecord } from "../../../../src/frontend/supervisor/cluster-record.ts";
 import { FrontendLock } from "../../../../src/frontend/supervisor/frontend-lock.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
@@ -21,7 +21,7 @@ import {
   snapshotBytes,
   writeSnapshot,
 } from "../../../engine/storage/sample-snapshot.ts";
-import { NEW_LONG_IDS } from "../../../../src/engine/storage/member-ids.ts";
+import { NO_INHERITED_ETCD_IDS } from "../../../../src/engine/storage/member-ids.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -51,12 +51,12 @@ longTest(
         clusterId: record?.clusterId ?? "",
         serverId,
         members: MEMBERS,
-        longIds: NEW_LONG_IDS,
+        longIds: NO_INHERITED_ETCD_IDS,
       });
       expect(recovered.snapshot?.configuration).toEqual(MEMBERS);
       expect(recovered.hardState).toMatchObject({ currentTerm: 2, votedFor: null });
       expect(recovered.log).toEqual({ base: { index: 5, term: 2 }, entries: [] });
-      expect(recovered.repairs).toEqual([]);
+      expect(recovered.repairMessages).toEqual([]);
       const machine = new KvStateMachine();
       if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
       // All but the last part, which has the cluster version.
@@ -71,7 +71,7 @@ longTest(
 test("the frontend knows the users and roles of a restored cluster before any server runs", async () => {
   const { fs } = await diskWith(() => null);
   await restoreClusterFiles(fs, "/backup", "/restored", 3);
-  expect([...(await latestUsers(fs, "/restored")).users.keys()]).toEqual(["ann"]);
+  expect([...(await loadLatestUsers(fs, "/restored")).users.keys()]).toEqual(["ann"]);
 });
 
 test("--servers sets the size of the new cluster", async () => {
@@ -140,8 +140,8 @@ longTest.each([
     const outcomes = new Set<string>();
     for (let at = 0; at <= counting.operationCount; at++) {
       // From this operation on every one fails, so nothing is cleaned up.
-      const { disk, fs } = await diskWith(({ number }) =>
-        number < at ? null : { kind: "refuse", message: "EIO" },
+      const { disk, fs } = await diskWith(({ sequenceNumber }) =>
+        sequenceNumber < at ? null : { kind: "refuse", message: "EIO" },
       );
       await restoreClusterFiles(fs, "/backup", "/x/restored", 3).catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) throw error;
@@ -154,7 +154,7 @@ longTest.each([
       for (const id of [0, 1, 2]) {
         const { storage, recovered } = await openServerStorage(after, "/x/restored", id);
         await storage.close();
-        expect(recovered.snapshot?.state.store.size).toBe(3);
+        expect(recovered.snapshot?.state.store.keyCount).toBe(3);
       }
     }
     expect([...outcomes].toSorted()).toEqual(["none", "started", "starting"]);
@@ -166,8 +166,8 @@ longTest("P5: a restore in which one operation fails removes what it has created
   await restoreClusterFiles(counting, "/backup", "/restored", 3);
   // The last operation closes the backup.
   for (let at = 0; at < counting.operationCount - 1; at++) {
-    const { fs } = await diskWith(({ number }) =>
-      number === at ? { kind: "refuse", message: "EIO" } : null,
+    const { fs } = await diskWith(({ sequenceNumber }) =>
+      sequenceNumber === at ? { kind: "refuse", message: "EIO" } : null,
     );
     await expect(restoreClusterFiles(fs, "/backup", "/restored", 3)).rejects.toMatchObject({ code: "io" });
     const left = (await fs.listDirectory("/restored")) ?? [];

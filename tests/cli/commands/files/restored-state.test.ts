@@ -9,7 +9,7 @@ import { RangeWatch } from "../../../../src/engine/watch/range-watch.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import { Tokens } from "../../../../src/auth/tokens.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { latestUsers } from "../../../../src/engine/storage/users-file.ts";
+import { loadLatestUsers } from "../../../../src/engine/storage/users-file.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { runCommand } from "../../command-answer.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
@@ -44,8 +44,8 @@ function watched(machine: KvStateMachine, from: number): readonly string[] {
     isDrained: true,
     whenDrained: (action) => action(),
     send: (changes) => told.push(...[...changes].map(({ key, modRevision }) => `${key}@${modRevision}`)),
-    caughtUp: () => {},
-    compacted: (revision) => told.push(`compacted ${revision}`),
+    onCaughtUp: () => {},
+    onCompacted: (revision) => told.push(`compacted ${revision}`),
   }).start();
   return told;
 }
@@ -58,7 +58,7 @@ test("B2: old watchers are told of a bump, also after a checkpoint and another r
   for (const each of [machine, (await restored(member, 0)).machine]) {
     for (const from of [1, 3, 130, bumped - 1]) expect(watched(each, from)).toEqual([`compacted ${bumped}`]);
     expect(watched(each, bumped)).toEqual([`a@${bumped + 1}`, `c@${bumped + 2}`]);
-    expect(each.store.at("a", bumped)).toMatchObject({ modRevision: 2, version: 1 });
+    expect(each.store.getAtRevision("a", bumped)).toMatchObject({ modRevision: 2, version: 1 });
     expect(stateDigest(each)).toBe(stateDigest(machine));
   }
   expect((await restored(member, 1)).machine.store.compactedRevision).toBe(bumped + 3);
@@ -78,7 +78,7 @@ test("B3: a token of the old cluster is not valid in the restored one", async ()
   const { fs, machine } = await restored(old, 0);
   const [before, after] = [new Tokens(old, () => 0, 1000), new Tokens(machine, () => 0, 1000)];
   expect(() => after.userForToken(before.issue("root", 2))).toThrow("invalid auth token");
-  const frontend = new Tokens({ auth: await latestUsers(fs, STATE_DIR) }, () => 0, 1000);
+  const frontend = new Tokens({ auth: await loadLatestUsers(fs, STATE_DIR) }, () => 0, 1000);
   expect(frontend.userForToken(after.issue("root", 2))).toBe("root");
 });
 

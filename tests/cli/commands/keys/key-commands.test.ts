@@ -1,6 +1,6 @@
 /** The commands for keys and values, with a real cluster. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { openArchiveObjects } from "../../../../src/cli/shared/archive/archive-options.ts";
+import { openArchiveObjectStore } from "../../../../src/cli/shared/archive/archive-options.ts";
 import { EtcdClient } from "../../../../src/cli-client/etcd-client.ts";
 import { tenPuts } from "../../../backup/archive/sample-archive.ts";
 import { Deployment } from "../../../harness/deployment.ts";
@@ -317,7 +317,7 @@ longTest(
   "--from reads an archive without a cluster, and undo takes keys from another cluster only if that is named",
   async () => {
     const archive = `${cluster.directory}/archive`;
-    await tenPuts(await openArchiveObjects(archive, NO_ARCHIVE_OPTIONS, "write"));
+    await tenPuts(await openArchiveObjectStore(archive, NO_ARCHIVE_OPTIONS, "write"));
     const alone = ["--from", archive, "--address", `127.0.0.1:${await freePort()}`];
     expect(
       (await runCommand(["get", "k2", "--at", "2026-03-01T14:00:02Z", ...alone])).output.json,

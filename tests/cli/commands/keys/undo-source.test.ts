@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readHistoryCatalogue } from "../../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory } from "../../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../../src/backup/archive/archive-history-source.ts";
 import { buildArchiveCatalogue } from "../../../../src/backup/archive/catalogue.ts";
 import type { HistorySource } from "../../../../src/backup/undo/history-source.ts";
 import {
   findArchivedPoint,
   historyToUndoFrom,
-  verifyLastRevisionTime,
+  verifyArchiveByRevisionTime,
 } from "../../../../src/cli/commands/keys/undo-source.ts";
 import { memoryArchive, START_MS, tenPuts } from "../../../backup/archive/sample-archive.ts";
 
@@ -21,14 +21,14 @@ test("a time after the end of an archive counts only if the cluster was quiet un
   const { store } = memoryArchive();
   await tenPuts(store);
   await using archive = new ArchiveHistorySource(
-    { store, directory: tmpdir() },
-    await readHistoryCatalogue(store, "one"),
+    { store, scratchDirectory: tmpdir() },
+    await readArchivedHistory(store, "one"),
     () => {},
   );
   const point = { kind: "time", timeMs: START_MS + 60_000, zone: "UTC" } as const;
   expect(await findArchivedPoint(archive, clusterWith("found", 11), point)).toMatchObject({ revision: 11 });
-  expect(await verifyLastRevisionTime(archive, archive, false, "to")).toBe(true);
-  await expect(verifyLastRevisionTime(archive, clusterWith("found", 11), false, "to")).rejects.toThrow(
+  expect(await verifyArchiveByRevisionTime(archive, archive, false, "to")).toBe(true);
+  await expect(verifyArchiveByRevisionTime(archive, clusterWith("found", 11), false, "to")).rejects.toThrow(
     "another history",
   );
   for (const cluster of [clusterWith("found", 12), clusterWith("compacted", 30)])

@@ -5,7 +5,7 @@ import { AuthLoader } from "../../../../src/engine/kv/auth/auth-sections.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { PermittedKeys } from "../../../../src/engine/kv/auth/permission.ts";
 import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
-import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { isInRange, prefixKeyRange, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { authDigest, stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { longTest } from "../../../long-test.ts";
@@ -119,7 +119,7 @@ test("a range is permitted exactly if each of its keys is, by one permission or 
   const ranges: fc.Arbitrary<KeyRange> = fc.oneof(
     fc.record({ start: key, end: fc.option(key) }),
     key.map(singleKey),
-    key.map(keysWithPrefix),
+    key.map(prefixKeyRange),
   );
   const permission = fc.record({ range: ranges, access: fc.constantFrom("read", "write", "readWrite") });
   fc.assert(

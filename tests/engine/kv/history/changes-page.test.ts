@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { changesPage } from "../../../../src/engine/kv/history/changes-page.ts";
-import { isInRange, keysWithPrefix, singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { isInRange, prefixKeyRange, singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { longTest } from "../../../long-test.ts";
@@ -59,7 +59,7 @@ test("a reader gets only the keys of its sight, and no addresses", () => {
   for (const key of ["a", "b", "c"]) machine.put(key, "", 5, "10.0.0.1 alice");
   const seen = machine.changes(
     { range: FULL_KEY_RANGE, limit: 1 },
-    { ranges: [singleKey("b")], showsClientAddresses: false },
+    { readableRanges: [singleKey("b")], showsClientAddresses: false },
   );
   expect(seen).toMatchObject([{ key: "b", stamp: { user: "alice", address: "" } }]);
 });
@@ -83,8 +83,8 @@ longTest("pages of any size, range and order have exactly the changes that were 
     range: fc.constantFrom(
       FULL_KEY_RANGE,
       singleKey("k001"),
-      keysWithPrefix("k00"),
-      keysWithPrefix("k1"),
+      prefixKeyRange("k00"),
+      prefixKeyRange("k1"),
       singleKey("z"),
     ),
     firstRevision: revisions,

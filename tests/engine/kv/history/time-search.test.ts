@@ -64,7 +64,7 @@ test("times that cluster version 3 has left in the future recover with version 4
   write(machine, 10, 0);
   write(machine, 11, YEARS_MS);
   write(machine, 20, 0);
-  expect(machine.timeMs).toBeGreaterThan(START_MS + YEARS_MS);
+  expect(machine.clusterTimeMs).toBeGreaterThan(START_MS + YEARS_MS);
   expect(ask(machine, 15)).toBe("ambiguous 10 20");
   machine.run({ kind: "clusterInfo", change: { kind: "version", version: 4 } }, 0);
   write(machine, 30, 0);

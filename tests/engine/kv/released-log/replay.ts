@@ -1,6 +1,6 @@
 /** Applies a log and describes what came of it. `record.ts` runs this with the code of a release, and the test with today's. */
 import { hash } from "node:crypto";
-import { LINEAGE_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { ApplyResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { RangeOperation } from "../../../../src/engine/kv/txn/transaction.ts";
@@ -64,14 +64,14 @@ export function replay(
 }
 
 function hasLineage({ clusterInfo }: KvStateMachine): boolean {
-  return clusterInfo.version >= LINEAGE_VERSION;
+  return clusterInfo.version >= MIN_VERSION_FOR_LINEAGE;
 }
 
 /** Members of two releases raise an alarm if any of this differs. The hashes cover stamps, sessions, limits and archives. */
 function* comparedByMembers(machine: KvStateMachine): Generator<string, void> {
   yield `lineage ${machine.lineage.checksum}`;
   for (const hasKeys of [true, false]) {
-    const hashing = machine.hash(hasKeys);
+    const hashing = machine.startHashing(hasKeys);
     let digest = hashing.step();
     while (digest === null) digest = hashing.step();
     hashing.release();

@@ -1,24 +1,25 @@
 import { expect, test } from "bun:test";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import { MIN_CLIENT_SESSION_ID, SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
+import { MIN_CLIENT_SESSION_ID, MAX_RETRY_SESSIONS } from "../../../../src/engine/kv/log-rules.ts";
 import { FifoMap } from "../../../../src/engine/kv/retries/fifo-map.ts";
 import {
   isFingerprint,
   RetryWindow,
-  textFingerprint,
+  legacyTextFingerprint,
 } from "../../../../src/engine/kv/retries/retry-window.ts";
-import { Sessions } from "../../../../src/engine/kv/retries/sessions.ts";
+import { RetrySessions } from "../../../../src/engine/kv/retries/sessions.ts";
 import { putMany } from "../command-arbitrary.ts";
 
 const call = (routerId: number, routerCall: number, pending = 1) => ({ routerId, routerCall, pending });
-const idsOf = (sessions: Sessions): number[] => Array.from(sessions.freeze().sessions, ([id]) => Number(id));
+const idsOf = (sessions: RetrySessions): number[] =>
+  Array.from(sessions.freeze().sessions, ([id]) => Number(id));
 
 test("C3: a client loses its session only when a new one finds no room, and its earlier calls then expire", () => {
-  const sessions = new Sessions(5000);
+  const sessions = new RetrySessions(5000);
   const client = MIN_CLIENT_SESSION_ID;
   sessions.remember(1, call(1, 5), null);
   sessions.remember(2, call(client, 5), null);
-  for (let id = 2; id < SESSION_CAPACITY; id++) {
+  for (let id = 2; id < MAX_RETRY_SESSIONS; id++) {
     sessions.evictClientSessionIfFull(call(id, 1));
     sessions.remember(id + 1, call(id, 1), null);
   }
@@ -38,23 +39,25 @@ test("C3: a client loses its session only when a new one finds no room, and its 
 });
 
 test("C1: from half of the capacity on, a call may be forgotten unless an earlier answer is remembered", () => {
-  const sessions = new Sessions(4);
+  const sessions = new RetrySessions(4);
   sessions.remember(1, call(1, 1), null);
-  expect(sessions.mayHaveForgotten(call(2, 1), 7)).toBe(false);
+  expect(sessions.mayHaveEvictedCall(call(2, 1), 7)).toBe(false);
   sessions.remember(2, call(1, 2), null);
-  expect([call(2, 1), call(1, 1)].map((each) => sessions.mayHaveForgotten(each, 7))).toEqual([true, false]);
+  expect([call(2, 1), call(1, 1)].map((each) => sessions.mayHaveEvictedCall(each, 7))).toEqual([true, false]);
   sessions.remember(3, call(1, 3), { revision: 7, response: "" });
-  expect([7, 8].map((since) => sessions.mayHaveForgotten(call(2, 1), since))).toEqual([true, false]);
+  expect([7, 8].map((since) => sessions.mayHaveEvictedCall(call(2, 1), since))).toEqual([true, false]);
 });
 
 test("C3: a snapshot cannot have a call or a name twice, or too many", () => {
-  const sessions = new Sessions(2);
+  const sessions = new RetrySessions(2);
   expect(
-    [1, 1, 2, 3].map((number) => sessions.restoreCall({ ...call(1, number), index: number, answer: null })),
+    [1, 1, 2, 3].map((number) =>
+      sessions.restoreCall({ ...call(1, number), logIndex: number, answer: null }),
+    ),
   ).toEqual([true, false, true, false]);
   const map = new FifoMap<number>(2);
   map.delete("absent");
-  expect([..."aabc"].map((name) => map.add(name, 1))).toEqual([true, false, true, false]);
+  expect([..."aabc"].map((name) => map.tryAdd(name, 1))).toEqual([true, false, true, false]);
 });
 
 const put = (value: string): Command => ({
@@ -69,13 +72,16 @@ test.each(["bytes", "text"])(
   "C1: a request is recognised by a fingerprint of %s, and asking remembers nothing",
   (kind) => {
     const window = new RetryWindow(4);
-    if (kind === "bytes") window.repeatsRequest(1, put("a"));
-    else window.restoreRequest("1/2", { fingerprint: textFingerprint(["k", "a"]), index: 1 });
+    if (kind === "bytes") window.checkDuplicateAndRecord(1, put("a"));
+    else window.restoreRequest("1/2", { fingerprint: legacyTextFingerprint(["k", "a"]), logIndex: 1 });
     expect(
       [put("b"), { ...put("a"), request: null }, put("a")].map((each) => window.isDuplicateRequest(each)),
     ).toEqual([false, false, true]);
-    expect([put("a"), put("b")].map((each) => window.repeatsRequest(2, each))).toEqual([true, false]);
-    expect([textFingerprint([]), "short", 7].map(isFingerprint)).toEqual([true, false, false]);
+    expect([put("a"), put("b")].map((each) => window.checkDuplicateAndRecord(2, each))).toEqual([
+      true,
+      false,
+    ]);
+    expect([legacyTextFingerprint([]), "short", 7].map(isFingerprint)).toEqual([true, false, false]);
   },
 );
 
@@ -84,7 +90,7 @@ test("D1: the fingerprints of a put, a batch and converted writes never change",
   const converted = { kind: "baseWrites", fingerprint: "given", request } as Command;
   const fingerprints = [put("a"), { ...putMany([["k", "a"]]), request }, converted].map((write) => {
     const window = new RetryWindow(1);
-    window.repeatsRequest(1, write);
+    window.checkDuplicateAndRecord(1, write);
     return [...window.freeze().requests][0]?.[1].fingerprint;
   });
   expect(fingerprints).toEqual([

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { RoutedCall } from "../../../../src/engine/kv/commands/command.ts";
-import { Sessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
+import { RetrySessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
 import { admit } from "../machines.ts";
 import { CallIdAllocator } from "../../../../src/routing/call-ids.ts";
 
@@ -40,7 +40,7 @@ class Frontend {
   }
 }
 
-function run(steps: readonly Step[], sessions: Sessions): readonly Delivery[] {
+function run(steps: readonly Step[], sessions: RetrySessions): readonly Delivery[] {
   const frontends = ROUTERS.map(() => new Frontend());
   const network: RoutedCall[] = [];
   const deliveries: Delivery[] = [];
@@ -78,7 +78,7 @@ const steps = fc.array(step, { maxLength: 300, size: "max" });
 test("C1: each call takes effect once, however late and often it is delivered", () => {
   fc.assert(
     fc.property(steps, (all) => {
-      const deliveries = run(all, new Sessions(1000));
+      const deliveries = run(all, new RetrySessions(1000));
       checkExactlyOnce(deliveries);
       expect(deliveries.every(({ admission }) => admission !== "expired")).toBe(true);
     }),
@@ -89,7 +89,7 @@ test("C1: each call takes effect once, however late and often it is delivered", 
 test("C1, C2: each call takes effect at most once when few calls are remembered", () => {
   fc.assert(
     fc.property(steps, fc.integer({ min: 1, max: 6 }), (all, capacity) => {
-      checkExactlyOnce(run(all, new Sessions(capacity)));
+      checkExactlyOnce(run(all, new RetrySessions(capacity)));
     }),
     { numRuns: 300 },
   );

@@ -1,23 +1,23 @@
 import { describe, expect, test } from "bun:test";
-import { MIN_CLIENT_SESSION_ID, SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
-import { Sessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
+import { MIN_CLIENT_SESSION_ID, MAX_RETRY_SESSIONS } from "../../../../src/engine/kv/log-rules.ts";
+import { RetrySessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
 import { routedCall } from "../command-arbitrary.ts";
 import { admit } from "../machines.ts";
 
 type Call = readonly [routerId: number, routerCall: number, pending: number];
 
 function admissions(calls: readonly Call[], capacity = 100): readonly DuplicateStatus[] {
-  const sessions = new Sessions(capacity);
+  const sessions = new RetrySessions(capacity);
   return calls.map((call, i) => admit(sessions, i + 1, routedCall(...call)));
 }
 
-function rememberedBy(sessions: Sessions): readonly string[] {
+function rememberedBy(sessions: RetrySessions): readonly string[] {
   return [...sessions.freeze().calls].map(([name]) => name);
 }
 
 describe("a session", () => {
   test("C1: behaves as the table in sessions.ts shows", () => {
-    const sessions = new Sessions(100);
+    const sessions = new RetrySessions(100);
     const rows: readonly (readonly [Call, DuplicateStatus, string])[] = [
       [[4, 7, 7], "new", "7"],
       [[4, 9, 7], "new", "7 9"],
@@ -65,7 +65,7 @@ describe("a session", () => {
   });
 
   test("C1: remembers all calls after a slow one until that is answered", () => {
-    const sessions = new Sessions(10_000);
+    const sessions = new RetrySessions(10_000);
     for (let n = 2; n <= 1000; n += 1) expect(admit(sessions, n, routedCall(4, n, 1))).toBe("new");
     expect(admit(sessions, 1001, routedCall(4, 1, 1))).toBe("new");
     expect(rememberedBy(sessions).length).toBe(1000);
@@ -98,17 +98,17 @@ describe("a session", () => {
   });
 
   test("C3: is dropped when as many other frontends have written since", () => {
-    const sessions = new Sessions(10_000);
-    for (let router = 0; router <= SESSION_CAPACITY; router += 1) {
+    const sessions = new RetrySessions(10_000);
+    for (let router = 0; router <= MAX_RETRY_SESSIONS; router += 1) {
       admit(sessions, router + 1, routedCall(router, 2, 2));
     }
     const remembered = [...sessions.freeze().sessions].map(([routerId]) => Number(routerId));
-    expect([remembered[0], remembered.at(-1)]).toEqual([1, SESSION_CAPACITY]);
+    expect([remembered[0], remembered.at(-1)]).toEqual([1, MAX_RETRY_SESSIONS]);
     expect(admit(sessions, 9999, routedCall(0, 2, 2))).toBe("repeated");
   });
 
   test("C3: is not changed by a call that does not take effect", () => {
-    const sessions = new Sessions(2);
+    const sessions = new RetrySessions(2);
     for (let n = 2; n <= 4; n += 1) admit(sessions, n, routedCall(5, n, 1));
     const { calls, sessions: before } = sessions.freeze();
     const refused = [2, 1, 4].map((n) => admit(sessions, 9, routedCall(5, n, 1)));
@@ -119,15 +119,15 @@ describe("a session", () => {
 });
 
 test("C3: a call can be dropped after its session", () => {
-  const sessions = new Sessions(1);
-  sessions.restoreCall({ routerId: 4, routerCall: 1, index: 1, answer: null });
+  const sessions = new RetrySessions(1);
+  sessions.restoreCall({ routerId: 4, routerCall: 1, logIndex: 1, answer: null });
   admit(sessions, 2, routedCall(5, 1));
   expect([...sessions.freeze().sessions]).toEqual([["5", { lowestPendingCall: 1, highestEvictedCall: 0 }]]);
 });
 
-function afterClients(capacity: number, ...first: readonly Call[]): Sessions {
-  const sessions = new Sessions(capacity);
-  const others = Array.from({ length: 2 * SESSION_CAPACITY }, (_, at): Call => [
+function afterClients(capacity: number, ...first: readonly Call[]): RetrySessions {
+  const sessions = new RetrySessions(capacity);
+  const others = Array.from({ length: 2 * MAX_RETRY_SESSIONS }, (_, at): Call => [
     MIN_CLIENT_SESSION_ID + 1 + at,
     1,
     1,
@@ -156,8 +156,8 @@ describe("among many clients", () => {
 
   test("C1: a repeated call is not trusted if nothing from before it is remembered", () => {
     const sessions = afterClients(100, [MIN_CLIENT_SESSION_ID, 1, 1]);
-    expect(sessions.mayHaveForgotten(routedCall(MIN_CLIENT_SESSION_ID, 1, 1), 1)).toBe(true);
-    expect(sessions.mayHaveForgotten(routedCall(MIN_CLIENT_SESSION_ID, 2, 2), 2 * SESSION_CAPACITY)).toBe(
+    expect(sessions.mayHaveEvictedCall(routedCall(MIN_CLIENT_SESSION_ID, 1, 1), 1)).toBe(true);
+    expect(sessions.mayHaveEvictedCall(routedCall(MIN_CLIENT_SESSION_ID, 2, 2), 2 * MAX_RETRY_SESSIONS)).toBe(
       false,
     );
   });

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { prefixSizes } from "../../../../src/engine/kv/sizes/prefix-sizes.ts";
-import type { Sizes, SizesQuery } from "../../../../src/engine/kv/sizes/size-types.ts";
+import type { PrefixSizes, SizesQuery } from "../../../../src/engine/kv/sizes/size-types.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 
@@ -39,11 +39,11 @@ function sizesOf(
   store: RevisionStore,
   query: Partial<SizesQuery> = {},
   readable: KeyRange[] | null = null,
-): Sizes {
+): PrefixSizes {
   return runAllSteps(prefixSizes(store, { ...QUERY, ...query }, readable));
 }
 
-function rows({ children }: Sizes): readonly string[] {
+function rows({ children }: PrefixSizes): readonly string[] {
   return children.map(({ name, size }) => `${name} ${size.keys} ${size.bytes} ${size.historyBytes}`);
 }
 
@@ -72,7 +72,7 @@ test("compacted history does not count, whether it is freed or not", () => {
 });
 
 test("only readable keys count, and once if rights overlap", () => {
-  const sizes = sizesOf(sample(), {}, [singleKey("b:\xff"), singleKey("/a/x/1"), keysWithPrefix("/a/")]);
+  const sizes = sizesOf(sample(), {}, [singleKey("b:\xff"), singleKey("/a/x/1"), prefixKeyRange("/a/")]);
   expect([rows(sizes), sizes.total.keys, sizes.partial]).toEqual([["/a/ 2 30 10", "b:\xff 1 5 0"], 3, true]);
 });
 

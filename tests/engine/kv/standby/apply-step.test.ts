@@ -136,7 +136,7 @@ test("Y2: the data stays until a load is complete", () => {
   expect(step(rest)).toBe("misfit");
   expect(entriesOf(machine)).toEqual([["a", "1"]]);
   expect(step({ ...rest, ...all(set("b", "2", 5, 11, 3)) })).toBe("applied");
-  expect([machine.revision, entriesOf(machine), machine.store.at("b", 10)?.value]).toEqual([
+  expect([machine.revision, entriesOf(machine), machine.store.getAtRevision("b", 10)?.value]).toEqual([
     11,
     [["b", "2"]],
     "1",

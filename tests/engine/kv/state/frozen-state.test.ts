@@ -43,7 +43,7 @@ describe("a frozen state", () => {
     frozen.release();
     expect(sections.length).toBeGreaterThan(10);
     expect(frozen.appliedIndex).toBe(5000);
-    expect(frozen.size).toBe(5000);
+    expect(frozen.keyCount).toBe(5000);
     const copy = machineFrom(sections, 5000);
     expect(stateDigest(copy)).toBe(stateDigest(expected));
     expect(entriesOf(copy)).toEqual(entriesOf(expected));
@@ -147,7 +147,7 @@ describe("a restored machine", () => {
           const copy = machineFrom(sectionsOf(machine), log.length);
           for (const command of later) {
             const index = machine.appliedIndex + 1;
-            if (command === null) for (const each of [machine, copy]) each.skip(index);
+            if (command === null) for (const each of [machine, copy]) each.skipNonCommandEntry(index);
             else expect(copy.apply(index, command)).toEqual(machine.apply(index, command));
           }
           expect(stateDigest(copy)).toBe(stateDigest(machine));

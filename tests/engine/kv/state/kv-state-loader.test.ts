@@ -3,7 +3,7 @@ import { heapStats } from "bun:jsc";
 import * as fc from "fast-check";
 import { encodeChange } from "../../../../src/engine/kv/legacy/format4-change.ts";
 import { KvStateLoader } from "../../../../src/engine/kv/state/kv-state-loader.ts";
-import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
+import { RECORD_HEADER_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { collidingLog, put } from "../command-arbitrary.ts";
 import { entriesOf, loaded, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
@@ -45,7 +45,7 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
     '{"sessions":["4",7,5]}',
   ];
   const state = loaded(sections, 7);
-  const { appliedIndex, store, retries } = state;
+  const { appliedIndex, store, retryWindow } = state;
   expect(appliedIndex).toBe(7);
   expect([store.revision, store.compactedRevision, store.history.length]).toEqual([6, 4, 3]);
   expect(changesFrom(store, 0).map(({ key, value }) => [key, value])).toEqual([
@@ -65,16 +65,16 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
     grantIndex: 0,
     keys: new Set(["__proto__"]),
   });
-  expect(retries.capacity).toBe(3);
-  expect([...retries.freeze().requests]).toEqual([
-    ["1/9", { fingerprint: FINGERPRINT, index: 4 }],
-    ["-1/0", { fingerprint: FINGERPRINT, index: 7 }],
+  expect(retryWindow.capacity).toBe(3);
+  expect([...retryWindow.freeze().requests]).toEqual([
+    ["1/9", { fingerprint: FINGERPRINT, logIndex: 4 }],
+    ["-1/0", { fingerprint: FINGERPRINT, logIndex: 7 }],
   ]);
-  expect([...retries.sessions.freeze().calls]).toEqual([
-    ["4/7", { routerId: 4, routerCall: 7, index: 2, answer: null }],
-    ["4/8", { routerId: 4, routerCall: 8, index: 7, answer: { revision: 6, response: "\b" } }],
+  expect([...retryWindow.sessions.freeze().calls]).toEqual([
+    ["4/7", { routerId: 4, routerCall: 7, logIndex: 2, answer: null }],
+    ["4/8", { routerId: 4, routerCall: 8, logIndex: 7, answer: { revision: 6, response: "\b" } }],
   ]);
-  expect([...retries.sessions.freeze().sessions]).toEqual([
+  expect([...retryWindow.sessions.freeze().sessions]).toEqual([
     ["4", { lowestPendingCall: 7, highestEvictedCall: 5 }],
   ]);
 });
@@ -313,7 +313,7 @@ test("S5: a history that ends before the present revision is incomplete", () => 
 
 test("S5: a segment without records, or with more than its keys have room for, is refused", () => {
   const refusals = [0, 1, 2, 3].map((records) => {
-    const segments = JSON.stringify({ segments: [0, records, 2 * RECORD_HEAD_BYTES, 0, 0, 0, ""] });
+    const segments = JSON.stringify({ segments: [0, records, 2 * RECORD_HEADER_BYTES, 0, 0, 0, ""] });
     const raised = JSON.stringify({ clusterInfo: ['{"kind":"version","version":2}'] });
     return refusal([FIRST, REVISIONS, '{"history":[4]}', segments, raised]);
   });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import {
-  BEFORE_FULL_COPY_CHECKSUM,
+  SEVERED_LINEAGE_CHECKSUM,
   lineageChecksumAfter,
   lineageFields,
   decodeLineageFields,
@@ -42,7 +42,7 @@ test("K5: the checksum covers the members of a configuration", () => {
 test("K8: a load hides the waypoints before it", () => {
   const { samples } = lineageAfter("a-b-");
   expect(samplesSinceFullCopy(samples, 3)).toEqual([
-    { index: 1, checksum: BEFORE_FULL_COPY_CHECKSUM },
+    { index: 1, checksum: SEVERED_LINEAGE_CHECKSUM },
     ...samples.slice(2),
   ]);
 });

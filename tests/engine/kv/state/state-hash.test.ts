@@ -30,8 +30,8 @@ function logWith({
 
 test("D2: the hash is the same after a snapshot, and in every later version", () => {
   const machine = machineAfter(logWith({}));
-  expect(finish(machineFrom(sectionsOf(machine), 4).hash())).toBe(finish(machine.hash()));
-  expect(finish(machine.hash())).toMatchInlineSnapshot(`"657cdeadb230115eec9aa2966248bfe7"`);
+  expect(finish(machineFrom(sectionsOf(machine), 4).startHashing())).toBe(finish(machine.startHashing()));
+  expect(finish(machine.startHashing())).toMatchInlineSnapshot(`"657cdeadb230115eec9aa2966248bfe7"`);
 });
 
 test("D2: each part of the state counts", () => {
@@ -47,13 +47,13 @@ test("D2: each part of the state counts", () => {
     { pending: 2 },
   ];
   const logs = [...changes.map(logWith), [put("a", ""), put("b", "")], [put("b", ""), put("a", "")]];
-  expect(new Set(logs.map((log) => finish(machineAfter(log).hash()))).size).toBe(logs.length);
+  expect(new Set(logs.map((log) => finish(machineAfter(log).startHashing()))).size).toBe(logs.length);
 });
 
 test("D2: many keys take several steps, and later entries do not count", () => {
   const log = Array.from({ length: 1500 }, (_, at) => put(`k${at}`, "v"));
   const machine = machineAfter(log);
-  const hashing = machine.hash();
+  const hashing = machine.startHashing();
   expect(hashing.step()).toBeNull();
   applyAll(machine, [
     put("a", ""),
@@ -62,5 +62,5 @@ test("D2: many keys take several steps, and later entries do not count", () => {
     put("z", ""),
     { kind: "compact", revision: log.length + 5, ...IDS },
   ]);
-  expect(finish(hashing)).toBe(finish(machineAfter(log).hash()));
+  expect(finish(hashing)).toBe(finish(machineAfter(log).startHashing()));
 });

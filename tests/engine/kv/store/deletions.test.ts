@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { keysWithPrefix } from "../../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
@@ -13,7 +13,7 @@ function storeAfterDeletions(segmentBytes: number): RevisionStore {
   for (let n = 0; n < 200; n++) store.writer.put(`${"ab"[n % 2]}${n}`, "value", NO_LEASE);
   store.writer.commit();
   for (const prefix of ["a", "b"]) {
-    for (const _ of store.writer.deleteRange(keysWithPrefix(prefix), paceOf(store), () => {}))
+    for (const _ of store.writer.deleteRange(prefixKeyRange(prefix), paceOf(store), () => {}))
       store.reclaimer.reclaimStep(true);
     store.writer.put("same revision", "", NO_LEASE);
     store.writer.commit();
@@ -25,7 +25,7 @@ function storeAfterDeletions(segmentBytes: number): RevisionStore {
 
 function contentOf(store: RevisionStore): unknown {
   const changes = changesFrom(store, 0).map(({ key, modRevision, version }) => [key, modRevision, version]);
-  return [changes, store.size, store.byteLength, store.history.byteLength];
+  return [changes, store.keyCount, store.liveAndHistoryBytes, store.history.retainedBytes];
 }
 
 function reloaded(store: RevisionStore): RevisionStore {
@@ -35,8 +35,8 @@ function reloaded(store: RevisionStore): RevisionStore {
   for (const { segment, info } of segments ?? []) {
     const bytes = Buffer.alloc(info.keys.size);
     segment.keys.readInto(bytes, 0, bytes.length, 0);
-    expect(info.records).toBeGreaterThan(0);
-    expect(new SegmentLoader(copy, info, historyStart).add(bytes)).toBe(bytes.length);
+    expect(info.recordCount).toBeGreaterThan(0);
+    expect(new SegmentLoader(copy, info, historyStart).loadRecords(bytes)).toBe(bytes.length);
   }
   copy.restoreRevisions(revision, compactedRevision);
   return copy;
@@ -44,7 +44,10 @@ function reloaded(store: RevisionStore): RevisionStore {
 
 test("a checkpoint right after a large deletion has all its records, before those of later changes", () => {
   const [postponed, plain] = [storeAfterDeletions(500), storeAfterDeletions(1e6)];
-  expect([postponed.deletions.hasDeferredRecords, plain.deletions.hasDeferredRecords]).toEqual([true, false]);
+  expect([postponed.keyDeleter.hasDeferredTombstones, plain.keyDeleter.hasDeferredTombstones]).toEqual([
+    true,
+    false,
+  ]);
   expect(contentOf(reloaded(postponed))).toEqual(contentOf(plain));
   expect(contentOf(postponed)).toEqual(contentOf(plain));
 });
@@ -56,5 +59,5 @@ test("a large deletion that is compacted at once is recorded before it is freed"
     tidy(store);
   }
   expect(contentOf(reloaded(stores[0]))).toEqual(contentOf(stores[1]));
-  expect(stores[0].segments.size).toBeLessThan(500);
+  expect(stores[0].segments.totalBytes).toBeLessThan(500);
 });

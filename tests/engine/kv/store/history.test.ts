@@ -110,7 +110,7 @@ test("V3: a key that was deleted in the compacted revision and created again has
   tidy(machine.store);
   const copy = machineFrom(sectionsOf(machine), 4);
   expect(changesFrom(copy.store, 3).map(({ value }) => value)).toEqual([null, "new"]);
-  expect([copy.store.at("k", 3), stateDigest(copy), sectionsOf(copy)]).toEqual([
+  expect([copy.store.getAtRevision("k", 3), stateDigest(copy), sectionsOf(copy)]).toEqual([
     null,
     stateDigest(machine),
     sectionsOf(machine),

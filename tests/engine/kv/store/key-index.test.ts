@@ -94,7 +94,7 @@ test("a key that was just read is found after it has moved, and not after it is 
   expect(valuesOf(late)).toEqual(late.map((_, at) => (at < 20 ? "a" : undefined)));
   change(store, late, "c");
   expect(valuesOf(late)).toEqual(late.map(() => "c"));
-  expect(store.size).toBe(211);
+  expect(store.keyCount).toBe(211);
 });
 
 test("keys that differ only long before their end are told apart", () => {
@@ -119,7 +119,7 @@ test.each([
   const ref = keys.add("a".repeat(before));
   keys.free(ref);
   expect(keys.add("b".repeat(after))).toBe(ref);
-  expect(keys.text(ref)).toBe("b".repeat(after));
+  expect(keys.keyString(ref)).toBe("b".repeat(after));
 });
 
 test("a comparison of long keys finds their first difference, wherever it is", () => {

@@ -1,6 +1,6 @@
 import { describe, expect, spyOn, test } from "bun:test";
 import * as fc from "fast-check";
-import { keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
@@ -8,7 +8,7 @@ import { EVERY_KEY } from "../command-arbitrary.ts";
 import { changesIn, changesFrom, paceOf, tidy } from "../stores.ts";
 import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 
-import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
+import { RECORD_HEADER_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
 import { Format4KeyLoader, format4Sections } from "../../../../src/engine/kv/legacy/format4-keys.ts";
 import { scan } from "../scan.ts";
@@ -48,7 +48,7 @@ describe("revisions", () => {
     change(store, ["a1", null]);
     change(store, ["b", "2"]);
     const changes = (since: number): string => {
-      const found = changesIn(store, keysWithPrefix("a"), since);
+      const found = changesIn(store, prefixKeyRange("a"), since);
       return found.map(({ key, modRevision }) => `${key}@${modRevision}`).join(" ");
     };
     expect([2, 4, 5, 6, 7].map(changes)).toEqual(["a1@2 a2@4 a1@4 a1@5", "a2@4 a1@4 a1@5", "a1@5", "", ""]);
@@ -125,7 +125,7 @@ describe("ranges", () => {
     for (const key of keys) change(store, [key, ""]);
     for (const prefix of ["a", "ab", "\xff", "\xff\xff", "x"]) {
       const expected = keys.filter((key) => key.startsWith(prefix)).toSorted();
-      expect(at(store, Infinity, keysWithPrefix(prefix))).toBe(expected.join(" "));
+      expect(at(store, Infinity, prefixKeyRange(prefix))).toBe(expected.join(" "));
     }
     expect(at(store, Infinity, singleKey("ab"))).toBe("ab");
   });
@@ -194,7 +194,9 @@ test("the size in bytes counts the present keys and values besides the history",
   store.writer.commit();
   store.writer.put("kept", "new", 0n);
   change(store, ["deleted", null]);
-  expect(store.byteLength - store.history.byteLength).toBe(RECORD_HEAD_BYTES + "kept".length + "new".length);
+  expect(store.liveAndHistoryBytes - store.history.retainedBytes).toBe(
+    RECORD_HEADER_BYTES + "kept".length + "new".length,
+  );
 });
 
 test("W3: compacted changes stay until the last reader releases them, however often another one does", () => {
@@ -243,10 +245,10 @@ test("I4: a step frees at most 2,048 changes", () => {
 test("the history counts the bytes of the versions that it has replaced, until they are freed", () => {
   const store = new RevisionStore();
   for (let n = 0; n < 3; n += 1) change(store, ["a", "x".repeat(64)]);
-  expect(store.history.byteLength).toBe(2 * (RECORD_HEAD_BYTES + 65));
+  expect(store.history.retainedBytes).toBe(2 * (RECORD_HEADER_BYTES + 65));
   store.compact(store.revision);
   tidy(store);
-  expect(store.history.byteLength).toBe(0);
+  expect(store.history.retainedBytes).toBe(0);
 });
 
 test("S6: the history is encoded in parts of 48 KiB", () => {
@@ -267,14 +269,16 @@ test("compacted versions give back their rows, and collected segments their size
   store.compact(store.revision);
   tidy(store);
   expect(store.versions.count).toBe(1);
-  expect(store.segments.collectedBytes).toBeGreaterThan(0);
-  expect(store.segments.size).toBe(store.segments.all().reduce((sum, { size }) => sum + size, 0));
+  expect(store.segments.garbageCollectedBytes).toBeGreaterThan(0);
+  expect(store.segments.totalBytes).toBe(
+    store.segments.all().reduce((sum, { byteLength }) => sum + byteLength, 0),
+  );
 });
 
 test("O2: a write of revision 1 leaves nothing of the version that it replaces", () => {
   const store = new RevisionStore();
   for (const value of ["1", "2", "3"]) store.writer.putWithoutHistory("a", value);
-  expect([at(store, 1), store.history.byteLength]).toEqual(["a3", 0]);
+  expect([at(store, 1), store.history.retainedBytes]).toEqual(["a3", 0]);
 });
 
 test("B8: the versions from before the compacted revision come in the order of their revisions", () => {

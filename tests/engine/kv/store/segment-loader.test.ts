@@ -2,14 +2,14 @@ import { expect, test } from "bun:test";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
-import { RECORD_HEAD_BYTES, writeRecordHead } from "../../../../src/engine/kv/store/value-segment.ts";
+import { RECORD_HEADER_BYTES, writeRecordHeader } from "../../../../src/engine/kv/store/value-segment.ts";
 
-const RECORD_BYTES = RECORD_HEAD_BYTES + 1;
+const RECORD_BYTES = RECORD_HEADER_BYTES + 1;
 
 /** Returns a version with a key of one byte and an empty value. */
 function record(key: string, modRevision: number): Buffer {
   const bytes = Buffer.alloc(RECORD_BYTES, key);
-  writeRecordHead(bytes, 0, {
+  writeRecordHeader(bytes, 0, {
     modRevision,
     createRevision: 1,
     version: 1,
@@ -35,17 +35,24 @@ function loading(
   ];
   return {
     store,
-    loader: new SegmentLoader(store, { isBase, records, keys, values, deadBitmap: Buffer.of(dead) }, 5),
+    loader: new SegmentLoader(
+      store,
+      { predatesHistory: isBase, recordCount: records, keys, values, deadBitmap: Buffer.of(dead) },
+      5,
+    ),
   };
 }
 
 test("takes whole records only, skips dead ones, and is complete after the last", () => {
   const { store, loader } = loading(false, 3, 0b010);
   const bytes = Buffer.concat([record("a", 5), record("b", 6), record("c", 9)]);
-  expect([loader.add(bytes.subarray(0, -1)), loader.isComplete]).toEqual([2 * RECORD_BYTES, false]);
-  expect([loader.add(bytes.subarray(2 * RECORD_BYTES)), loader.isComplete]).toEqual([RECORD_BYTES, true]);
+  expect([loader.loadRecords(bytes.subarray(0, -1)), loader.isComplete]).toEqual([2 * RECORD_BYTES, false]);
+  expect([loader.loadRecords(bytes.subarray(2 * RECORD_BYTES)), loader.isComplete]).toEqual([
+    RECORD_BYTES,
+    true,
+  ]);
   expect(["a", "b", "c"].map((key) => store.get(key)?.modRevision)).toEqual([5, undefined, 9]);
-  expect(loader.add(record("d", 9))).toBeNull();
+  expect(loader.loadRecords(record("d", 9))).toBeNull();
 });
 
 test.each<[string, boolean, Buffer[]]>([
@@ -56,5 +63,5 @@ test.each<[string, boolean, Buffer[]]>([
   ["a key twice before the history", true, [record("a", 2), record("a", 3)]],
   ["changes out of order", false, [record("a", 7), record("b", 6)]],
 ])("refuses %s", (_, isBase, records) => {
-  expect(loading(isBase, records.length).loader.add(Buffer.concat(records))).toBeNull();
+  expect(loading(isBase, records.length).loader.loadRecords(Buffer.concat(records))).toBeNull();
 });

@@ -17,7 +17,7 @@ function restarted(machine: Stamped): Stamped {
     const loader = new SegmentLoader(state.store, segment.info(), machine.store.historyStart);
     const keys = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(keys, 0, keys.length, 0);
-    expect(loader.add(keys)).toBe(keys.length);
+    expect(loader.loadRecords(keys)).toBe(keys.length);
     loader.segment.values.file = {
       readInto: (...place) => segment.values.readInto(...place),
       throwCorruption: () => expect.unreachable(),
@@ -29,7 +29,7 @@ function restarted(machine: Stamped): Stamped {
 }
 
 function hashOf(machine: Stamped): string {
-  const hashing = machine.hash();
+  const hashing = machine.startHashing();
   for (let hash = hashing.step(); ; hash = hashing.step()) if (hash !== null) return hash;
 }
 
@@ -46,7 +46,7 @@ test("H2: a time before the latest one counts as the latest, also after a restar
   machine.run({ kind: "grantLease", lease: 1n, ttlSeconds: 1 }, 6000);
   const next = restarted(machine);
   next.put("k", "", 1000);
-  expect([next.timeMs, next.store.stamps.at(2)?.timeMs, next.store.stamps.at(3)?.timeMs]).toEqual([
+  expect([next.clusterTimeMs, next.store.stamps.at(2)?.timeMs, next.store.stamps.at(3)?.timeMs]).toEqual([
     6000, 5000, 6000,
   ]);
 });
@@ -67,7 +67,7 @@ test("H3: stamps outlive collections and restarts, and go with the last version 
   let machine = filled();
   machine.compact(900);
   const expected = machine.changes({ range: FULL_KEY_RANGE });
-  expect(machine.store.segments.collectedBytes).toBeGreaterThan(0);
+  expect(machine.store.segments.garbageCollectedBytes).toBeGreaterThan(0);
   machine = restarted(machine);
   expect(machine.changes({ range: FULL_KEY_RANGE })).toEqual(expected);
   expect(expected[1]?.stamp).toMatchObject({ timeMs: 901, address: "10.0.0.1" });
@@ -89,17 +89,17 @@ test("D2: the hash of a state covers the stamps of old revisions, whatever is fr
 test("G6: a damaged block is replaced by the copy of another member, and a lost one is given up", () => {
   const [machine, other] = [filled(), filled()];
   const { segments, stamps } = machine.store;
-  segments.damaged.onDamageFound = () => {};
+  segments.damagedValues.onDamageFound = () => {};
   const damage = (revision: number) => {
     const record = stamps.blockRecordFor(revision) ?? expect.unreachable();
-    return segments.damaged.recordDamage(record.id, record, "damaged");
+    return segments.damagedValues.recordDamage(record.id, record, "damaged");
   };
   const damaged = damage(100);
   expect(() => stamps.at(100)).toThrow(damaged);
-  segments.repairValue(damaged, readValueForRepair(other.store, damaged.value) as Buffer);
-  damage(200).searchState = "lost";
+  segments.repairValue(damaged, readValueForRepair(other.store, damaged.identity) as Buffer);
+  damage(200).copySearchState = "lost";
   while (machine.store.reclaimer.reclaimStep(true) !== null);
-  expect(segments.damaged.unrepaired.size).toBe(0);
+  expect(segments.damagedValues.unrepaired.size).toBe(0);
   const next = restarted(machine);
   expect([100, 200].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([100, undefined]);
   expect(hashOf(next)).toBe(hashOf(other));

@@ -115,7 +115,7 @@ function readable(machine: KvStateMachine): unknown {
   return {
     latest,
     compactedRevision,
-    size: machine.size,
+    size: machine.keyCount,
     contents: Array.from({ length: latest - oldest + 1 }, (_, n) => contentAt(machine, oldest + n)),
     events: changesFrom(machine.store, compactedRevision).map((each) => [
       each.modRevision,

@@ -1,10 +1,10 @@
 /** What questions about a range cost. store-double.test.ts checks their answers. */
 import { expect, spyOn, test } from "bun:test";
-import { isInRange, keysWithPrefix, singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { isInRange, prefixKeyRange, singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
-import { countAt } from "../../../../src/engine/kv/store/store-queries.ts";
+import { countKeysAt } from "../../../../src/engine/kv/store/store-queries.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
 import { changesFrom, changesIn, paceOf, tidy } from "../stores.ts";
 
@@ -33,10 +33,10 @@ function rowReads({ versions }: RevisionStore, action: () => void): number {
 test("I4: a count at an old revision pauses after many changes, and not after a few", () => {
   const store = storeAfter(Array.from({ length: 1000 }, (_, at) => `${at}`));
   const pauses = (revision: number): number =>
-    [...countAt(store, EVERY_KEY.range, revision, new WorkBudget(16))].length;
+    [...countKeysAt(store, EVERY_KEY.range, revision, new WorkBudget(16))].length;
   expect(pauses(store.revision - 3)).toBe(0);
   expect(pauses(11)).toBeGreaterThan(1);
-  expect(runAllSteps(countAt(store, EVERY_KEY.range, 11, new WorkBudget(16)))).toBe(10);
+  expect(runAllSteps(countKeysAt(store, EVERY_KEY.range, 11, new WorkBudget(16)))).toBe(10);
 });
 
 test("I4: the changes of a key with many versions are not all looked at before the first one is read", () => {
@@ -53,7 +53,7 @@ test("I4: the changes of a quiet prefix cost neither all its keys nor the histor
   storeAfter([...listed(10_000, (at) => `${"az"[at % 2]}${at % 50}`), "quiet/25"], store);
   let keys: string[] = [];
   const read = (): unknown =>
-    (keys = changesIn(store, keysWithPrefix("quiet/"), since).map(({ key }) => key));
+    (keys = changesIn(store, prefixKeyRange("quiet/"), since).map(({ key }) => key));
   expect(rowReads(store, read)).toBeLessThan(3000);
   expect(keys).toEqual(["quiet/25"]);
 });
@@ -61,7 +61,7 @@ test("I4: the changes of a quiet prefix cost neither all its keys nor the histor
 test.each([1, 8, 64])("the changes of a range are those of the history, in steps of %d keys", (stepKeys) => {
   const store = new RevisionStore();
   store.segments.tuning = { ...store.segments.tuning, stepKeys };
-  store.index.leafKeys = 4;
+  store.index.maxKeysPerLeaf = 4;
   for (let n = 0; n < 1500; n++) {
     const key = n % 23 < 2 ? `m${(n * n) % 37}` : `${"az"[n % 2]}${n % 11}`;
     if (n % 5 === 0) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
@@ -69,7 +69,7 @@ test.each([1, 8, 64])("the changes of a range are those of the history, in steps
     // The last transaction is still running.
     if (n % 3 === 0 && n < 1450) store.writer.commit();
   }
-  for (const range of ["m", "m1", "m36", "n", "a"].map(keysWithPrefix)) {
+  for (const range of ["m", "m1", "m36", "n", "a"].map(prefixKeyRange)) {
     for (let since = 2; since <= store.revision; since += 59) {
       const wanted = changesFrom(store, since).filter(({ key }) => isInRange(key, range));
       expect(changesIn(store, range, since).map(({ id }) => id)).toEqual(wanted.map(({ id }) => id));
@@ -79,7 +79,7 @@ test.each([1, 8, 64])("the changes of a range are those of the history, in steps
 
 test("I4: only the first reader of an old version passes all later ones", () => {
   const store = storeAfter(listed(5000, () => "k"));
-  store.at("k", 2);
+  store.getAtRevision("k", 2);
   for (const revision of [2, 700, 4000])
     expect(rowReads(store, () => store.versionIdAt("k", revision))).toBeLessThan(50);
 });
@@ -95,7 +95,7 @@ test("old versions are found in any order, while their key changes and older one
     const check = (from: number): void => {
       const count = oldest + 300 - from;
       const revisions = Array.from({ length: count }, (_, n) => from + ((n * 131 + 170) % count));
-      expect(revisions.map((revision) => store.at(key, revision)?.modRevision)).toEqual(revisions);
+      expect(revisions.map((revision) => store.getAtRevision(key, revision)?.modRevision)).toEqual(revisions);
     };
     check(oldest);
     const unpin = store.pin(oldest);

@@ -10,14 +10,14 @@ import { paceOf } from "../stores.ts";
 
 function reloaded(store: RevisionStore, seed: number): RevisionStore {
   const copy = new RevisionStore();
-  copy.index.leafKeys = 4;
+  copy.index.maxKeysPerLeaf = 4;
   copy.leases.grant(7n, 1);
   copy.restoreRevisions(store.revision, 0);
   const unsorted = new KeyIndexBuilder(copy.keys, store.history.length, seed);
   for (const segment of store.segments.all()) {
     const bytes = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(bytes, 0, bytes.length, 0);
-    expect(new SegmentLoader(copy, segment.info(), 2, unsorted).add(bytes)).toBe(bytes.length);
+    expect(new SegmentLoader(copy, segment.info(), 2, unsorted).loadRecords(bytes)).toBe(bytes.length);
   }
   unsorted.sortInto(copy.index);
   copy.restoreRevisions(store.revision, 0);
@@ -25,7 +25,7 @@ function reloaded(store: RevisionStore, seed: number): RevisionStore {
 }
 
 function contentOf(store: RevisionStore, keys: readonly string[]): unknown {
-  const { revision, size, history, leases } = store;
+  const { revision, keyCount, history, leases } = store;
   const half = Math.ceil(revision / 2);
   const changed: string[] = [];
   store.index.visit(
@@ -37,8 +37,11 @@ function contentOf(store: RevisionStore, keys: readonly string[]): unknown {
   );
   return {
     listed: [...store.versionsAt(FULL_KEY_RANGE, revision)].map((version) => version?.key),
-    found: keys.map((key) => [store.at(key, half)?.modRevision, store.count({ start: key, end: null })]),
-    sums: [size, history.byteLength, leases.get(7n)?.keys],
+    found: keys.map((key) => [
+      store.getAtRevision(key, half)?.modRevision,
+      store.count({ start: key, end: null }),
+    ]),
+    sums: [keyCount, history.retainedBytes, leases.get(7n)?.keys],
     changed,
   };
 }

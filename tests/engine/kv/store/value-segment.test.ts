@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import {
-  readRecordHead,
-  RECORD_HEAD_BYTES,
-  writeRecordHead,
+  readRecordHeader,
+  RECORD_HEADER_BYTES,
+  writeRecordHeader,
 } from "../../../../src/engine/kv/store/value-segment.ts";
 
 test.each([0n, 1n, 1n << 32n, -1n, -(1n << 63n)])("a record keeps the lease %p", (lease) => {
@@ -15,7 +15,7 @@ test.each([0n, 1n, 1n << 32n, -1n, -(1n << 63n)])("a record keeps the lease %p",
     valueChecksum: 4,
     keyLength: 3,
   };
-  const bytes = Buffer.alloc(1 + RECORD_HEAD_BYTES, 0xff);
-  writeRecordHead(bytes, 1, head);
-  expect(readRecordHead(bytes, 1)).toEqual(head);
+  const bytes = Buffer.alloc(1 + RECORD_HEADER_BYTES, 0xff);
+  writeRecordHeader(bytes, 1, head);
+  expect(readRecordHeader(bytes, 1)).toEqual(head);
 });

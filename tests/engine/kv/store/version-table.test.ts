@@ -1,5 +1,9 @@
 import { expect, test } from "bun:test";
-import { NO_VERSION, PREVIOUS_ID, VersionTable } from "../../../../src/engine/kv/store/version-table.ts";
+import {
+  NO_VERSION,
+  PREVIOUS_ID_FIELD,
+  VersionTable,
+} from "../../../../src/engine/kv/store/version-table.ts";
 
 test("an internal record in a reused row has no previous version", () => {
   const versions = new VersionTable();
@@ -7,5 +11,5 @@ test("an internal record in a reused row has no previous version", () => {
   for (const id of freed) versions.free(id);
   const reused = versions.allocateKeyless(0, 64, 1);
   expect(freed).toContain(reused);
-  expect(versions.get(reused, PREVIOUS_ID)).toBe(NO_VERSION);
+  expect(versions.get(reused, PREVIOUS_ID_FIELD)).toBe(NO_VERSION);
 });

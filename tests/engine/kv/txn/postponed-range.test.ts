@@ -23,7 +23,7 @@ function run(stepKeys: number, operations: KvOperation[]) {
     putMany(Array.from({ length: 1500 }, (_, n) => [`k${n}`, "v"] as const)),
     put("a", "1"),
   ]);
-  const visits = spyOn(store, "visitAt");
+  const visits = spyOn(store, "visitKeysAt");
   const command: Command = {
     kind: "operation",
     operation: transaction(...operations),

@@ -82,7 +82,7 @@ test("I4: deleting a range pauses among many keys, also if they are deleted alre
   expect(pausesOfDeleting(storeAfter(["a1", "b2"]))).toBe(0);
   const store = storeAfter(Array.from({ length: 200 }, (_, at) => `${at}v`));
   expect(pausesOfDeleting(store)).toBeGreaterThan(1);
-  expect(store.size).toBe(0);
+  expect(store.keyCount).toBe(0);
   expect(pausesOfDeleting(store)).toBeGreaterThan(1);
 });
 
@@ -94,5 +94,5 @@ test("the metric of ranges counts those that a transaction runs, but not its com
     success: [EVERY_KEY, { kind: "put", key: "b", value: "", lease: 0n, wantsFormer: false }, EVERY_KEY],
     failure: [EVERY_KEY],
   });
-  expect(store.counts.ranges).toBe(2);
+  expect(store.counts.rangeReads).toBe(2);
 });

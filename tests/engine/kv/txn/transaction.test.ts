@@ -51,7 +51,7 @@ describe("a transaction", () => {
     expect(apply(machine, transaction([], [put("a", "1"), all, some, some]))).toBe("applied");
     expect(apply(machine, transaction([], [put("a", "2"), all, all]))).toBe("resultTooLarge");
     expect(apply(machine, transaction([], [all, transaction([], [clear])]))).toBe("resultTooLarge");
-    expect([machine.get("a"), machine.size]).toEqual(["1", 18]);
+    expect([machine.get("a"), machine.keyCount]).toEqual(["1", 18]);
   });
 
   longTest(
@@ -78,7 +78,7 @@ describe("a transaction", () => {
     const puts = [put("c", ""), put("b", MIB), put("a", "")];
     const reading = (key: string, times: number) =>
       transaction([], [...puts, ...Array(times).fill(read(key))]);
-    expect([apply(machine, reading("b", 32)), machine.size]).toEqual(["resultTooLarge", 0]);
+    expect([apply(machine, reading("b", 32)), machine.keyCount]).toEqual(["resultTooLarge", 0]);
     for (const allowed of [reading("b", 31), reading("a", 32), reading("c", 32)]) {
       expect(apply(new KvStateMachine(), allowed)).toBe("applied");
     }
@@ -122,7 +122,7 @@ describe("a transaction", () => {
     const lateAnswer = machine.apply(3, late);
     apply(machine, { kind: "delete", range: singleKey("lock"), wantsFormer: false });
     expect(machine.apply(5, late)).toEqual({ ...lateAnswer, kind: "repeated" } as ApplyResult);
-    expect(machine.size).toBe(0);
+    expect(machine.keyCount).toBe(0);
   });
 });
 
@@ -217,7 +217,7 @@ describe("leases", () => {
     // A put without a lease frees the key from the old one.
     apply(machine, put("c", "2"));
     machine.apply(6, { kind: "revokeLease", lease: 7n, ...ids });
-    expect([machine.size, machine.get("c"), machine.revision]).toEqual([1, "2", 6]);
+    expect([machine.keyCount, machine.get("c"), machine.revision]).toEqual([1, "2", 6]);
     expect(machine.apply(7, { kind: "revokeLease", lease: 7n, ...ids })).toEqual({
       kind: "refused",
       why: "leaseNotFound",

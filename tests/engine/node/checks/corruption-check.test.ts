@@ -25,7 +25,7 @@ async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
   await cluster.clock.advance(100);
   for (const id of damaged) {
     const { store } = defined(cluster.machines.get(id), "a member");
-    store.writer.restore("a", defined(store.get("a"), "the key"), `wrong${id}`, false);
+    store.writer.restoreVersion("a", defined(store.get("a"), "the key"), `wrong${id}`, false);
   }
   await cluster.clock.advance(2000);
   return cluster;
@@ -80,9 +80,11 @@ test("D4: nobody stops and writes are refused until there is a majority", async 
 
 longTest("D2: a simulated cluster raises the alarm when every other process hashes another state", () => {
   const wrong = machineAfter([put("a", "wrong")]);
-  const realHash = KvStateMachine.prototype.hash;
+  const realHash = KvStateMachine.prototype.startHashing;
   const machines = new Set<KvStateMachine>();
-  const hash = spyOn(KvStateMachine.prototype, "hash").mockImplementation(function (this: KvStateMachine) {
+  const hash = spyOn(KvStateMachine.prototype, "startHashing").mockImplementation(function (
+    this: KvStateMachine,
+  ) {
     return realHash.call([...machines.add(this)].indexOf(this) % 2 === 0 ? this : wrong);
   });
   try {

@@ -21,15 +21,15 @@ test("P11: a single server reports the stall, ends a write after seven seconds, 
   const node = cluster.node(0);
   const outcome = await putWithStall(cluster, [0]);
   await cluster.clock.advance(2800);
-  expect(node.health.stall).toBeNull();
+  expect(node.health.stallCause).toBeNull();
   await cluster.clock.advance(4000);
-  expect([node.health.stall, node.status().diskFull, outcome.kind]).toEqual(["disk", false, "pending"]);
+  expect([node.health.stallCause, node.status().diskFull, outcome.kind]).toEqual(["disk", false, "pending"]);
   expect(await node.execute(put("k", "never"))).toEqual({ kind: "diskStalled" });
-  expect(await cluster.finish(node.read())).toEqual({ kind: "ready" });
+  expect(await cluster.finish(node.awaitLinearizableRead())).toEqual({ kind: "ready" });
   await cluster.clock.advance(200);
   expect(outcome.kind).toBe("unknown");
   await cluster.clock.advance(1000);
-  expect([node.health.stall, node.get("k"), node.health.proposals]).toEqual([
+  expect([node.health.stallCause, node.get("k"), node.health.proposalCounts]).toEqual([
     null,
     "v",
     { pending: 0, failed: 1 },
@@ -43,10 +43,13 @@ test.each([0, 2])("P11: the others go on without server %d, which catches up lat
   expect(await putWithStall(cluster, [id])).toEqual({ kind: "done" });
   await cluster.clock.advance(3500);
   const leader = [0, 1, 2].find((each) => cluster.isReady(each)) ?? id;
-  expect([cluster.node(id).health.stall, cluster.node(leader).health.stall]).toEqual(["disk", null]);
+  expect([cluster.node(id).health.stallCause, cluster.node(leader).health.stallCause]).toEqual([
+    "disk",
+    null,
+  ]);
   await fill(cluster, leader, 3);
   await cluster.clock.advance(5000);
-  expect([cluster.node(id).health.stall, cluster.node(id).health.keyCount]).toEqual([null, 4]);
+  expect([cluster.node(id).health.stallCause, cluster.node(id).health.keyCount]).toEqual([null, 4]);
 });
 
 test("P11: a leader whose followers' disks hang ends a write, which still counts against its limits", async () => {
@@ -54,7 +57,11 @@ test("P11: a leader whose followers' disks hang ends a write, which still counts
   const node = cluster.node(0);
   const outcome = await putWithStall(cluster, [1, 2]);
   await cluster.clock.advance(7000);
-  expect([outcome.kind, node.health.stall, node.health.proposals.pending]).toEqual(["unknown", "commit", 1]);
+  expect([outcome.kind, node.health.stallCause, node.health.proposalCounts.pending]).toEqual([
+    "unknown",
+    "commit",
+    1,
+  ]);
   await cluster.clock.advance(1500);
-  expect([node.health.stall, node.get("k")]).toEqual([null, "v"]);
+  expect([node.health.stallCause, node.get("k")]).toEqual([null, "v"]);
 });

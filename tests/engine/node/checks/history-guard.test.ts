@@ -1,5 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
-import { OtherHistoryError } from "../../../../src/engine/storage/recovery/corrupt-mark.ts";
+import { DivergedHistoryError } from "../../../../src/engine/storage/recovery/corrupt-mark.ts";
 import type { Storage } from "../../../../src/engine/storage/storage.ts";
 import { fill, NodeCluster } from "../node-cluster.ts";
 
@@ -42,9 +42,9 @@ test.each([
   const cluster = await forked(lost, next);
   const { entries, hardState, snapshot } = cluster.storage(2).copy();
   cluster.heal();
-  expect((await cluster.finish(cluster.node(2).read())).kind).not.toBe("ready");
+  expect((await cluster.finish(cluster.node(2).awaitLinearizableRead())).kind).not.toBe("ready");
   await cluster.until(() => cluster.failures.length > 0);
-  expect(cluster.failures).toEqual([new OtherHistoryError(2)]);
+  expect(cluster.failures).toEqual([new DivergedHistoryError(2)]);
   expect(cluster.storage(2)).toMatchObject({ entries, hardState, snapshot });
   expect(cluster.machines.get(0)?.clusterInfo.alarms).toMatchObject([{ member: "3" }]);
   await fill(cluster, 0, 1);
@@ -60,7 +60,7 @@ test("D5: two histories form no majority, and without one no member ends", async
   cluster.isolate(0);
   await cluster.clock.advance(1000);
   expect(cluster.count("becameLeader")).toBe(elections);
-  expect(cluster.node(1).histories.hasRecentConflictWith(2)).toBe(true);
+  expect(cluster.node(1).divergenceGuard.hasRecentConflictWith(2)).toBe(true);
   expect(cluster.failures).toEqual([]);
 });
 
@@ -68,7 +68,7 @@ test("D5: a member saves within 200 ms that a write was committed, and syncs onc
   const cluster = new NodeCluster(3);
   await cluster.until(() => cluster.isReady(0));
   await cluster.clock.advance(2000);
-  const save = spyOn(cluster.storage(2) as Storage, "saveCommitted");
+  const save = spyOn(cluster.storage(2) as Storage, "saveCommitIndex");
   await fill(cluster, 0, 3);
   const { commitIndex } = cluster.node(0).status();
   await cluster.clock.advance(200);

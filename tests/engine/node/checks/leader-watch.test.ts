@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../../src/base/assert.ts";
-import { LeaderWatch } from "../../../../src/engine/node/checks/leader-watch.ts";
+import { LeaderCrashDetector } from "../../../../src/engine/node/checks/leader-watch.ts";
 import type { PeerReply } from "../../../../src/engine/node/peer-message.ts";
 import type { ConnectionEnd } from "../../../../src/engine/node/transport.ts";
 import type { MemberId } from "../../../../src/engine/raft/entry.ts";
@@ -13,7 +13,7 @@ class Follower {
   readonly connections = new Map<MemberId, (end: ConnectionEnd) => void>();
   readonly questions: ((reply: PeerReply | null) => void)[] = [];
   attempts = 0;
-  readonly watch = new LeaderWatch({
+  readonly watch = new LeaderCrashDetector({
     raft: this.server.runTurn((raft) => raft),
     raftOptions: { heartbeatTicks: 3 },
     tickMs: 50,

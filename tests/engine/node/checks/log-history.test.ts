@@ -1,7 +1,7 @@
 /** The comparison of two logs, and the guard's part in single messages. history-guard.test.ts has whole clusters. */
 import { expect, mock, test } from "bun:test";
 import { MAX_LINEAGE_SAMPLES, NO_LINEAGE } from "../../../../src/engine/kv/state/lineage.ts";
-import { HistoryGuard } from "../../../../src/engine/node/checks/history-guard.ts";
+import { LogDivergenceGuard } from "../../../../src/engine/node/checks/history-guard.ts";
 import {
   haveLogsDiverged,
   conflictsWithLeaderLog,
@@ -13,7 +13,7 @@ import type { CommandOutcome } from "../../../../src/engine/node/pending-proposa
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { AppendEntries, LogHistory } from "../../../../src/engine/raft/message.ts";
 import { VirtualClock } from "../virtual-clock.ts";
-import { LINEAGE_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_LINEAGE } from "../../../../src/engine/kv/cluster-version.ts";
 import { encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { put } from "../node-cluster.ts";
@@ -135,7 +135,7 @@ const replyWith = (history?: LogHistory) => ({ kind: "appendEntriesReply", histo
 function guarded() {
   const node = new LoggedNode("1a");
   const execute = mock(async () => ({ result: {} }) as CommandOutcome);
-  const guard = new HistoryGuard(node.context, execute);
+  const guard = new LogDivergenceGuard(node.context, execute);
   /** Resolves to what member 1 has got. */
   async function exchange(reply: PeerReply | null, request: object = HEARTBEAT): Promise<object | undefined> {
     guard.transport.send(1, request as PeerRequest, () => {});
@@ -213,7 +213,7 @@ test("D5: a member is told that it is outvoted only after one committed alarm, a
 /** Returns the history of a member that has applied nothing, and whose only entry puts the value. */
 function unapplied(value: string): LogHistory {
   const machine = new KvStateMachine();
-  machine.setInitialClusterVersion(LINEAGE_VERSION);
+  machine.setInitialClusterVersion(MIN_VERSION_FOR_LINEAGE);
   const entry: Entry = {
     index: 1,
     term: 1,

@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
-import { PeerReconnectWatch } from "../../../../src/engine/node/checks/peer-reconnect-watch.ts";
+import { PeerReconnectDetector } from "../../../../src/engine/node/checks/peer-reconnect-watch.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { callMemberOnce } from "../../../../src/net/probe.ts";
-import type { Site } from "../../../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../../server/recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
 
 const raft = { tickMs: 50, heartbeatMs: 100, electionTimeoutMinMs: 4000, electionTimeoutMaxMs: 8000 };
 
-async function leaderOf(site: Site) {
+async function leaderOf(site: ClusterSite) {
   const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
   const { id, term } = statuses.find((status) => status?.role === "leader") ?? {};
   return id === undefined ? null : { id, term };
@@ -49,7 +49,13 @@ longTest("E15: a candidate with an older log that deposes the leader costs no ti
     }
     for (const machine of site.machines.slice(1)) machine.start();
     await site.sleep(5000);
-    const request = { clusterId: site.clusterId, term: 50, candidateId: 0, lastLogIndex: 0, lastLogTerm: 0 };
+    const request = {
+      clusterId: site.expectedClusterId,
+      term: 50,
+      candidateId: 0,
+      lastLogIndex: 0,
+      lastLogTerm: 0,
+    };
     for (const { address } of site.machines.slice(1))
       await callMemberOnce(site.authenticator.privilegedDialer, address, "RequestVote", request, 1000);
     await site.sleep(1000);
@@ -60,8 +66,8 @@ longTest("E15: a candidate with an older log that deposes the leader costs no ti
 test("E15: a member stands early only with a majority in reach, and overtakes one candidate", () => {
   const configuration = initialConfiguration([0, 1, 2, 3, 4]);
   const state = { leaderId: null, currentTerm: 1, votedFor: null, configuration, reached: 0, stood: 0 };
-  const watch = new PeerReconnectWatch({
-    raft: { status: () => state, peerReconnected: () => (state.stood += 1) } as never,
+  const watch = new PeerReconnectDetector({
+    raft: { status: () => state, handlePeerReconnected: () => (state.stood += 1) } as never,
     raftOptions: { electionTimeoutMinTicks: 20, heartbeatTicks: 2 },
     transport: { reachPeers: () => state.reached },
     tickMs: 50,

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { TimeOfDay } from "../../../../src/engine/node/checks/time-of-day.ts";
+import { ClusterWallClock } from "../../../../src/engine/node/checks/time-of-day.ts";
 import type { NodeEvent } from "../../../../src/engine/node/node-event.ts";
 
 const RIGHT = 1e12;
@@ -9,10 +9,10 @@ const [AHEAD, BEHIND] = [2e12, 1000];
 function leader(
   ownMs: number,
   reports: Readonly<Record<number, number>>,
-): { time: TimeOfDay; events: NodeEvent[] } {
+): { time: ClusterWallClock; events: NodeEvent[] } {
   const events: NodeEvent[] = [];
   const configuration = [0, 1, 2, 3, 4, 5].map((id) => ({ id, address: "", voter: id < 5 }));
-  const time = new TimeOfDay({
+  const time = new ClusterWallClock({
     timeOfDay: () => ownMs,
     clock: { nowMs: () => 77 },
     onEvent: (event) => void events.push(event),

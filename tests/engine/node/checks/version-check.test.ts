@@ -107,7 +107,7 @@ test("V2: a round begins only when the previous one has ended", async () => {
   const check = new VersionCheck(node.context, async () => {});
   const askedAfterPause = async (): Promise<number> => {
     await node.pass(1000);
-    check.update(node.context.raft.status());
+    check.pollIfDue(node.context.raft.status());
     return send.mock.calls.length;
   };
   expect([await askedAfterPause(), await askedAfterPause()]).toEqual([1, 1]);

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { keysWithPrefix } from "../../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { LogFeed } from "../../../../src/engine/node/feed/log-feed.ts";
 import { put } from "../../kv/command-arbitrary.ts";
 import { Stamped } from "../../kv/history/stamped.ts";
@@ -15,13 +15,13 @@ test("a mark has the time of its own entry while the next entry runs in steps", 
   const feed = new LogFeed(context);
   for (let index = 1; index <= 100; index++) {
     machine.put(`k${index}`, "v", 1000 + index);
-    feed.applied({ index, term: 1, payload: { kind: "command", command: Buffer.alloc(0) } }, null);
+    feed.onEntryApplied({ index, term: 1, payload: { kind: "command", command: Buffer.alloc(0) } }, null);
   }
-  const operation = { kind: "delete", range: keysWithPrefix("k"), wantsFormer: false } as const;
-  machine.begin(101, { kind: "operation", operation, request: null, routed: null, timeMs: 5000 });
+  const operation = { kind: "delete", range: prefixKeyRange("k"), wantsFormer: false } as const;
+  machine.beginApply(101, { kind: "operation", operation, request: null, routed: null, timeMs: 5000 });
   expect(machine.isApplying).toBe(true);
   expect(feed.currentSummary).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
-  while (machine.isApplying) machine.resume();
+  while (machine.isApplying) machine.resumeApply();
   expect(feed.currentSummary).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
 });
 
@@ -41,10 +41,13 @@ test("K7: only a write from before the start may be older than the lag says", ()
   const raft = { status: () => ({ lastLogIndex: 2 }) };
   const feed = new LogFeed(Object.assign(new FakeContext(), { raft }).context);
   const mayLagMoreAt = (index: number): boolean | undefined => {
-    feed.archive.report({ agentId: "a", archivedIndex: index - 1, neededIndex: index });
-    feed.applied({ index, term: 1, payload: { kind: "command", command: Buffer.alloc(0) } }, put("k", "v"));
-    feed.update();
-    return feed.archive.statuses()[0]?.mayLagMore;
+    feed.archiveProgress.recordReport({ agentId: "a", archivedIndex: index - 1, neededIndex: index });
+    feed.onEntryApplied(
+      { index, term: 1, payload: { kind: "command", command: Buffer.alloc(0) } },
+      put("k", "v"),
+    );
+    feed.publishAppliedEntries();
+    return feed.archiveProgress.statuses()[0]?.mayLagMore;
   };
   expect([mayLagMoreAt(2), mayLagMoreAt(3)]).toEqual([true, false]);
 });
@@ -54,6 +57,6 @@ test("a reader that has every applied entry gets the present mark, and one that 
   const { machine, context } = Object.assign(new FakeContext(), { raft });
   const feed = new LogFeed(context);
   machine.apply(1, put("k", "v"));
-  expect(await feed.read(2)).toMatchObject({ entries: [], mark: { index: 1, keys: 1 } });
-  expect(await feed.read(3)).toEqual({ entries: [], mark: null });
+  expect(await feed.read(2)).toMatchObject({ entries: [], stateSummary: { index: 1, keys: 1 } });
+  expect(await feed.read(3)).toEqual({ entries: [], stateSummary: null });
 });

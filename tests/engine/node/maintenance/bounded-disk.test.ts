@@ -58,7 +58,7 @@ async function singleServer(): Promise<Machine> {
     },
     history: compactor,
     // Held files have a budget of their own.
-    holds: { budgetBytes: 0, copyMs: 0 },
+    holds: { budgetBytes: 0, keepForCopyToolsMs: 0 },
     snapshots: {
       entries: 100_000,
       bytes: 16 * UNIT,

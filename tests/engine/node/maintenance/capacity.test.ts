@@ -19,7 +19,7 @@ function member(settings: string) {
   const apply = async (command: Command): Promise<unknown> =>
     machine.apply(machine.appliedIndex + 1, command);
   const freeCompacted = async (): Promise<void> => tidy(machine.store);
-  const capacity = new Capacity(0, machine, config, { propose: apply, freeCompacted });
+  const capacity = new Capacity(0, machine, config, { propose: apply, freeCompactedVersions: freeCompacted });
   return { machine, apply, capacity, compactor: new Compactor(machine, config, capacity) };
 }
 
@@ -69,7 +69,7 @@ test("I7: compacted versions do not count against the quota, although they are n
   const large = put("a", "x".repeat(400));
   for (const command of [large, large, { kind: "compact", revision: 3, ...IDS } as const])
     await apply(command);
-  expect([capacity.limitExceededBy(large), capacity.usedShare]).toEqual(["quota", 0.89]);
+  expect([capacity.limitExceededBy(large), capacity.usedFractionOfLimit]).toEqual(["quota", 0.89]);
   expect(await capacity.refusalForSpace(large)).toBeNull();
   expect(machine.clusterInfo.alarms).toEqual([]);
 });

@@ -3,7 +3,7 @@ import type { Command, CompactCommand } from "../../../../src/engine/kv/commands
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { Clock } from "../../../../src/base/clock.ts";
 import type { Node } from "../../../../src/engine/node/node.ts";
-import type { HistoryOptions, NodeObserver } from "../../../../src/engine/node/node-parts.ts";
+import type { HistoryLimits, NodeObserver } from "../../../../src/engine/node/node-parts.ts";
 import { put, putMany } from "../../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../../kv/machines.ts";
 import { compactorOf, fill, ledByServer0 } from "../node-cluster.ts";
@@ -13,7 +13,7 @@ import { longTest } from "../../../long-test.ts";
 /** Returns a function that ends a turn of a node with a compactor. */
 function turnsOf(
   machine: KvStateMachine,
-  history: HistoryOptions,
+  history: HistoryLimits,
   execute: (command: CompactCommand) => Promise<unknown>,
   role = "leader",
 ): () => void {
@@ -26,7 +26,7 @@ function turnsOf(
 /** A leader that applies each command in a turn of its own. Returns the length of its history after each. */
 async function lengthsAfter(
   commands: readonly Command[],
-  history: HistoryOptions,
+  history: HistoryLimits,
 ): Promise<readonly number[]> {
   const machine = new KvStateMachine();
   const apply = async (command: Command): Promise<void> => {
@@ -83,14 +83,14 @@ longTest("I3: the size stays near its limit when large values follow many small 
     await Bun.sleep(0);
     for (const command of compactions.splice(0)) apply(command);
     tidy(machine.store);
-    sizes.push(machine.store.history.byteLength);
+    sizes.push(machine.store.history.retainedBytes);
   }
   expect(Math.max(...sizes)).toBeLessThan(8_000_000);
 });
 
 test("the leader proposes one compaction at a time, and none for a history that is exactly at its limits", () => {
   const machine = machineAfter(puts.slice(0, 10));
-  const history = { revisions: 10, bytes: machine.store.history.byteLength };
+  const history = { revisions: 10, bytes: machine.store.history.retainedBytes };
   const propose = mock(() => new Promise(() => {}));
   const endTurn = turnsOf(machine, history, propose);
   for (const proposals of [0, 1, 1]) {
@@ -108,7 +108,7 @@ test("I3: a running leader compacts the history of its followers", async () => {
 });
 
 /** Returns the revisions to which a server with this state proposes to compact in one turn. */
-function proposed(machine: KvStateMachine, limits: Partial<HistoryOptions>, role = "leader"): number[] {
+function proposed(machine: KvStateMachine, limits: Partial<HistoryLimits>, role = "leader"): number[] {
   const revisions: number[] = [];
   const history = { revisions: Infinity, bytes: Infinity, ...limits };
   turnsOf(machine, history, async ({ revision }) => revisions.push(revision), role)();
@@ -119,7 +119,7 @@ test("only a leader compacts: a 32nd of the history, or the share that exceeds t
   const machine = machineAfter(puts.slice(0, 64));
   expect(proposed(machine, { revisions: 63 }, "follower")).toEqual([]);
   expect(proposed(machine, { revisions: 63 })).toEqual([4]);
-  expect(proposed(machine, { bytes: machine.store.history.byteLength / 2 })).toEqual([34]);
+  expect(proposed(machine, { bytes: machine.store.history.retainedBytes / 2 })).toEqual([34]);
 });
 
 test("a compaction waits for a later revision, and until the memory of the last one is free", () => {

@@ -30,7 +30,7 @@ describe("a full disk", () => {
     expect(await cluster.node(0).execute(put("k2", "never"))).toEqual({ kind: "diskFull" });
     expect(cluster.node(0).status()).toMatchObject({ role: "leader", diskFull: true });
     await cluster.clock.advance(60_000);
-    expect(await cluster.finish(cluster.node(0).read())).toEqual({ kind: "ready" });
+    expect(await cluster.finish(cluster.node(0).awaitLinearizableRead())).toEqual({ kind: "ready" });
     expect(cluster.node(0).get("k1")).toBe("k1".padEnd(20, "."));
     cluster.storage(0).full = false;
     await cluster.until(() => !cluster.node(0).status().diskFull, 1100);
@@ -164,7 +164,7 @@ describe("the pause between attempts to write", () => {
     const delays: number[] = [];
     for (let i = 0; i < count; i += 1) {
       const beganMs = clock.nowMs();
-      const waited = space.whenFull(error).then(() => delays.push(clock.nowMs() - beganMs));
+      const waited = space.waitToRetryWrite(error).then(() => delays.push(clock.nowMs() - beganMs));
       await clock.advance(1000);
       await waited;
     }
@@ -175,7 +175,7 @@ describe("the pause between attempts to write", () => {
     const clock = new VirtualClock();
     const space = new DiskSpace(clock);
     const changes: boolean[] = [];
-    space.watch((full) => changes.push(full));
+    space.watchFullness((full) => changes.push(full));
     expect(await waits(clock, space, 6)).toEqual([100, 200, 400, 800, 1000, 1000]);
     space.recordWriteSuccess();
     expect(await waits(clock, space, 1)).toEqual([100]);
@@ -185,7 +185,7 @@ describe("the pause between attempts to write", () => {
   test("is shared by two writes, and a stop ends it for both", async () => {
     const clock = new VirtualClock();
     const space = new DiskSpace(clock);
-    const outcomes = Promise.allSettled([space.whenFull(error), space.whenFull(error)]);
+    const outcomes = Promise.allSettled([space.waitToRetryWrite(error), space.waitToRetryWrite(error)]);
     space.close();
     expect(clock.timerCount).toBe(0);
     expect(await outcomes).toMatchObject([{ reason: error }, { reason: error }]);
@@ -193,9 +193,9 @@ describe("the pause between attempts to write", () => {
 
   test("ends when the server stops", async () => {
     const space = new DiskSpace(new VirtualClock());
-    const waiting = space.whenFull(error).catch((reason: unknown) => reason);
+    const waiting = space.waitToRetryWrite(error).catch((reason: unknown) => reason);
     space.close();
     expect(await waiting).toBe(error);
-    expect(await space.whenFull(error).catch((reason: unknown) => reason)).toBe(error);
+    expect(await space.waitToRetryWrite(error).catch((reason: unknown) => reason)).toBe(error);
   });
 });

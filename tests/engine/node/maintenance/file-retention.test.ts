@@ -4,7 +4,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { ArchiveProgress } from "../../../../src/engine/node/feed/archive-progress.ts";
 import type { NodeContext } from "../../../../src/engine/node/node-parts.ts";
 import { FileRetention } from "../../../../src/engine/node/maintenance/file-retention.ts";
-import { isLogFile, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { isLogFile, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
 import { members } from "../../raft/raft-values.ts";
@@ -15,7 +15,7 @@ import { FakeContext } from "../fake-context.ts";
 class Holding extends FakeContext {
   readonly fs = new MemoryDisk().mount();
   readonly snapshots = { entries: 1000, bytes: 1000 };
-  readonly holds = { budgetBytes: 1e6, copyMs: 0 };
+  readonly holds = { budgetBytes: 1e6, keepForCopyToolsMs: 0 };
   readonly raft = {
     leaderId: 1 as number | null,
     matchOrSnapshotIndexes: new Map<number, number>(),
@@ -59,7 +59,7 @@ class Holding extends FakeContext {
   }
 
   report(archive: string, neededIndex: number): void {
-    this.archives.report({ agentId: archive, archive, archivedIndex: 0, neededIndex });
+    this.archives.recordReport({ agentId: archive, archive, archivedIndex: 0, neededIndex });
   }
 
   async logFilesAfter(seconds: number): Promise<number> {
@@ -125,7 +125,7 @@ test("a member without a leader keeps what it has", async () => {
 
 test("P20, G5: a file stays until a copy can have read it, space is short, or the member stops", async () => {
   const holding = await Holding.create();
-  holding.holds.copyMs = 10_000;
+  holding.holds.keepForCopyToolsMs = 10_000;
   await holding.checkpoint();
   expect([await holding.logFilesAfter(9), await holding.logFilesAfter(3)]).toEqual([1, 0]);
   await holding.checkpoint();
@@ -146,8 +146,8 @@ test.each([
   holding.report("a", 1);
   await holding.checkpoint();
   const cause = Object.assign(new Error(code), { code });
-  void holding.diskSpace.whenFull(new RaftKvError("diskFull", code, { cause }));
-  holding.retention.update();
+  void holding.diskSpace.waitToRetryWrite(new RaftKvError("diskFull", code, { cause }));
+  holding.retention.sweepIfDiskFull();
   await holding.pass(0);
   expect(await holding.logFilesAfter(0)).toBe(count);
 });
@@ -164,7 +164,7 @@ test.each([
     holding.holds.budgetBytes = 1000;
     await holding.checkpoint();
     await holding.restart();
-    const path = `${FILES.directory}/${valueFileName(1, "values")}`;
+    const path = `${FILES.directory}/${segmentFileName(1, "values")}`;
     const bytes = defined(await holding.fs.readFile(path), "the file");
     if (isDamaged) await holding.fs.writeFile(path, bytes.with(9, 0));
     expect(await holding.logFilesAfter(10)).toBe(count);

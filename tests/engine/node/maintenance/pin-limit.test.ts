@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { RetryWindow } from "../../../../src/engine/kv/retries/retry-window.ts";
 import { Pins } from "../../../../src/engine/kv/store/pins.ts";
-import { PinLimit } from "../../../../src/engine/node/maintenance/pin-limit.ts";
+import { SlowReaderEvictor } from "../../../../src/engine/node/maintenance/pin-limit.ts";
 import { ClientPin } from "../../../../src/engine/watch/client-pin.ts";
 import { put, putMany } from "../../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../../kv/machines.ts";
@@ -12,7 +12,7 @@ import { FakeContext } from "../fake-context.ts";
 /** A store with ten revisions. One client has pinned the first, and one the last. */
 class Pinned extends FakeContext {
   readonly history = { revisions: Infinity, bytes: Infinity, usedShare: 0 };
-  readonly limit = new PinLimit(this.context);
+  readonly limit = new SlowReaderEvictor(this.context);
   readonly pins: readonly ClientPin[];
 
   constructor() {
@@ -42,7 +42,7 @@ class Pinned extends FakeContext {
 
   turn(): void {
     tidy(this.machine.store);
-    this.limit.update();
+    this.limit.evictIfNearLimit();
   }
 }
 
@@ -75,7 +75,7 @@ test.each(["revisions", "bytes"] as const)("W8: pins give way when the history e
   const node = new Pinned();
   node.compact();
   const { history } = node.machine.store;
-  node.history[limit] = limit === "revisions" ? 20 : (19 * history.byteLength) / 9;
+  node.history[limit] = limit === "revisions" ? 20 : (19 * history.retainedBytes) / 9;
   node.write(10);
   expect(node.held).toEqual([true, true]);
   node.write(1);
@@ -97,11 +97,11 @@ test("W8: a write that lacks space waits until clients have given way, but not f
   const node = new Pinned();
   const unpin = node.machine.store.pin(1);
   node.compact();
-  const blocked = node.limit.freeCompacted();
+  const blocked = node.limit.freeCompactedVersions();
   node.turn();
   expect([node.held, await node.outcomeOf(blocked, 3000)]).toEqual([[false, true], "pending"]);
   expect(await node.outcomeOf(blocked, 1000)).toBeUndefined();
-  const freed = node.limit.freeCompacted();
+  const freed = node.limit.freeCompactedVersions();
   unpin();
   node.turn();
   expect([await node.outcomeOf(freed), node.clock.timerCount]).toEqual([undefined, 0]);
@@ -111,7 +111,7 @@ test("W8: the pins of a replaced store give way, too", () => {
   const node = new Pinned();
   node.limit.trackReplacedStore();
   const { store, auth, clusterInfo } = machineAfter([]);
-  node.machine.restore({ appliedIndex: 20, store, auth, clusterInfo, retries: new RetryWindow(10) });
+  node.machine.restore({ appliedIndex: 20, store, auth, clusterInfo, retryWindow: new RetryWindow(10) });
   node.turn();
   expect(node.held).toEqual([true, true]);
   node.history.usedShare = 1;

@@ -56,14 +56,14 @@ test("I8: between measurements, segments that grow take space, but those that sh
   await fs.makeDirectory("d");
   const keeper = new ReserveKeeper(node.context, new DiskReserve(fs, "d", async () => 16 * MIB));
   let segmentBytes = 2000;
-  Object.defineProperty(node.machine.store.segments, "size", { get: () => segmentBytes });
+  Object.defineProperty(node.machine.store.segments, "totalBytes", { get: () => segmentBytes });
   keeper.tick();
   await node.pass(0);
   const measuredBytes = node.diskSpace.availableBytes;
   segmentBytes = 1000;
-  keeper.update();
+  keeper.deductWrittenBytes();
   expect(node.diskSpace.availableBytes).toBe(measuredBytes);
   segmentBytes = 3000;
-  keeper.update();
+  keeper.deductWrittenBytes();
   expect(node.diskSpace.availableBytes).toBeLessThan(measuredBytes);
 });

@@ -11,9 +11,9 @@ test("values are written again after a pause if the disk was full", async () => 
     Promise.reject(new RaftKvError("diskFull", "full")),
   );
   const upkeep = new StoreMaintenance(node.context);
-  node.machine.store.segments.writeFailed();
+  node.machine.store.segments.recordWriteFailure();
   for (const calls of [1, 1, 2, 2]) {
-    upkeep.update();
+    upkeep.runStep();
     expect(spill).toHaveBeenCalledTimes(calls);
     await node.pass(300);
   }
@@ -27,8 +27,8 @@ test("P5, G13: values are written during a write-back, whose failure stops the n
   const spill = spyOn(node.storage, "spill");
   const upkeep = new StoreMaintenance(node.context);
   for (let chunks = 0; chunks < 4; chunks++) {
-    node.machine.store.segments.writeFailed();
-    upkeep.update();
+    node.machine.store.segments.recordWriteFailure();
+    upkeep.runStep();
     await node.pass(300);
   }
   expect([spill.mock.calls.length, writeBack.mock.calls.length]).toEqual([4, 2]);
@@ -52,18 +52,18 @@ test.each([
     machine,
     keys.map((key) => put(key, "v".repeat(1_000_000))),
   );
-  upkeep.update();
+  upkeep.runStep();
   const success = keys.map((key) => ({ kind: "put", key, value, lease: null, wantsFormer: false }) as const);
   const operation = { kind: "transaction", compare: [], success, failure: [] } as const;
-  let result = machine.begin(machine.appliedIndex + 1, {
+  let result = machine.beginApply(machine.appliedIndex + 1, {
     kind: "operation",
     operation,
     request: null,
     routed: null,
   });
-  while (result === null && !upkeep.isBehind) result = machine.resume();
-  expect([upkeep.isBehind, machine.isApplying]).toEqual([waits, waits]);
+  while (result === null && !upkeep.mustPauseApplying) result = machine.resumeApply();
+  expect([upkeep.mustPauseApplying, machine.isApplying]).toEqual([waits, waits]);
   written.resolve();
   await node.pass(1);
-  expect(upkeep.isBehind).toBe(false);
+  expect(upkeep.mustPauseApplying).toBe(false);
 });

@@ -1,7 +1,7 @@
 /** I8: a member with its real storage fills the simulator's disk, in virtual time. Nobody frees space for it. */
 import { expect } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
-import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
@@ -25,7 +25,7 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
   const reserve = new DiskReserve(fs, "state/server_0", async () => disk.freeBytes);
   const files = await openServerStorage(fs, "state", 0, {
     reserve,
-    whenFull: (error) => diskSpace.whenFull(error),
+    whenFull: (error) => diskSpace.waitToRetryWrite(error),
     maxLogFileBytes: MIB / 4,
   });
   const machine = new KvStateMachine();
@@ -68,7 +68,7 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
 async function newDisk(): Promise<MemoryDisk> {
   const disk = new MemoryDisk();
   const identity = { clusterId: crypto.randomUUID(), serverId: 0, members: initialConfiguration([0]) };
-  await createServerStorage(disk.mount(), "state", { ...identity, firstVersion: SUPPORTED_VERSION });
+  await createServerStorage(disk.mount(), "state", { ...identity, firstVersion: MAX_SUPPORTED_VERSION });
   disk.capacityBytes = 24 * MIB;
   return disk;
 }
@@ -119,7 +119,11 @@ longTest("I8: the calls of Kubernetes get a member out of a disk without a free 
   expect(await execute(ifVersion("compact_rev_key", 0, setting("compact_rev_key", "1")))).toBe("done");
   expect(await execute({ kind: "compact", revision: machine.revision, ...NO_IDS })).toBe("done");
   await clock.advance(3000);
-  expect([await execute(put("new", VALUE)), node.health.isDiskShort, failures]).toEqual(["done", false, []]);
+  expect([await execute(put("new", VALUE)), node.health.isDiskNearlyFull, failures]).toEqual([
+    "done",
+    false,
+    [],
+  ]);
 });
 
 longTest(
@@ -137,13 +141,13 @@ longTest(
     await first.node.stop();
     disk.capacityBytes = disk.usedBytes;
     const { node, machine, execute } = await start(disk, clock, failures);
-    expect([node.health.keyCount, node.health.isDiskShort]).toEqual([stored, true]);
+    expect([node.health.keyCount, node.health.isDiskNearlyFull]).toEqual([stored, true]);
     expect(await execute(put("k", VALUE))).toBe("diskFull");
     const operation = { kind: "delete", range: { start: "0", end: "1" }, wantsFormer: false } as const;
     expect(await execute({ kind: "operation", operation, ...NO_IDS })).toBe("done");
     expect(await execute({ kind: "compact", revision: machine.revision, ...NO_IDS })).toBe("done");
     await clock.advance(3000);
-    expect([await execute(put("k", VALUE)), node.health.isDiskShort, node.get("1-1")]).toEqual([
+    expect([await execute(put("k", VALUE)), node.health.isDiskNearlyFull, node.get("1-1")]).toEqual([
       "done",
       false,
       VALUE,

@@ -6,7 +6,7 @@ import { FakeContext } from "../fake-context.ts";
 /** Runs for half a minute. An outcome says whether the pass is over. Resolves to the times of the pieces. */
 async function scrubTimes(node: FakeContext, outcomes: (boolean | Error)[]): Promise<readonly number[]> {
   const times: number[] = [];
-  spyOn(node.storage, "scrub").mockImplementation(async () => {
+  spyOn(node.storage, "scrubNextChunk").mockImplementation(async () => {
     times.push(node.clock.nowMs());
     const outcome = outcomes.shift() ?? true;
     if (outcome instanceof Error) throw outcome;

@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { DamagedValue, UnreadableError } from "../../../../src/engine/kv/damaged-values.ts";
+import { DamagedValue, UnreadableValueError } from "../../../../src/engine/kv/damaged-values.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import type { PutOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { fill, ledByServer0, NodeCluster, put } from "../node-cluster.ts";
@@ -78,7 +78,7 @@ test("G6: two members wait in an entry for the only copy, whose member is down a
   for (const id of [0, 1]) damage(cluster, id, isK1);
   void cluster.node(0).execute(putIf("k1", "greater", "k"));
   await cluster.until(() => cluster.count("valueMissing") === 2);
-  expect(read(cluster, 0, "k1")).toMatchObject({ searchState: "overdue" });
+  expect(read(cluster, 0, "k1")).toMatchObject({ copySearchState: "overdue" });
   expect(read(cluster, 0, "done")).toBeUndefined();
   cluster.heal();
   await cluster.until(() => [0, 1, 2].every((id) => read(cluster, id, "done") === "k"));
@@ -97,7 +97,7 @@ test("G6: a member supplies both values of a key that was put twice in one revis
   const store = new RevisionStore();
   const names = ["first", "second"].map((value) => {
     store.writer.put("k", value, NO_LEASE);
-    return store.at("k", Infinity) ?? expect.unreachable();
+    return store.getAtRevision("k", Infinity) ?? expect.unreachable();
   });
   store.writer.commit();
   expect(names.map((name) => readValueForRepair(store, name)?.toString())).toEqual(["first", "second"]);
@@ -158,15 +158,15 @@ test.each([1, 3])(
     for (const { values } of cluster.machines.get(0)?.store.segments.all() ?? []) {
       const readInto = values.readInto.bind(values);
       values.readInto = (...args) => {
-        if (isFailing) throw new UnreadableError("EIO");
+        if (isFailing) throw new UnreadableValueError("EIO");
         readInto(...args);
       };
     }
     const ids = [...cluster.nodes.keys()];
     for (const id of ids.slice(1)) damage(cluster, id, isK1);
     const found = ids.map((id) => read(cluster, id, "k1") as DamagedValue);
-    await cluster.until(() => found.every(({ hasNoCopy }) => hasNoCopy));
-    expect(found.map(({ searchState }) => searchState)).toEqual(ids.map(() => "unreadable"));
+    await cluster.until(() => found.every(({ hasCopySearchFailed }) => hasCopySearchFailed));
+    expect(found.map(({ copySearchState }) => copySearchState)).toEqual(ids.map(() => "unreadable"));
     isFailing = false;
     await cluster.until(() => ids.every((id) => read(cluster, id, "k1") === valueOf("k1")));
     expect(cluster.failures).toEqual([]);

@@ -5,9 +5,9 @@ import { longTest } from "../../../long-test.ts";
 
 test("cancelling ends the pending waits, and later ones before they begin", async () => {
   const waits = new CancellableWaits();
-  const pending = waits.until(() => {});
+  const pending = waits.waitForCallback(() => {});
   waits.cancel();
-  expect([await pending, await waits.until((done) => done("begun"))]).toEqual([null, null]);
+  expect([await pending, await waits.waitForCallback((done) => done("begun"))]).toEqual([null, null]);
 });
 
 function countPromises(): number {
@@ -18,7 +18,7 @@ function countPromises(): number {
 longTest("I3: waits that have ended take no memory", async () => {
   const waits = new CancellableWaits();
   const before = countPromises();
-  for (let n = 0; n < 1000; n += 1) await waits.until((done) => done(n));
+  for (let n = 0; n < 1000; n += 1) await waits.waitForCallback((done) => done(n));
   expect(countPromises() - before).toBeLessThan(100);
   // Keeps the object alive until here.
   expect(waits.isCancelled).toBe(false);

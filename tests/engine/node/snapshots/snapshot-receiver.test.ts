@@ -72,8 +72,8 @@ test("a partial snapshot stays until its entry is committed, and an error while 
     [9, [error]],
   ] as const) {
     follower.status.commitIndex = commitIndex;
-    follower.receiver.update();
-    follower.receiver.update();
+    follower.receiver.discardIfObsolete();
+    follower.receiver.discardIfObsolete();
     await follower.pass(0);
     expect(follower.failures).toEqual([...failures]);
   }
@@ -104,11 +104,11 @@ test("S4: the state of a snapshot can be taken once, and only while the core dec
   const { position } = chunk(2, 9).info;
   const follower = new Follower();
   await follower.receive(chunk(2, 9));
-  expect(() => follower.receiver.takeState(position)).toThrow("was not given");
+  expect(() => follower.receiver.takeInstalledState(position)).toThrow("was not given");
   follower.coreReply = new Promise(() => {});
   await follower.receive(chunk(2, 9));
-  expect(follower.receiver.takeState(position).appliedIndex).toBe(9);
-  expect(() => follower.receiver.takeState(position)).toThrow("was not given");
+  expect(follower.receiver.takeInstalledState(position).appliedIndex).toBe(9);
+  expect(() => follower.receiver.takeInstalledState(position)).toThrow("was not given");
   await follower.receiver.stop();
   expect(follower.storage.received).not.toBeNull();
 });

@@ -18,7 +18,10 @@ function snapshotsOf(id: number, voters: number, first: number = 0): readonly nu
     const progress = newEntries / THRESHOLD;
     if (
       progress >= 1 ||
-      isStaggeredSnapshotDue({ id, configuration }, { appliedIndex, newEntries, thresholdFraction: progress })
+      isStaggeredSnapshotDue(
+        { id, configuration },
+        { appliedIndex, newEntries, fractionOfThreshold: progress },
+      )
     )
       indexes.push(appliedIndex);
   }
@@ -70,7 +73,7 @@ async function checkpointTimes(hasDamagedValues: boolean): Promise<readonly numb
   await cluster.until(() => ids.every((id) => cluster.machines.get(id)?.clusterInfo.version === 2));
   const leader = ids.findIndex((id) => cluster.node(id).status().role === "leader");
   for (const { store } of cluster.machines.values())
-    Object.defineProperty(store.segments, "collectedBytes", { value: 1 });
+    Object.defineProperty(store.segments, "garbageCollectedBytes", { value: 1 });
   for (const storage of cluster.storages.values())
     Object.defineProperty(storage, "hasDamagedValues", { value: hasDamagedValues });
   const takenMs = new Map<number, number>();

@@ -3,8 +3,8 @@ import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { LogFeed } from "../../../../src/engine/node/feed/log-feed.ts";
 import { SnapshotTaker } from "../../../../src/engine/node/snapshots/snapshot-taker.ts";
-import type { RaftStatus } from "../../../../src/engine/raft/raft.ts";
-import type { SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
+import type { RaftStatus } from "../../../../src/engine/raft/status.ts";
+import type { LogPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import { put } from "../../kv/command-arbitrary.ts";
 import { applyAll } from "../../kv/machines.ts";
 import { MEMBERS } from "../../storage/sample-log.ts";
@@ -19,16 +19,16 @@ class Server extends FakeContext {
   /** The last discarded entry of each compaction. */
   readonly discarded: number[] = [];
   readonly raft = {
-    replicatedIndex: Infinity,
+    minFollowerMatchIndex: Infinity,
     status: () => this.status,
     configurationAt: () => MEMBERS,
     termAt: () => 1,
-    compact: (snapshot: SnapshotPosition, through: number) => {
+    compact: (snapshot: LogPosition, through: number) => {
       if (snapshot.index <= this.status.snapshotIndex) return false;
       this.status.snapshotIndex = snapshot.index;
       this.discarded.push(through);
       const writes = [{ kind: "compact", snapshot, through: 0 }] as const;
-      void this.storage.persist({ hardState: null, writes }).then(() => this.taker.persisted());
+      void this.storage.persist({ hardState: null, writes }).then(() => this.taker.onPersisted());
       return true;
     },
   };
@@ -38,10 +38,10 @@ class Server extends FakeContext {
   async turn(entries: number, afterMs = 10): Promise<number> {
     for (let count = 0; count < entries; count++) {
       applyAll(this.machine, [null]);
-      this.taker.applied(36);
+      this.taker.recordApplied(36);
     }
     this.status.lastLogIndex = this.machine.appliedIndex;
-    this.taker.update(this.status as RaftStatus);
+    this.taker.startSnapshotIfDue(this.status as RaftStatus);
     await this.pass(afterMs);
     return this.storage.prepareCount;
   }
@@ -61,7 +61,7 @@ class Server extends FakeContext {
 test("the bytes of the log count from the last snapshot on, also if that came from the leader", async () => {
   const server = new Server();
   expect([await server.turn(9), await server.turn(1), await server.turn(9)]).toEqual([0, 1, 1]);
-  server.taker.interrupt();
+  server.taker.abandonSnapshot();
   expect([await server.turn(9), await server.turn(1)]).toEqual([1, 2]);
 });
 
@@ -71,11 +71,11 @@ test.each([
   ["half of `bytes` allows", 50, Infinity, 95],
   ["a follower has them", 0, 92, 92],
   ["`bytes` allows for a follower that is far behind", 0, 1, 90],
-])("S2: entries are discarded as far as %s", async (_, keepEntries, replicatedIndex, through) => {
+])("S2: entries are discarded as far as %s", async (_, keepEntries, minFollowerMatchIndex, through) => {
   const server = new Server();
   Object.assign(server.snapshots, { keepEntries, bytes: 320 });
-  server.raft.replicatedIndex = replicatedIndex;
-  server.storage.firstIndexWithin = (index, maxBytes) => index + 1 - maxBytes / 32;
+  server.raft.minFollowerMatchIndex = minFollowerMatchIndex;
+  server.storage.firstIndexWithinBytes = (index, maxBytes) => index + 1 - maxBytes / 32;
   await server.turn(100);
   expect([server.discarded, server.wakes]).toEqual([[through], 1]);
 });
@@ -93,11 +93,11 @@ test.each([
   ["stays during many writes", 2_000_000, 200, Infinity, []],
   ["stays while a follower needs it", 2_000_000, 0, 3, []],
   ["stays if it is small itself", 1_000_000, 0, Infinity, []],
-])("G5: the log of a small store %s", async (_, logBytes, entries, replicatedIndex, discarded) => {
+])("G5: the log of a small store %s", async (_, logBytes, entries, minFollowerMatchIndex, discarded) => {
   const server = new Server();
   Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepEntries: 4096 });
   server.storage.logBytes = logBytes;
-  server.raft.replicatedIndex = replicatedIndex;
+  server.raft.minFollowerMatchIndex = minFollowerMatchIndex;
   applyAll(server.machine, [RAISE]);
   expect(await server.turn(6, 1000)).toBe(0);
   for (let second = 1; second <= 5; second++) await server.turn(entries, 1000);
@@ -142,7 +142,7 @@ test("stopping does not wait for the write that puts a snapshot to use, and keep
 });
 
 test.each<[string, (server: Server) => unknown]>([
-  ["is interrupted before its file exists", ({ taker }) => taker.interrupt()],
+  ["is interrupted before its file exists", ({ taker }) => taker.abandonSnapshot()],
   ["the core does not need", ({ status }) => (status.snapshotIndex = 10)],
 ])("S4: a snapshot that %s is deleted", async (_, change) => {
   const server = new Server();
@@ -156,7 +156,7 @@ test("S2: a snapshot counts as taken only when it is in use, and not with an ear
   await server.turn(10);
   server.storage.delayMs = null;
   await server.turn(10);
-  server.taker.persisted();
+  server.taker.onPersisted();
   expect([await server.turn(10), server.events]).toEqual([2, ["snapshotTaken"]]);
 });
 
@@ -173,9 +173,9 @@ test("P6: no snapshot begins while the log waits for disk space, nor afterwards 
   const server = new Server();
   await server.turn(1);
   const taken = server.taker.takeNow();
-  server.taker.diskFull();
+  server.taker.onDiskFull();
   expect([await server.outcomeOf(taken), await server.turn(0)]).toEqual(["diskFull", 0]);
-  void server.diskSpace.whenFull(new RaftKvError("diskFull", "ENOSPC"));
+  void server.diskSpace.waitToRetryWrite(new RaftKvError("diskFull", "ENOSPC"));
   expect(await server.turn(10)).toBe(0);
 });
 

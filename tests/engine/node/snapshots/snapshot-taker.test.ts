@@ -106,7 +106,7 @@ describe("taking a snapshot", () => {
     const { snapshot } = cluster.storage(0).recovered(0, initialConfiguration([0]));
     expect(snapshot?.info.position.index).toBe(500);
     expect(snapshot?.state.store.get("k0")?.value.startsWith("k0...")).toBe(true);
-    expect(snapshot?.state.store.size).toBe(499);
+    expect(snapshot?.state.store.keyCount).toBe(499);
   });
 
   test("S1: a server that is killed during a snapshot restarts from the older snapshot and the log", async () => {
@@ -278,7 +278,9 @@ test("while segments are collected, a checkpoint is taken once a second", async 
   cluster.killAndStart(0);
   const machine = defined(cluster.machines.get(0), "it runs");
   await cluster.until(() => machine.clusterInfo.version === 2);
-  Object.defineProperty(machine.store.segments, "collectedBytes", { get: () => cluster.clock.nowMs() });
+  Object.defineProperty(machine.store.segments, "garbageCollectedBytes", {
+    get: () => cluster.clock.nowMs(),
+  });
   await cluster.clock.advance(2500);
   expect(cluster.count("snapshotTaken")).toBe(3);
 });

@@ -8,7 +8,7 @@ import {
 } from "../../../../src/engine/storage/copies/copied-files.ts";
 import { provenanceOf } from "../../../../src/engine/storage/copies/origin.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { logFileName, serverFiles } from "../../../../src/engine/storage/server-files.ts";
+import { logFileName, serverPaths } from "../../../../src/engine/storage/server-files.ts";
 import {
   createServerStorage,
   openServerStorage,
@@ -26,21 +26,21 @@ const fs = new OsFileSystem();
 async function after(script: string, isStopped: boolean = false) {
   const root = mkdtempSync(`${tmpdir()}/raftkv-origin-`);
   const run = (line: string) => Bun.sleep(TICK_MS).then(() => $`sh -ec ${line}`.cwd(root).quiet());
-  const files = serverFiles(`${root}/data`, 1);
+  const files = serverPaths(`${root}/data`, 1);
   try {
     await createServerStorage(fs, files.stateDir, IDENTITY);
     const { storage } = await openServerStorage(fs, files.stateDir, 1);
     await storage.persist(group(term(1), append(...puts(1, 80, 1))));
     await run("cp -a data backup");
     await storage.persist(group(null, append(...puts(81, 20, 1))));
-    await storage.saveCommitted({ index: 100, term: 1 }, isStopped);
+    await storage.saveCommitIndex({ index: 100, term: 1 }, isStopped);
     await storage.close();
     await run(`cp -a data/server_1/synced-end backup/server_1/; ${script}`);
     await (await takeLock(fs, files, 1)).release();
     const copy = await detectCopiedFiles(fs, files);
     const assembly = copy && (await findCandidateInCopy(fs, files, copy));
     const withoutOrigin = provenanceOf(fs, files.directory, undefined).kind;
-    return { kind: copy?.kind ?? "original", last: assembly?.last.index ?? null, withoutOrigin };
+    return { kind: copy?.kind ?? "original", last: assembly?.lastPosition.index ?? null, withoutOrigin };
   } finally {
     rmSync(root, { recursive: true });
   }

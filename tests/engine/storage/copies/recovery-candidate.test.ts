@@ -26,7 +26,7 @@ async function copiedDisk(): Promise<MemoryDisk> {
   await createServerStorage(fs, STATE_DIR, IDENTITY);
   const { storage } = await openServerStorage(fs, STATE_DIR, 1, { maxLogFileBytes: 200 });
   await storage.persist(group(term(1), append(...puts(1, 20, 1))));
-  const copy = disk.durableCopy();
+  const copy = disk.copyDurableState();
   await storage.persist(group(null, append(...puts(21, 20, 1))));
   await prepareSnapshot(storage, { index: 40, term: 1 }, puts(1, 40, 1));
   await storage.persist(group(null, compact(40, 1)));
@@ -41,7 +41,7 @@ async function copiedDisk(): Promise<MemoryDisk> {
 }
 
 function inNewPlace(fs: FileSystem): FileSystem {
-  fs.metadataOf = () => ({ id: "new", createdMs: 1, modifiedMs: 1, changedMs: 1 });
+  fs.metadataOf = () => ({ id: "new", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
   return fs;
 }
 
@@ -57,7 +57,9 @@ longTest("P20: a crash at any step leaves a copy that starts with its entries", 
   for (let step = 0, isDone = false; !isDone; step++) {
     expect(step).toBeLessThan(200);
     const disk = await copiedDisk();
-    const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+    const dying = disk.mount(({ sequenceNumber }) =>
+      sequenceNumber === step ? { kind: "die", when: "after" } : null,
+    );
     isDone = await adopt(dying).catch(() => false);
     disk.crash();
     await adopt(disk.mount());
@@ -75,10 +77,14 @@ test("P20: a copy with a gap in its log is damaged", async () => {
 test("P20, B5: a cluster can be forced from a copy, but not from an original with the same files", async () => {
   const fs = (await copiedDisk()).mount();
   const force = () =>
-    forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+    forceNewClusterOnDisk(fs, STATE_DIR, 1, {
+      clusterId: "b",
+      revisionBump: 0,
+      checkBeforeRewrite: async () => {},
+    });
   await expect(force()).rejects.toMatchObject({ code: "corruption" });
   inNewPlace(fs);
-  expect(await force()).toMatchObject({ keys: 20 });
+  expect(await force()).toMatchObject({ keyCount: 20 });
   expect((await readServer(fs, STATE_DIR)).identity.clusterId).toBe("b");
 });
 
@@ -86,14 +92,18 @@ test("P20: a chown does not make a copy of a member that has lost its state file
   const fs = (await copiedDisk()).mount();
   await (await EndMark.open(fs, FILES.directory, IDENTITY.clusterId, { index: 20, term: 1 })).close();
   const stampOf = fs.metadataOf.bind(fs);
-  fs.metadataOf = (path) => ({ ...defined(stampOf(path), "the file exists"), changedMs: 12_345 });
+  fs.metadataOf = (path) => ({ ...defined(stampOf(path), "the file exists"), statusChangedAtMs: 12_345 });
   expect(await detectCopiedFiles(fs, FILES)).toMatchObject({ kind: "touched" });
   await fs.removeFile(FILES.stateFile);
   expect(await detectCopiedFiles(fs, FILES)).toBeNull();
 });
 
 function forceCopy(fs: FileSystem, clusterId: string): Promise<unknown> {
-  return forceNewClusterOnDisk(inNewPlace(fs), STATE_DIR, 1, { clusterId, bump: 0, check: async () => {} });
+  return forceNewClusterOnDisk(inNewPlace(fs), STATE_DIR, 1, {
+    clusterId,
+    revisionBump: 0,
+    checkBeforeRewrite: async () => {},
+  });
 }
 
 longTest.each([true, false])(
@@ -102,10 +112,12 @@ longTest.each([true, false])(
     for (let step = 0, isDone = false; !isDone; step++) {
       expect(step).toBeLessThan(400);
       const disk = await copiedDisk();
-      const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      const dying = disk.mount(({ sequenceNumber }) =>
+        sequenceNumber === step ? { kind: "die", when: "after" } : null,
+      );
       isDone = (await forceCopy(dying, "b").catch(() => null)) !== null;
       disk.crash(() => isKept);
-      expect(await forceCopy(disk.mount(), "c")).toMatchObject({ keys: 20 });
+      expect(await forceCopy(disk.mount(), "c")).toMatchObject({ keyCount: 20 });
       expect((await readServer(disk.mount(), STATE_DIR)).identity.clusterId).toBe("c");
     }
   },
@@ -119,7 +131,7 @@ test("P20: a directory that has lost its whole log does not pass for an empty me
   await storage.close();
   const state = decodeStateFile(FILES.stateFile, await read(fs, FILES.stateFile));
   const candidates = () => Array.fromAsync(recoveryCandidates(fs, FILES.directory, state));
-  expect(await candidates()).toMatchObject([{ last: { index: 3 } }]);
+  expect(await candidates()).toMatchObject([{ lastPosition: { index: 3 } }]);
   for (const name of state.log) await fs.removeFile(`${FILES.directory}/${name}`);
   expect(await candidates()).toEqual([]);
 });

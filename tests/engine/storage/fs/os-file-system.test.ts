@@ -164,8 +164,8 @@ test("P1: on macOS every sync flushes the cache of the drive, and fails if that 
 test("each sync of a growing file reports its duration", async () => {
   const durations: number[] = [];
   const file = await new OsFileSystem(() => ({
-    appended() {},
-    synced: (ms) => durations.push(ms),
+    recordAppend() {},
+    recordSync: (ms) => durations.push(ms),
   })).openAppend(`${directory}/measured`);
   const startMs = performance.now();
   await file.sync();

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { closeSync, openSync, readFileSync, readSync, rmSync } from "node:fs";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { OpenFiles, ReopenedFile } from "../../../../src/engine/storage/fs/reopened-file.ts";
+import { DescriptorPool, ReopenableFile } from "../../../../src/engine/storage/fs/reopened-file.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 
-function textOf(file: ReopenedFile): string {
+function textOf(file: ReopenableFile): string {
   const bytes = Buffer.alloc(10);
   return bytes.toString("latin1", 0, readSync(file.fd, bytes, 0, 10, 0));
 }
@@ -13,8 +13,8 @@ test("any number of files is readable, and only the newest ones stay open", asyn
   await using directory = await temporaryDirectory();
   const names = ["a", "b", "c", "d", "e"];
   for (const name of names) await Bun.write(`${directory.path}/${name}`, name);
-  const openFiles = new OpenFiles(2, { open: (path) => openSync(path, "r"), close: closeSync });
-  const files = names.map((name) => new ReopenedFile(`${directory.path}/${name}`, openFiles));
+  const openFiles = new DescriptorPool(2, { open: (path) => openSync(path, "r"), close: closeSync });
+  const files = names.map((name) => new ReopenableFile(`${directory.path}/${name}`, openFiles));
   expect(files.map(textOf)).toEqual(names);
   // A removed file is readable only while it is open.
   for (const { path } of files) rmSync(path);

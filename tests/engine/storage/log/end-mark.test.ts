@@ -21,7 +21,7 @@ async function markAtFive(plan?: FaultPlan) {
     mark,
     open,
     afterKill: () => readEndMark(fs, "d", "c"),
-    afterPowerCut: () => readEndMark(disk.durableCopy().mount(), "d", "c"),
+    afterPowerCut: () => readEndMark(disk.copyDurableState().mount(), "d", "c"),
   };
 }
 
@@ -29,13 +29,13 @@ test("P17: a mark is exact after a kill or a stop, and only a lower bound after 
   const { fs, mark, afterKill, afterPowerCut } = await markAtFive();
   mark.advance(at(7));
   expect([await afterKill(), await afterPowerCut()]).toEqual([
-    { ...at(7), isExact: true },
-    { ...at(5), isExact: false },
+    { ...at(7), coversAllAcks: true },
+    { ...at(5), coversAllAcks: false },
   ]);
   await mark.recordCleanStop();
-  expect(await afterPowerCut()).toEqual({ ...at(7), isExact: true });
+  expect(await afterPowerCut()).toEqual({ ...at(7), coversAllAcks: true });
   await EndMark.open(fs, "d", "c", at(7));
-  expect(await afterPowerCut()).toEqual({ ...at(7), isExact: false });
+  expect(await afterPowerCut()).toEqual({ ...at(7), coversAllAcks: false });
   expect(await readEndMark(fs, "d", "another cluster")).toBeNull();
 });
 
@@ -62,11 +62,11 @@ test("P17: a damaged or deleted mark is written again, and no file stays open", 
   const { fs, mark, open, afterKill } = await markAtFive();
   await fs.writeFile(`d/${END_MARK_FILE}`, Buffer.from("damaged"));
   expect(await afterKill()).toBeNull();
-  mark.refresh();
+  mark.rewrite();
   expect(await afterKill()).toMatchObject(at(5));
   await fs.removeFile(`d/${END_MARK_FILE}`);
   await Promise.all([mark.sync(), mark.close()]);
-  expect([await afterKill(), open]).toEqual([{ ...at(5), isExact: true }, []]);
+  expect([await afterKill(), open]).toEqual([{ ...at(5), coversAllAcks: true }, []]);
 });
 
 test.each(["overwrite", "sync"] as const)(

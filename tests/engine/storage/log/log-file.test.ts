@@ -14,7 +14,8 @@ const REST_OF_SECTOR = SECTOR_BYTES - HEADER.length;
 const garbage = (bytes: number) => Buffer.alloc(bytes, 1);
 const nuls = (bytes: number) => Buffer.alloc(bytes);
 const end = Buffer.of(RECORD_TERMINATOR);
-const record = (followsSync: boolean) => encodeLogRecord({ entry: noop(2, 1), followsSync });
+const record = (followsSync: boolean) =>
+  encodeLogRecord({ entry: noop(2, 1), wasWrittenAfterSync: followsSync });
 
 test.each([
   ["NULs up to the end of the sector", [nuls(REST_OF_SECTOR), end, record(false)]],

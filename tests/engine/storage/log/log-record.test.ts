@@ -7,7 +7,7 @@ import {
   RECORD_TERMINATOR,
   LogRecordEncoder,
 } from "../../../../src/engine/storage/log/log-record.ts";
-import { vectorEscape } from "../../../../src/engine/storage/log/vector-escape.ts";
+import { getSimdEscaper } from "../../../../src/engine/storage/log/vector-escape.ts";
 import { configuration, encodeLogRecord, noop, put, putMany, SPREAD } from "../sample-log.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -17,7 +17,7 @@ function entryOf(command: Uint8Array): Entry {
 }
 
 function encode(entry: Entry, followsSync = false): Buffer {
-  return encodeLogRecord({ entry, followsSync });
+  return encodeLogRecord({ entry, wasWrittenAfterSync: followsSync });
 }
 
 /** Checks that END and NUL are where they belong, and returns the decoded record. */
@@ -42,7 +42,7 @@ test("every kind of entry is decoded as it was encoded", () => {
   ]);
   for (const entry of [noop(1, 1), put(2 ** 40, 1, "k", "v"), batch, configuration(4, 2, SPREAD)]) {
     for (const followsSync of [false, true]) {
-      expect(decode(encode(entry, followsSync))).toEqual({ entry, followsSync });
+      expect(decode(encode(entry, followsSync))).toEqual({ entry, wasWrittenAfterSync: followsSync });
     }
   }
 });
@@ -53,17 +53,17 @@ test("I1: every command is decoded as it was encoded", () => {
   fc.assert(
     fc.property(value, (bytes) => {
       const entry = entryOf(Buffer.from([0x12, bytes.length, ...bytes]));
-      expect(decode(encode(entry))).toEqual({ entry, followsSync: false });
+      expect(decode(encode(entry))).toEqual({ entry, wasWrittenAfterSync: false });
     }),
   );
   for (let byte = 0; byte < 256; byte++) {
     const entry = entryOf(Buffer.from([0x12, 3, byte, byte, byte]));
-    expect(decode(encode(entry))).toEqual({ entry, followsSync: false });
+    expect(decode(encode(entry))).toEqual({ entry, wasWrittenAfterSync: false });
   }
 });
 
 longTest("I1: a long command has the record that escaping it byte by byte gives", () => {
-  expect(vectorEscape()).not.toBeNull();
+  expect(getSimdEscaper()).not.toBeNull();
   const pattern = fc.uint8Array({ minLength: 1, maxLength: 40 });
   const dense = fc
     .array(fc.constantFrom(0, 1, 0xfd, 0xfe, 0xff), { minLength: 1 })
@@ -86,7 +86,7 @@ longTest("I1: a long command has the record that escaping it byte by byte gives"
       }
       expect(encode(entryOf(command)).equals(Buffer.from([...escaped, RECORD_TERMINATOR]))).toBe(true);
       const restored = Buffer.alloc(escaped.length);
-      const size = vectorEscape()?.unescape(Buffer.from(escaped), restored);
+      const size = getSimdEscaper()?.unescape(Buffer.from(escaped), restored);
       expect(restored.subarray(0, size).equals(plain.subarray(0, -1))).toBe(true);
     }),
     { numRuns: 60 },
@@ -108,7 +108,7 @@ test("P4: one flipped bit anywhere in a record makes it unreadable", () => {
 test("records stay intact while their buffer grows, and a large buffer is not kept", () => {
   const records = new LogRecordEncoder();
   const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(900_000, "v")));
-  for (const entry of entries) records.add({ entry, followsSync: false });
+  for (const entry of entries) records.add({ entry, wasWrittenAfterSync: false });
   expect(records.bytes.equals(Buffer.concat(entries.map((entry) => encode(entry))))).toBe(true);
   records.clear();
   expect([records.size, records.bytes.buffer.byteLength]).toEqual([0, 16 * 1024]);

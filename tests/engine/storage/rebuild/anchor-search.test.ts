@@ -1,17 +1,17 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { RECORD_HEAD_BYTES, writeRecordHead } from "../../../../src/engine/kv/store/value-segment.ts";
+import { RECORD_HEADER_BYTES, writeRecordHeader } from "../../../../src/engine/kv/store/value-segment.ts";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { setAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
-import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
-import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { SpareCopyFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
+import { segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { flip } from "../recovery/damaged-server.ts";
 import { FILES } from "../sample-member.ts";
 
 const VALUES = [..."abcdefgh"].map((letter, at) => `<${letter.repeat(20 + 7 * at)}>`);
-const RECORD_BYTES = RECORD_HEAD_BYTES + 1;
+const RECORD_BYTES = RECORD_HEADER_BYTES + 1;
 
 function nameOf(value: string, at: number) {
   return { key: `${at}`, modRevision: at + 2, valueLength: value.length, valueChecksum: crc32(value) };
@@ -20,30 +20,30 @@ function nameOf(value: string, at: number) {
 function keysOf(values: readonly string[]): Buffer {
   const bytes = Buffer.alloc(values.length * RECORD_BYTES);
   for (const [at, name] of values.map(nameOf).entries()) {
-    writeRecordHead(bytes, at * RECORD_BYTES, {
+    writeRecordHeader(bytes, at * RECORD_BYTES, {
       ...name,
       createRevision: 2,
       version: 1,
       lease: 0n,
       keyLength: 1,
     });
-    bytes.write(name.key, at * RECORD_BYTES + RECORD_HEAD_BYTES);
+    bytes.write(name.key, at * RECORD_BYTES + RECORD_HEADER_BYTES);
   }
   return bytes;
 }
 
 async function setAsideSegment(values: readonly string[], keys: Uint8Array | null) {
   const fs = new MemoryDisk().mount();
-  const names = [valueFileName(1, "values"), valueFileName(1, "keys")];
+  const names = [segmentFileName(1, "values"), segmentFileName(1, "keys")];
   await makeDirectoryDurably(fs, FILES.directory);
   await fs.writeFile(`${FILES.directory}/${names[0]}`, Buffer.from(values.join("")));
   if (keys !== null) await fs.writeFile(`${FILES.directory}/${names[1]}`, keys);
   await setAside(fs, FILES, names);
-  const spares = new SpareCopies(fs, FILES, false);
+  const spares = new SpareCopyFinder(fs, FILES, false);
   const disk = { readBytes: 0, lowestOffset: Infinity, failsForKeys: false };
   const openRead = fs.openRead.bind(fs);
   fs.openRead = async (path) => {
-    if (disk.failsForKeys && path.endsWith(valueFileName(1, "keys"))) throw new RaftKvError("io", "EIO");
+    if (disk.failsForKeys && path.endsWith(segmentFileName(1, "keys"))) throw new RaftKvError("io", "EIO");
     const file = await openRead(path);
     if (file === null || !path.endsWith(".values")) return file;
     const read = async (offset: number, maxBytes: number) => {
@@ -59,7 +59,7 @@ async function setAsideSegment(values: readonly string[], keys: Uint8Array | nul
     spares,
     /** The records are in a segment of another number, at other offsets. */
     async receiveSnapshot(listed: readonly string[]) {
-      await fs.writeFile(`${FILES.directory}/${valueFileName(7, "keys")}`, keysOf(["another", ...listed]));
+      await fs.writeFile(`${FILES.directory}/${segmentFileName(7, "keys")}`, keysOf(["another", ...listed]));
       spares.clearCachedMisses();
     },
     async copiesOf(wanted: readonly string[]) {
@@ -125,7 +125,8 @@ test.each([
   const values = Array.from({ length: 100 }, (_value, at) => `<${valueAt(at)}>`);
   const { spares, disk, ...segment } = await setAsideSegment(values, null);
   await segment.receiveSnapshot(values);
-  const copies = () => values.map(nameOf).map((name) => Buffer.from(spares.lookUp(name)).toString());
+  const copies = () =>
+    values.map(nameOf).map((name) => Buffer.from(spares.getCachedOrStartSearch(name)).toString());
   while (copies().includes("unknown")) await Bun.sleep(0);
   expect(copies()).toEqual(values);
   expect(disk.readBytes).toBeLessThan(maxPasses * values.join("").length);

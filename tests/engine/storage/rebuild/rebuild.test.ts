@@ -8,11 +8,11 @@ import {
   findDamage,
   markDamaged,
 } from "../../../../src/engine/storage/rebuild/damage.ts";
-import { countRebuilds, keepDamagedFile } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
+import { countRebuilds, saveDamagedCopy } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { readRecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
-import { END_MARK_FILE, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { END_MARK_FILE, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -47,7 +47,7 @@ import {
 import { prepareSnapshot } from "../sample-snapshot.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 import { readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
-import { listSetAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
+import { listSetAsideDirectories } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { snapshotRepairCandidates } from "../../../../src/engine/storage/rebuild/snapshot-copy.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { longTest } from "../../../long-test.ts";
@@ -131,7 +131,7 @@ test("two members with different damaged entries rebuild each other, and not fro
 /** Puts entries that the log no longer has in place of a record, as a misdirected write does. */
 const misdirect = (record: number, stray: readonly Entry[]) => (bytes: Buffer) => {
   const records = new LogRecordEncoder();
-  for (const entry of stray) records.add({ entry, followsSync: true });
+  for (const entry of stray) records.add({ entry, wasWrittenAfterSync: true });
   const start = recordStart(bytes, record);
   return Buffer.concat([
     bytes.subarray(0, start),
@@ -192,7 +192,7 @@ test("a flipped bit in the state file is corrected, and other damage there is no
 });
 
 const KEYS = [..."abcdefghijkl"];
-const KEYS_FILE = `${DIRECTORY}/${valueFileName(1, "keys")}`;
+const KEYS_FILE = `${DIRECTORY}/${segmentFileName(1, "keys")}`;
 
 /** Returns the disk of a killed member that took a checkpoint after so many of its writes. */
 async function diskWith(
@@ -209,7 +209,7 @@ async function diskWith(
   }
   await member.fs.writeFile(path, change(await read(member.fs, path)));
   await member.fs.syncFile(path);
-  disk.killAll();
+  disk.killAllProcesses();
   return disk;
 }
 
@@ -252,7 +252,7 @@ longTest(
 );
 
 test("a damaged value without another copy does not hold up a rebuild, and its file stays", async () => {
-  const path = `${DIRECTORY}/${valueFileName(1, "values")}`;
+  const path = `${DIRECTORY}/${segmentFileName(1, "values")}`;
   const fs = (await diskWith(12, path, flip(1))).mount();
   const values = await read(fs, path);
   await fs.writeFile(KEYS_FILE, flip(1)(await read(fs, KEYS_FILE)));
@@ -261,7 +261,7 @@ test("a damaged value without another copy does not hold up a rebuild, and its f
 });
 
 test("G11: a member that has ended for a damaged value takes a state without it, if another member has one", async () => {
-  const path = `${DIRECTORY}/${valueFileName(1, "values")}`;
+  const path = `${DIRECTORY}/${segmentFileName(1, "values")}`;
   const fs = (await diskWith(4, path, flip(1))).mount();
   await markDamaged(fs, FILES);
   await expectWaits(fs);
@@ -297,7 +297,7 @@ longTest.each([4, 12])(
 test("the damaged files of the last three rebuilds are kept, and all are counted", async () => {
   const fs = await server();
   for (let count = 0; count < 11; count++)
-    await keepDamagedFile(fs, FILES, { name: "x", bytes: Buffer.of(count) });
+    await saveDamagedCopy(fs, FILES, { name: "x", bytes: Buffer.of(count) });
   const kept = (await fs.listDirectory(DIRECTORY))?.filter((name) => name.startsWith("damaged-"));
   expect([await countRebuilds(fs, FILES), kept]).toEqual([
     11,
@@ -326,7 +326,7 @@ test.each([
     for (const fs of [await serverWith(SNAPSHOT, cutAt(0)), await serverWith(MIDDLE, garble(3))]) {
       expect(await rebuild(fs, await withSnapshotOf(entries))).toBe(true);
       expect(await readEndMark(fs, DIRECTORY, IDENTITY.clusterId)).toMatchObject({ index });
-      expect(await listSetAside(fs, FILES)).toHaveLength(1);
+      expect(await listSetAsideDirectories(fs, FILES)).toHaveLength(1);
       const { hardState, log } = await readServer(fs, STATE_DIR);
       expect([hardState, log.entries.map((entry) => entry.index)]).toEqual([term(4), kept]);
     }
@@ -341,8 +341,8 @@ test("E1: a rebuild keeps the vote, and is durable when it ends", async () => {
   // Nothing tells whether entry 7 was the one of this snapshot.
   await expectWaits(fs, await withSnapshotOf(ENTRIES.slice(0, 7)));
   expect(await rebuild(fs, await server())).toBe(true);
-  expect(await listSetAside(fs, FILES)).toEqual([]);
-  expect(await readServer(disk.durableCopy().mount(), STATE_DIR)).toMatchObject({
+  expect(await listSetAsideDirectories(fs, FILES)).toEqual([]);
+  expect(await readServer(disk.copyDurableState().mount(), STATE_DIR)).toMatchObject({
     hardState: term(2, 0),
     log: { entries: ENTRIES },
   });
@@ -368,7 +368,7 @@ test("a rebuild that lacks a segment or disk space leaves no file behind", async
   const disk = await diskWith(2, `${DIRECTORY}/snapshot-3.jsonl`, flip(300));
   await expectWaits(
     disk.mount(),
-    (await diskWith(12, `${DIRECTORY}/${valueFileName(2, "values")}`, flip(1))).mount(),
+    (await diskWith(12, `${DIRECTORY}/${segmentFileName(2, "values")}`, flip(1))).mount(),
   );
   const before = await contents(disk.mount(), STATE_DIR);
   disk.capacityBytes = disk.usedBytes + 10;

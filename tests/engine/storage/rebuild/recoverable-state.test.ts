@@ -11,7 +11,7 @@ import {
 } from "../../../../src/engine/storage/rebuild/damage.ts";
 import {
   countRebuilds,
-  keepDamagedFile,
+  saveDamagedCopy,
   saveDamagedCopyUnsynced,
 } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { hasIntactEnd, readFragment } from "../../../../src/engine/storage/rebuild/log-fragment.ts";
@@ -96,7 +96,10 @@ test("P10: the files of another member or cluster are refused, except a log from
     readRecoverableState(await withState({ identity, ...change }), FILES, 1);
   await expect(readWith({ log: [] })).rejects.toThrow("belongs to another cluster than next");
   await expect(readWith({ snapshot: null })).rejects.toThrow(FIRST);
-  expect(await readWith({ log: [], snapshot: null })).toMatchObject({ state: { identity }, log: [] });
+  expect(await readWith({ log: [], snapshot: null })).toMatchObject({
+    state: { identity },
+    logFragments: [],
+  });
 });
 
 test("without a state file, the log or the snapshot names the cluster and its members", async () => {
@@ -110,7 +113,7 @@ test("without a state file, the log or the snapshot names the cluster and its me
       state: null,
       clusterId: IDENTITY.clusterId,
       configuration: members,
-      snapshotHasUsers: false,
+      isAuthEnabledInSnapshot: false,
     });
   }
 });
@@ -177,8 +180,10 @@ test.each([
   "P17: a log of 10 entries with a mark at %d (exact: %p, damaged end: %p) has ended at %p",
   async (index, isExact, hasDamagedEnd, end) => {
     const recoverable = await readRecoverableState(await server(), FILES, 1);
-    Object.assign(recoverable.log.at(-1) ?? {}, { hasDamagedEnd });
-    expect(lastIndexBeforeDamage({ ...recoverable, syncedLogEnd: { index, term: 2, isExact } })).toBe(end);
+    Object.assign(recoverable.logFragments.at(-1) ?? {}, { hasDamagedEnd });
+    expect(
+      lastIndexBeforeDamage({ ...recoverable, syncedLogEnd: { index, term: 2, coversAllAcks: isExact } }),
+    ).toBe(end);
   },
 );
 
@@ -254,8 +259,8 @@ test("the mark of damage is removed, and only the copies of rebuilds are counted
   expect(isMarkedDamaged(fs, FILES)).toBe(false);
   await saveDamagedCopyUnsynced(fs, DIRECTORY, STATE);
   expect(await read(fs, `${DIRECTORY}/damaged-running-1-server_1.json`)).toEqual(await read(fs, STATE));
-  await keepDamagedFile(fs, FILES, { name: "x", bytes: Buffer.of(1) });
-  expect(await countRebuilds(disk.durableCopy().mount(), FILES)).toBe(1);
+  await saveDamagedCopy(fs, FILES, { name: "x", bytes: Buffer.of(1) });
+  expect(await countRebuilds(disk.copyDurableState().mount(), FILES)).toBe(1);
 });
 
 test("a flipped bit in the number of the format is damage, and not a later release", async () => {

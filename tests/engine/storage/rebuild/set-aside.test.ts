@@ -3,15 +3,19 @@ import { crc32 } from "node:zlib";
 import { hardStateAfterRejoin } from "../../../../src/engine/raft/hard-state.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
-  pinnedFileSystem,
+  directoryBoundFileSystem,
   ReplacedDirectoryError,
 } from "../../../../src/engine/storage/fs/pinned-file-system.ts";
 import { findDamagedValues } from "../../../../src/engine/storage/rebuild/checkpoint-verification.ts";
 import { findDamage, isMarkedRetired, markRetired } from "../../../../src/engine/storage/rebuild/damage.ts";
 import { localSource, readAvailableBytes } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { resetFilesForRejoin } from "../../../../src/engine/storage/rebuild/rebuild.ts";
-import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
-import { logFileName, valueFileName, STATE_COPY_FILE } from "../../../../src/engine/storage/server-files.ts";
+import { SpareCopyFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
+import {
+  logFileName,
+  segmentFileName,
+  STATE_COPY_FILE,
+} from "../../../../src/engine/storage/server-files.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -23,10 +27,10 @@ import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/f
 import { decodeKeyRecords } from "../../../../src/engine/storage/rebuild/key-records.ts";
 import {
   beginSetAside,
-  discardSetAside,
+  deleteSetAsideDirectory,
   hasOnlyGarbageFiles,
   hasUnfinishedSetAside,
-  listSetAside,
+  listSetAsideDirectories,
   setAsideGarbageFiles,
 } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
@@ -34,7 +38,7 @@ import { longTest } from "../../../long-test.ts";
 
 const KEYS = [..."abcdefghijkl"];
 const VALUES = KEYS.map((key) => key.repeat(60));
-const FIRST_VALUES = `${FILES.directory}/${valueFileName(1, "values")}`;
+const FIRST_VALUES = `${FILES.directory}/${segmentFileName(1, "values")}`;
 
 /** Eight values are only in segments, and four only in the log. */
 async function filledDisk() {
@@ -45,7 +49,7 @@ async function filledDisk() {
     await member.write(putMany([[key, key.repeat(60)]]));
     if (key === "h") await member.checkpoint();
   }
-  disk.killAll();
+  disk.killAllProcesses();
   return disk;
 }
 
@@ -58,10 +62,15 @@ const rejoin = (fs: FileSystem) =>
   );
 
 /** A search in memory ends before the next turn of the event loop. */
-async function copiesIn(spares: SpareCopies, keys = KEYS) {
+async function copiesIn(spares: SpareCopyFinder, keys = KEYS) {
   const lookUp = () =>
     keys.map((key) =>
-      spares.lookUp({ key, modRevision: 1, valueLength: 60, valueChecksum: crc32(key.repeat(60)) }),
+      spares.getCachedOrStartSearch({
+        key,
+        modRevision: 1,
+        valueLength: 60,
+        valueChecksum: crc32(key.repeat(60)),
+      }),
     );
   await new Promise(setImmediate);
   lookUp();
@@ -74,7 +83,11 @@ test.each([
   [
     "a forced start",
     (fs: FileSystem) =>
-      forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} }),
+      forceNewClusterOnDisk(fs, STATE_DIR, 1, {
+        clusterId: "b",
+        revisionBump: 0,
+        checkBeforeRewrite: async () => {},
+      }),
   ],
 ])("P15: %s keeps a replaced log file while a segment is damaged", async (_, start) => {
   const disk = new MemoryDisk();
@@ -84,21 +97,21 @@ test.each([
   const path = `${FILES.directory}/${logFileName(1)}`;
   const replaced = await read(member.fs, path);
   await member.checkpoint();
-  disk.killAll();
+  disk.killAllProcesses();
   const fs = disk.mount();
   await fs.writeFile(path, replaced);
   await fs.writeFile(FIRST_VALUES, new Uint8Array());
   await start(fs);
-  expect(await copiesIn(new SpareCopies(fs, FILES, false))).toEqual(VALUES);
+  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false))).toEqual(VALUES);
 });
 
 test("P15, G12: a member without a state file supplies all its values, before and after it rejoins", async () => {
   const fs = (await filledDisk()).mount();
   await fs.writeFile(STATE, Buffer.alloc(500));
-  expect(await copiesIn(new SpareCopies(fs, FILES, true))).toEqual(VALUES);
+  expect(await copiesIn(new SpareCopyFinder(fs, FILES, true))).toEqual(VALUES);
   await rejoin(fs);
   expect((await readServer(fs, STATE_DIR)).log.entries).toEqual([]);
-  expect(await copiesIn(new SpareCopies(fs, FILES, false), [...KEYS, "z"])).toEqual([...VALUES, "none"]);
+  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), [...KEYS, "z"])).toEqual([...VALUES, "none"]);
   await eraseServer(fs, STATE_DIR, 1);
   expect(await fs.listDirectory(STATE_DIR)).toEqual([]);
 });
@@ -115,14 +128,16 @@ longTest.each([true, false])(
   async (keeps) => {
     for (let step = 0, isDone = false; !isDone; step++) {
       const disk = await filledDisk();
-      const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      const dying = disk.mount(({ sequenceNumber }) =>
+        sequenceNumber === step ? { kind: "die", when: "after" } : null,
+      );
       isDone = await rejoin(dying).then(
         () => true,
         () => false,
       );
       disk.crash(() => keeps);
       await readServer(disk.mount(), STATE_DIR);
-      expect([step, await copiesIn(new SpareCopies(disk.mount(), FILES, true))]).toEqual([step, VALUES]);
+      expect([step, await copiesIn(new SpareCopyFinder(disk.mount(), FILES, true))]).toEqual([step, VALUES]);
     }
   },
 );
@@ -136,7 +151,7 @@ test("P4, G12: an unreadable file is neither damaged nor without a copy", async 
   const before = await contents(disk.mount(), STATE_DIR);
   expect((await refusal(readServer(fs, STATE_DIR))).message).toBe(`${FIRST_VALUES}: EACCES`);
   expect([await findDamage(fs, FILES, 1), await contents(disk.mount(), STATE_DIR)]).toEqual([null, before]);
-  const spares = new SpareCopies(fs, FILES, true);
+  const spares = new SpareCopyFinder(fs, FILES, true);
   expect(await copiesIn(spares, ["a"])).toEqual(["unknown"]);
   isDenied = false;
   expect(await copiesIn(spares)).toEqual(VALUES);
@@ -160,8 +175,8 @@ test("P15: older files that are copied over a directory do not cost its later ch
   await member.checkpoint();
   await member.storage.close();
   for (const [path, text] of Object.entries(older)) await fs.writeFile(path, Buffer.from(text, "latin1"));
-  expect((await readServer(fs, STATE_DIR)).repairs).toEqual([expect.stringContaining("set aside")]);
-  expect(await copiesIn(new SpareCopies(fs, FILES, false), ["z"])).toEqual(["z".repeat(60)]);
+  expect((await readServer(fs, STATE_DIR)).repairMessages).toEqual([expect.stringContaining("set aside")]);
+  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), ["z"])).toEqual(["z".repeat(60)]);
 });
 
 test("P10: a snapshot of another cluster is no left-over file", async () => {
@@ -175,7 +190,7 @@ test("P16: a member touches nothing in a directory that has taken the place of i
   const fs = (await filledDisk()).mount();
   const volume = await contents(fs, STATE_DIR);
   await fs.rename(STATE_DIR, "volume");
-  const member = await Member.create(pinnedFileSystem(fs, [STATE_DIR]));
+  const member = await Member.create(directoryBoundFileSystem(fs, [STATE_DIR]));
   await member.write(RAISE);
   await fs.rename(STATE_DIR, "hidden");
   await fs.rename("volume", STATE_DIR);
@@ -186,9 +201,9 @@ test("P16: a member touches nothing in a directory that has taken the place of i
 
 test("P15: a start keeps a segment from before the checkpoint, which may have values that were given up", async () => {
   const fs = (await filledDisk()).mount();
-  const returned = valueFileName(0, "values");
+  const returned = segmentFileName(0, "values");
   await fs.writeFile(`${FILES.directory}/${returned}`, Buffer.from("last copy"));
-  expect((await readServer(fs, STATE_DIR)).repairs).toEqual([
+  expect((await readServer(fs, STATE_DIR)).repairMessages).toEqual([
     expect.stringContaining(`${returned}: set aside`),
   ]);
   expect(String(await read(fs, `${FILES.directory}/set-aside-1/server_1/${returned}`))).toBe("last copy");
@@ -199,19 +214,19 @@ test("P15, B5: a damaged value does not stop a forced start, which keeps the log
   await fs.writeFile(FIRST_VALUES, flip(70)(await read(fs, FIRST_VALUES)));
   const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     clusterId: "b",
-    bump: 0,
-    check: async () => {},
+    revisionBump: 0,
+    checkBeforeRewrite: async () => {},
   });
-  expect(forced.keys).toBe(KEYS.length);
+  expect(forced.keyCount).toBe(KEYS.length);
   expect(await findDamagedValues(localSource(fs, FILES))).toMatchObject([{ key: "b" }]);
-  expect(await copiesIn(new SpareCopies(fs, FILES, false), ["l"])).toEqual(["l".repeat(60)]);
+  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), ["l"])).toEqual(["l".repeat(60)]);
 });
 
 test("P18: a rejoin durably moves the files, and removes the mark of retired ones and the copy of their state", async () => {
   const disk = await filledDisk();
   await markRetired(disk.mount(), FILES);
   await rejoin(disk.mount());
-  const fs = disk.durableCopy().mount();
+  const fs = disk.copyDurableState().mount();
   const left = [
     FIRST_VALUES,
     `${FILES.directory}/${STATE_COPY_FILE}`,
@@ -228,7 +243,7 @@ test("P15: a start finishes setting files aside only for the state that was anno
   const state = decodeStateFile(STATE, await read(disk.mount(), STATE));
   const next = { ...state, log: [] };
   await beginSetAside(disk.mount(), FILES, next);
-  const fs = disk.durableCopy().mount();
+  const fs = disk.copyDurableState().mount();
   expect([
     await hasUnfinishedSetAside(fs, FILES, state),
     await hasUnfinishedSetAside(fs, FILES, next),
@@ -239,11 +254,11 @@ test("P15: each occasion gets a directory of its own, and a discarded one is gon
   const fs = (await filledDisk()).mount();
   for (let count = 0; count < 9; count++) await rejoin(fs);
   await setAsideGarbageFiles(fs, FILES, []);
-  const all = await listSetAside(fs, FILES);
+  const all = await listSetAsideDirectories(fs, FILES);
   expect([all.length, all.findIndex((each) => hasOnlyGarbageFiles(fs, each))]).toEqual([10, 9]);
   expect(all[9]?.stateDir).toEndWith("set-aside-10");
-  for (const aside of all) await discardSetAside(fs, aside, "verifiedCopy");
-  expect(await listSetAside(fs, FILES)).toEqual([]);
+  for (const aside of all) await deleteSetAsideDirectory(fs, aside, "verifiedCopy");
+  expect(await listSetAsideDirectories(fs, FILES)).toEqual([]);
 });
 
 test("a source gives only the files of a member, and a read ends where the source fails", async () => {
@@ -277,15 +292,15 @@ test("G12: a value that is larger than a chunk is found in the log, proven and r
   await member.write(RAISE);
   await member.write(putMany([["k", value]]));
   expect(await findDamagedValues(source)).toEqual([]);
-  const spares = new SpareCopies(member.fs, FILES, false);
+  const spares = new SpareCopyFinder(member.fs, FILES, false);
   const name = { key: "k", modRevision: 2, valueLength: value.length, valueChecksum: crc32(value) };
-  spares.lookUp(name);
+  spares.getCachedOrStartSearch(name);
   await new Promise(setImmediate);
-  expect(spares.lookUp(name)).toHaveLength(value.length);
+  expect(spares.getCachedOrStartSearch(name)).toHaveLength(value.length);
   await member.checkpoint();
   const proven = new Set<string>();
   expect(await findDamagedValues(source, proven)).toEqual([]);
-  expect((await readAvailableBytes(source, valueFileName(1, "values"))).length).toBe(value.length);
+  expect((await readAvailableBytes(source, segmentFileName(1, "values"))).length).toBe(value.length);
   await member.fs.writeFile(FIRST_VALUES, Buffer.from("cut"));
   expect([await findDamagedValues(source, proven), await findDamagedValues(source)]).toMatchObject([
     [],
@@ -297,9 +312,9 @@ test("G12: values that are asked for together take one search, and a damaged one
   const fs = (await filledDisk()).mount();
   await fs.writeFile(FIRST_VALUES, flip(1)(await read(fs, FIRST_VALUES)));
   const list = spyOn(fs, "listDirectory");
-  expect(await copiesIn(new SpareCopies(fs, FILES, true))).toEqual(["none", ...VALUES.slice(1)]);
+  expect(await copiesIn(new SpareCopyFinder(fs, FILES, true))).toEqual(["none", ...VALUES.slice(1)]);
   expect(list).toHaveBeenCalledTimes(2);
-  expect(await copiesIn(new SpareCopies(fs, FILES, false), ["b"])).toEqual(["none"]);
+  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), ["b"])).toEqual(["none"]);
 });
 
 test("P15: the proof of a checkpoint ignores damage to a compacted value", async () => {

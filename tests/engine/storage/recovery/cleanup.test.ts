@@ -109,7 +109,9 @@ test("S6: a large draft is synced after every 4 MiB, and closed once before it i
 test("P7: after a power loss while it is erased, a server is whole or has no state file", async () => {
   for (let at = 0, isErased = false; !isErased; at++) {
     const disk = await diskWithServer();
-    const fs = disk.mount(({ number }) => (number === at ? { kind: "die", when: "before" } : null));
+    const fs = disk.mount(({ sequenceNumber }) =>
+      sequenceNumber === at ? { kind: "die", when: "before" } : null,
+    );
     isErased = await eraseServer(fs, "raft_state", 1).then(
       () => true,
       () => false,
@@ -136,7 +138,7 @@ test("P1, P3: what a start has found and repaired survives a power loss", async 
   const log = await fs.openAppend(FIRST);
   await log.append("torn");
   await log.sync();
-  expect((await readServer(fs, "raft_state")).repairs).toHaveLength(2);
+  expect((await readServer(fs, "raft_state")).repairMessages).toHaveLength(2);
   const repaired = await contents(fs, "raft_state");
   disk.crash();
   // The copy of the state file is never synced.
@@ -169,6 +171,6 @@ test("P1: a truncated segment that a crash has left is deleted by the next start
   disk.crash();
   expect(await readServer(disk.mount(), "raft_state")).toMatchObject({
     log: { entries: [] },
-    repairs: [expect.stringContaining(FIRST)],
+    repairMessages: [expect.stringContaining(FIRST)],
   });
 });

@@ -43,7 +43,7 @@ const STEP = process.env["SOAK"] === undefined ? 23 : 1;
 
 /** Returns a plan in which the process dies before or after the operation with this number. */
 function dieAt(number: number, when: "before" | "after"): FaultPlan {
-  return (operation) => (operation.number === number ? { kind: "die", when } : null);
+  return (operation) => (operation.sequenceNumber === number ? { kind: "die", when } : null);
 }
 
 /** Runs a life up to a power loss at the operation with this number. `keep` chooses which unsynced writes survive. */
@@ -79,7 +79,7 @@ async function check(disk: MemoryDisk, progress: Progress, crashAgain = true): P
     disk.crash();
     const first = recovered;
     ({ storage, recovered } = await openServerStorage(disk.mount(), STATE_DIR, 1, OPTIONS));
-    expect(recovered).toEqual({ ...first, repairs: expectLeftOvers(recovered) });
+    expect(recovered).toEqual({ ...first, repairMessages: expectLeftOvers(recovered) });
   }
   const more = puts(log.base.index + log.entries.length + 1, 4, 9, 300);
   await storage.persist(group(term(9), append(...more)));
@@ -92,9 +92,9 @@ async function check(disk: MemoryDisk, progress: Progress, crashAgain = true): P
 }
 
 /** Expects no repairs but deletions: a power loss can undo them, so that the next start repeats them. */
-function expectLeftOvers({ repairs }: RecoveredStorage): readonly string[] {
-  for (const repair of repairs) expect(repair).toContain("left over");
-  return repairs;
+function expectLeftOvers({ repairMessages }: RecoveredStorage): readonly string[] {
+  for (const repair of repairMessages) expect(repair).toContain("left over");
+  return repairMessages;
 }
 
 /** Returns a seeded random generator (mulberry32). */
@@ -159,7 +159,7 @@ describe.each(LIVES)("%s", (_, life) => {
         const disk = new MemoryDisk();
         const mount = disk.mount(dieAt(number, "after"));
         const progress = await live(mount, life);
-        disk.kill(mount);
+        disk.killProcess(mount);
         await check(disk, progress, crashAgain);
       }
     }
@@ -193,7 +193,7 @@ describe.each(LIVES)("%s", (_, life) => {
           const disk = new MemoryDisk();
           const first = disk.mount(dieAt(number, "after"));
           const progress = await live(first, life);
-          disk.kill(first);
+          disk.killProcess(first);
           const second = disk.mount(dieAt(again, "after"));
           const started = await openServerStorage(second, STATE_DIR, 1, OPTIONS).catch(
             (error: unknown) => error,

@@ -12,7 +12,7 @@ import {
   scanLogFile,
   SECTOR_BYTES,
 } from "../../../../src/engine/storage/log/log-file.ts";
-import { BASE_FILE_FORMAT } from "../../../../src/engine/storage/server-files.ts";
+import { CLUSTER_V1_FILE_FORMAT } from "../../../../src/engine/storage/server-files.ts";
 import {
   createServerStorage,
   eraseServer,
@@ -125,7 +125,7 @@ test("P10: a file of another server, cluster or format is refused", async () => 
   await createServerStorage(renamed, "raft_state", { ...IDENTITY, serverId: 2 });
   await renamed.rename("raft_state/server_2.json", STATE);
   await expectRefused(renamed, "failedPrecondition", STATE, "belongs to server 2");
-  const older = BASE_FILE_FORMAT - 1;
+  const older = CLUSTER_V1_FILE_FORMAT - 1;
   await expectRefused(
     await serverWith(STATE, () => `{"format":${older}}`),
     "failedPrecondition",
@@ -134,7 +134,7 @@ test("P10: a file of another server, cluster or format is refused", async () => 
   );
 
   const header = {
-    format: BASE_FILE_FORMAT,
+    format: CLUSTER_V1_FILE_FORMAT,
     clusterId: "cluster-a",
     serverId: 1,
     firstIndex: 5,
@@ -162,7 +162,7 @@ test("P10: a file of another server, cluster or format is refused", async () => 
 
 /** Returns the server with one more entry at the end of its log. */
 function serverPlus(index: number, entryTerm: number) {
-  const record = encodeLogRecord({ entry: noop(index, entryTerm), followsSync: false });
+  const record = encodeLogRecord({ entry: noop(index, entryTerm), wasWrittenAfterSync: false });
   return serverWith(LAST, (bytes) => Buffer.concat([bytes, record]));
 }
 
@@ -202,8 +202,8 @@ test("P3: a last write with sectors that were never written is cut off, with eve
     const found = await readServer(fs, "raft_state");
     const kept = bytes.subarray(0, from).filter((byte) => byte === RECORD_TERMINATOR).length;
     expect(found.log.entries).toEqual([...puts(1, 3, 1), ...last].slice(0, kept));
-    expect(found.repairs[0]).toContain("torn write");
-    expect((await readServer(fs, "raft_state")).repairs).toEqual([]);
+    expect(found.repairMessages[0]).toContain("torn write");
+    expect((await readServer(fs, "raft_state")).repairMessages).toEqual([]);
   }
 });
 
@@ -251,7 +251,7 @@ test("P7: files of this server that the state file does not name are deleted, wh
     }
     // A running member keeps a replaced checkpoint for a while, so deleting one is no repair.
     const replaced = await serverWith(`${DIRECTORY}/snapshot-2.jsonl`, () => content);
-    expect((await readServer(replaced, "raft_state")).repairs).toEqual([]);
+    expect((await readServer(replaced, "raft_state")).repairMessages).toEqual([]);
     expect(replaced.exists(`${DIRECTORY}/snapshot-2.jsonl`)).toBeFalse();
     const fs = await serverWith(`${STATE}.tmp`, () => content);
     expect((await readServer(fs, "raft_state")).log.entries).toEqual(ENTRIES);
@@ -266,7 +266,7 @@ test("P4, P9: an older copy of the state file is refused, because a start would 
   await storage.persist(group(term(1), append(...puts(1, 2, 1, 60))));
   const copy = await read(mount, STATE);
   await storage.persist(group(null, append(...puts(3, 9, 1, 60))));
-  disk.kill(mount);
+  disk.killProcess(mount);
   const fs = disk.mount();
   await fs.writeFile(STATE, copy);
   await expectRefused(fs, "corruption", STATE, "older copy", "after entry 3");
@@ -277,7 +277,7 @@ test("files that no server has created are left alone", async () => {
   const names = ["log-1.bin", "log-0000000000000001.bin.bak", "notes.txt"];
   for (const name of names) await fs.writeFile(`${DIRECTORY}/${name}`, Buffer.from("foreign"));
   const found = await readServer(fs, "raft_state", OPTIONS);
-  expect([found.log.entries, found.repairs]).toEqual([ENTRIES, []]);
+  expect([found.log.entries, found.repairMessages]).toEqual([ENTRIES, []]);
   for (const name of names) expect((await read(fs, `${DIRECTORY}/${name}`)).toString()).toBe("foreign");
 });
 
@@ -310,7 +310,7 @@ test("S2: a leftover segment that ends with the last entry of the snapshot is re
   await storage.persist(group(null, compact(10, 2)));
   await storage.close();
   await fs.writeFile(FIRST, segment);
-  expect((await readServer(fs, "raft_state", OPTIONS)).repairs).toEqual([]);
+  expect((await readServer(fs, "raft_state", OPTIONS)).repairMessages).toEqual([]);
   expect(fs.exists(FIRST)).toBe(false);
 });
 

@@ -42,7 +42,7 @@ export async function server(lastIndex: 9 | 10 = 10): Promise<FileSystem> {
   await storage.persist(group(null, compact(3, 1, 0)));
   await storage.persist(group(term(2), append(...ENTRIES.slice(7, 9))));
   if (lastIndex === 10) await storage.persist(group(null, append(...ENTRIES.slice(9))));
-  disk.kill(mount);
+  disk.killProcess(mount);
   const fs = disk.mount();
   const names = (await fs.listDirectory(DIRECTORY)) ?? [];
   expect(names.map((name) => `${DIRECTORY}/${name}`)).toEqual([
@@ -108,8 +108,8 @@ export async function expectRepaired(
 ): Promise<void> {
   const found = await readServer(fs, "raft_state", OPTIONS);
   expect(found.log.entries).toEqual(ENTRIES.slice(0, kept));
-  expect(found.repairs).toHaveLength(1);
-  for (const word of words) expect(found.repairs[0]).toContain(word);
+  expect(found.repairMessages).toHaveLength(1);
+  for (const word of words) expect(found.repairMessages[0]).toContain(word);
   const again = await readServer(fs, "raft_state", OPTIONS);
-  expect(again).toEqual({ ...found, repairs: [] });
+  expect(again).toEqual({ ...found, repairMessages: [] });
 }

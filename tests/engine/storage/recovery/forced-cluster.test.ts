@@ -2,7 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../../src/base/random.ts";
-import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { encodeVersionItem } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
@@ -13,11 +13,11 @@ import { openDirectoryBackup } from "../../../../src/engine/storage/snapshot/dir
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
   forceNewClusterOnDisk,
-  type ForceOptions,
+  type ForceNewClusterOptions,
 } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { findSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
+import { findBestSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
 import { leasesDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { scan } from "../../kv/scan.ts";
@@ -28,7 +28,11 @@ import { append, configuration, group, IDENTITY, MEMBERS, put, SPREAD, term } fr
 import { FILES, Member, NO_IDS, RAISE, snapshotFiles, STATE_DIR, watchOpenFiles } from "../sample-member.ts";
 import { longTest } from "../../../long-test.ts";
 
-const FORCING: ForceOptions = { clusterId: "forced", bump: 0, check: async () => {} };
+const FORCING: ForceNewClusterOptions = {
+  clusterId: "forced",
+  revisionBump: 0,
+  checkBeforeRewrite: async () => {},
+};
 const ALONE = [{ id: 1, address: "", voter: true }];
 
 function writes(keys: string, value: string): Command {
@@ -85,9 +89,9 @@ describe("B5: a forced cluster", () => {
     const openFiles = watchOpenFiles(fs);
     const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING);
     expect(forced).toMatchObject({
-      last: { index: 6 },
-      keys: 10,
-      former: { otherMembers: [{ id: 0 }, { id: 2 }] },
+      lastPosition: { index: 6 },
+      keyCount: 10,
+      formerCluster: { otherMembers: [{ id: 0 }, { id: 2 }] },
     });
     expect(before.filter((name) => written.includes(`${FILES.directory}/${name}`))).toEqual([]);
     const { found, named } = await snapshotFiles(fs);
@@ -97,7 +101,7 @@ describe("B5: a forced cluster", () => {
     expect(recovered).toMatchObject({
       identity: { clusterId: "forced", members: ALONE, formerClusters: [IDENTITY.clusterId] },
       snapshot: { configuration: ALONE },
-      repairs: [],
+      repairMessages: [],
     });
     await storage.close();
     expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
@@ -115,10 +119,10 @@ describe("B5: a forced cluster", () => {
     await member.storage.close();
     await fs.writeFile(FILES.stateFile, Buffer.from("{"));
     await fs.writeFile(path, outdated);
-    const refusing = { ...FORCING, check: () => Promise.reject(new Error("refused")) };
+    const refusing = { ...FORCING, checkBeforeRewrite: () => Promise.reject(new Error("refused")) };
     await expect(forceNewClusterOnDisk(fs, STATE_DIR, 1, refusing)).rejects.toThrow("refused");
     expect(await fs.readFile(FILES.stateFile)).toHaveLength(1);
-    expect(await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING)).toMatchObject({ keys: 4 });
+    expect(await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING)).toMatchObject({ keyCount: 4 });
   });
 
   longTest(
@@ -126,24 +130,24 @@ describe("B5: a forced cluster", () => {
     async () => {
       const { disk: original, expected } = await survivor();
       const operations: FileOperation[] = [];
-      const counting = original.durableCopy().mount((operation) => (operations.push(operation), null));
+      const counting = original.copyDurableState().mount((operation) => (operations.push(operation), null));
       await forceNewClusterOnDisk(counting, STATE_DIR, 1, FORCING);
-      for (const { number, name } of operations) {
+      for (const { sequenceNumber, name } of operations) {
         if (/^read|close$|^openRead$|^listDirectory$/.test(name)) continue;
         for (const share of [0, 0.5, 1, "full"] as const) {
-          const [disk, random] = [original.durableCopy(), new Random(number)];
+          const [disk, random] = [original.copyDurableState(), new Random(sequenceNumber)];
           // A copy begins with nothing synced.
           disk.crash(() => true);
           const fault =
             share === "full"
               ? ({ kind: "refuse", message: "ENOSPC: full" } as const)
               : ({ kind: "die", when: "after" } as const);
-          const fs = disk.mount((each) => (each.number === number ? fault : null));
+          const fs = disk.mount((each) => (each.sequenceNumber === sequenceNumber ? fault : null));
           await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
             expect(error).toMatchObject({ code: expect.stringMatching(/^(io|diskFull)$/) }),
           );
           disk.crash(() => share === "full" || random.chance(share));
-          expect(readable((await Member.start(disk.durableCopy().mount())).machine)).toEqual(expected);
+          expect(readable((await Member.start(disk.copyDurableState().mount())).machine)).toEqual(expected);
           await forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
           disk.crash();
           expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
@@ -155,13 +159,13 @@ describe("B5: a forced cluster", () => {
   test("B2: a bump compacts all earlier revisions, and one that is too large changes nothing", async () => {
     const { disk, expected } = await survivor();
     const fs = disk.mount();
-    const tooLarge = forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, bump: 2 ** 52 });
+    const tooLarge = forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, revisionBump: 2 ** 52 });
     await expect(tooLarge).rejects.toMatchObject({ code: "invalidArgument" });
     expect(readable(await backupOf(fs, STATE_DIR, 1).then(({ state }) => state))).toEqual(expected);
-    await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, bump: 1000 });
+    await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, revisionBump: 1000 });
     const member = await Member.start(fs);
     await member.tidy();
-    expect(member.machine.store).toMatchObject({ revision: 1005, compactedRevision: 1005, size: 10 });
+    expect(member.machine.store).toMatchObject({ revision: 1005, compactedRevision: 1005, keyCount: 10 });
     expect(member.machine.store.get("a")).toMatchObject({ modRevision: 4 });
   });
 
@@ -180,7 +184,7 @@ describe("B5: a forced cluster", () => {
     await storage.close();
     expect(await forceNewClusterOnDisk(fs, STATE_DIR, 7, FORCING)).toMatchObject({
       wasCatchingUp: true,
-      keys: 1,
+      keyCount: 1,
     });
     expect(await replay(fs, STATE_DIR, 7)).toMatchObject({
       hardState: { abstainsUntil: null },
@@ -194,10 +198,10 @@ test("V4: a log that raises the cluster version too far gives neither a backup n
   const member = await Member.create(disk.mount());
   await member.write({
     kind: "clusterInfo",
-    change: { kind: "version", version: SUPPORTED_VERSION + 1 },
+    change: { kind: "version", version: MAX_SUPPORTED_VERSION + 1 },
     ...NO_IDS,
   });
-  disk.killAll();
+  disk.killAllProcesses();
   await expect(backupOf(disk.mount(), STATE_DIR, 1)).rejects.toThrow("too old for its cluster");
   await expect(forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, FORCING)).rejects.toThrow(
     "too old for its cluster",
@@ -235,11 +239,11 @@ test.each([0, 1000])(
     disk.crash(() => true);
     const fs = disk.mount();
     const backups = [await backupOf(fs, STATE_DIR, 1)];
-    const running = await Member.start(disk.durableCopy().mount());
+    const running = await Member.start(disk.copyDurableState().mount());
     await running.checkpoint();
     await fs.writeFile("/backup", await running.backup());
     backups.push(await readBackupFile(fs, "/backup"));
-    await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, bump });
+    await forceNewClusterOnDisk(fs, STATE_DIR, 1, { ...FORCING, revisionBump: bump });
     const members = [await Member.start(fs)];
     for (const backup of backups) {
       const beginning = restoredInitialState(await bumpRevision(backup, bump), IDENTITY);
@@ -265,8 +269,8 @@ test.each(["d319305", "08cada9"])(
   async (commit) => {
     const original = await recordedDisk(commit);
     for (const stateDir of ["/log-only", "/snapshots"]) {
-      const { machine } = await replay(original.durableCopy().mount(), stateDir, 0);
-      const fs = original.durableCopy().mount();
+      const { machine } = await replay(original.copyDurableState().mount(), stateDir, 0);
+      const fs = original.copyDurableState().mount();
       const { state: saved } = await backupOf(fs, stateDir, 0);
       await forceNewClusterOnDisk(fs, stateDir, 0, FORCING);
       const { recovered } = await openServerStorage(fs, stateDir, 0);
@@ -299,13 +303,13 @@ test("the survivor of a directory is the intact server with the latest term, and
     await storage.close();
   }
   await fs.writeFile(`${STATE_DIR}/server_3.json`, Buffer.from("{"));
-  expect(await findSurvivor(fs, STATE_DIR)).toEqual({ id: 3, unreadable: [] });
+  expect(await findBestSurvivor(fs, STATE_DIR)).toEqual({ id: 3, unreadableServerReasons: [] });
   await fs.writeFile(`${STATE_DIR}/server_3/state-copy.json`, Buffer.from("{"));
-  expect(await findSurvivor(fs, STATE_DIR)).toEqual({
+  expect(await findBestSurvivor(fs, STATE_DIR)).toEqual({
     id: 2,
-    unreadable: [expect.stringContaining("server_3.json")],
+    unreadableServerReasons: [expect.stringContaining("server_3.json")],
   });
-  await expect(findSurvivor(fs, "/missing")).rejects.toThrow("no server has its files here");
+  await expect(findBestSurvivor(fs, "/missing")).rejects.toThrow("no server has its files here");
 });
 
 test("P1: a forced checkpoint without new segments is durable before the state file names it", async () => {
@@ -318,7 +322,7 @@ test("P1: a forced checkpoint without new segments is durable before the state f
   const fs = disk.mount(({ target }) => (target === FILES.stateFile ? { kind: "die", when: "after" } : null));
   await expect(forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING)).rejects.toMatchObject({ code: "io" });
   disk.crash(({ path }) => path.endsWith(FILES.stateFile));
-  const { recovered } = await openServerStorage(disk.durableCopy().mount(), STATE_DIR, 1);
+  const { recovered } = await openServerStorage(disk.copyDurableState().mount(), STATE_DIR, 1);
   expect(recovered.identity.clusterId).toBe("forced");
   expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
 });
@@ -349,7 +353,7 @@ describe.each([0, 1, 2, 3])(
       const member = await Member.create(disk.mount());
       await member.write({
         kind: "clusterInfo",
-        change: { kind: "version", version: SUPPORTED_VERSION },
+        change: { kind: "version", version: MAX_SUPPORTED_VERSION },
         ...NO_IDS,
       });
       for (const [at, fields] of steps.entries()) {
@@ -365,7 +369,9 @@ describe.each([0, 1, 2, 3])(
 
     test("has all keys in a forced cluster", async () => {
       const { disk, expected } = await killedStandby();
-      expect(await forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, FORCING)).toMatchObject({ keys: 11 });
+      expect(await forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, FORCING)).toMatchObject({
+        keyCount: 11,
+      });
       disk.crash();
       expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
     });
@@ -373,7 +379,7 @@ describe.each([0, 1, 2, 3])(
     test("has all keys in a backup of its directory", async () => {
       const { disk, expected } = await killedStandby();
       const { state } = await backupOf(disk.mount(), STATE_DIR, 1);
-      expect(state.store.size).toBe(11);
+      expect(state.store.keyCount).toBe(11);
       expect(readable(state)).toEqual(expected);
     });
   },

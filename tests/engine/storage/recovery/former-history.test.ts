@@ -13,9 +13,15 @@ test.each([
 ])("P15: old files with 10 entries, if the cluster %s", (_, appliedIndex, waypoints, ofFormer, ofSame) => {
   const state = { appliedIndex, lineage: { ...NO_LINEAGE, samples: waypoints } };
   expect(
-    mayHaveWritesClusterLacks({ requiresLineageMatch: true, index: 10, lineageSamples: [FIRST] }, state),
+    mayHaveWritesClusterLacks(
+      { requiresLineageMatch: true, compareThroughIndex: 10, lineageSamples: [FIRST] },
+      state,
+    ),
   ).toBe(ofFormer);
   expect(
-    mayHaveWritesClusterLacks({ requiresLineageMatch: false, index: 10, lineageSamples: [FIRST] }, state),
+    mayHaveWritesClusterLacks(
+      { requiresLineageMatch: false, compareThroughIndex: 10, lineageSamples: [FIRST] },
+      state,
+    ),
   ).toBe(ofSame);
 });

@@ -4,7 +4,7 @@ import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.t
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { chooseLatestReadableFiles } from "../../../../src/engine/storage/recovery/latest-state.ts";
 import { readStoppedServer } from "../../../../src/engine/storage/recovery/stopped-server.ts";
-import { logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { logFileName, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -12,7 +12,7 @@ import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 import { read } from "./damaged-server.ts";
 
 const LOG = `${FILES.directory}/${logFileName(1)}`;
-const segmentPath = (part: "keys" | "values") => `${FILES.directory}/${valueFileName(1, part)}`;
+const segmentPath = (part: "keys" | "values") => `${FILES.directory}/${segmentFileName(1, part)}`;
 
 /** Resolves to a member with a checkpoint of its first 15 keys, and its whole log. */
 async function stoppedMember(total = 20): Promise<FileSystem> {
@@ -37,7 +37,11 @@ async function latest(fs: FileSystem) {
 }
 
 function force(fs: FileSystem) {
-  return forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+  return forceNewClusterOnDisk(fs, STATE_DIR, 1, {
+    clusterId: "b",
+    revisionBump: 0,
+    checkBeforeRewrite: async () => {},
+  });
 }
 
 test.each([15, 20])("the search ends at an intact newest snapshot, with %d keys", async (total) => {
@@ -60,14 +64,14 @@ test("the state file serves if the directory cannot be listed", async () => {
 test.each(["keys", "values"] as const)("a whole log replaces a lost file of %s", async (part) => {
   const fs = await stoppedMember();
   await fs.removeFile(segmentPath(part));
-  const { entries, stateDamage } = await readStoppedServer(fs, STATE_DIR, 1);
-  expect([entries.length, stateDamage]).toEqual([21, expect.stringContaining(segmentPath(part))]);
+  const { entries, stateFileDamage } = await readStoppedServer(fs, STATE_DIR, 1);
+  expect([entries.length, stateFileDamage]).toEqual([21, expect.stringContaining(segmentPath(part))]);
 });
 
 test("B5: a cluster can be forced from a whole log beside a lost file of keys", async () => {
   const fs = await stoppedMember();
   await fs.removeFile(segmentPath("keys"));
-  expect(await force(fs)).toMatchObject({ keys: 20, lostEnd: null });
+  expect(await force(fs)).toMatchObject({ keyCount: 20, lostLogTailMessage: null });
   expect((await Member.start(fs)).machine.appliedIndex).toBe(22);
 });
 

@@ -5,7 +5,7 @@ import {
   restoreStateFile,
 } from "../../../../src/engine/storage/rebuild/local-repair.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { END_MARK_FILE, logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { END_MARK_FILE, logFileName, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { append, contents, group, IDENTITY, puts, readServer, term, truncate } from "../sample-log.ts";
@@ -21,10 +21,10 @@ async function ended(how: "stop" | "kill" | "powerCut", voters = [0, 1, 2]) {
   await createServerStorage(disk.mount(), STATE_DIR, { ...IDENTITY, members: initialConfiguration(voters) });
   const { storage } = await openServerStorage(disk.mount(), STATE_DIR, 1);
   await storage.persist(group(term(2, 0), append(...puts(1, 8, 2))));
-  await storage.saveCommitted({ index: 8, term: 2 }, false);
+  await storage.saveCommitIndex({ index: 8, term: 2 }, false);
   await storage.persist(group(null, append(...puts(9, 2, 2))));
-  if (how === "stop") await storage.saveCommitted(END, true);
-  if (how === "kill") disk.killAll();
+  if (how === "stop") await storage.saveCommitIndex(END, true);
+  if (how === "kill") disk.killAllProcesses();
   else disk.crash();
   const fs = disk.mount();
   const intact = await read(fs, FIRST);
@@ -86,8 +86,8 @@ test("P17: a mark that is deleted while the member runs is written again", async
   const { fs } = await ended("kill");
   const { storage } = await openServerStorage(fs, STATE_DIR, 1);
   await fs.removeFile(`${FILES.directory}/${END_MARK_FILE}`);
-  await storage.saveCommitted(END, false);
-  expect(await readEndMark(fs, FILES.directory, IDENTITY.clusterId)).toEqual({ ...END, isExact: true });
+  await storage.saveCommitIndex(END, false);
+  expect(await readEndMark(fs, FILES.directory, IDENTITY.clusterId)).toEqual({ ...END, coversAllAcks: true });
 });
 
 test("P17: garbage after the marked end costs nothing, also at the only voter", async () => {
@@ -123,10 +123,13 @@ test("P17: the only voter changes nothing until the loss is accepted, and then k
   await expectRefused(fs, "corruption", "--force-new-cluster");
   const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
     clusterId: "b",
-    bump: 0,
-    check: async () => {},
+    revisionBump: 0,
+    checkBeforeRewrite: async () => {},
   });
-  expect(forced).toMatchObject({ keys: 6, lostEnd: expect.stringContaining("synced up to entry 10") });
+  expect(forced).toMatchObject({
+    keyCount: 6,
+    lostLogTailMessage: expect.stringContaining("synced up to entry 10"),
+  });
   expect(await read(fs, `${FILES.directory}/set-aside-1/server_1/${logFileName(1)}`)).toEqual(damaged);
   expect((await readServer(fs, STATE_DIR)).identity.clusterId).toBe("b");
 });
@@ -156,13 +159,17 @@ test("E1: a state file from before a vote is refused", async () => {
 test("P15: accepting a lost end keeps later segments, and the intact log when it is put back afterwards", async () => {
   const { fs, intact, loseFrom } = await ended("kill", [1]);
   await loseFrom(7);
-  await fs.writeFile(`${FILES.directory}/${valueFileName(1, "values")}`, Buffer.from("lost values"));
-  await forceNewClusterOnDisk(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+  await fs.writeFile(`${FILES.directory}/${segmentFileName(1, "values")}`, Buffer.from("lost values"));
+  await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
+    clusterId: "b",
+    revisionBump: 0,
+    checkBeforeRewrite: async () => {},
+  });
   await fs.writeFile(FIRST, intact);
   await readServer(fs, STATE_DIR);
   const aside = (number: number, name: string) =>
     read(fs, `${FILES.directory}/set-aside-${number}/server_1/${name}`);
-  expect(String(await aside(1, valueFileName(1, "values")))).toBe("lost values");
+  expect(String(await aside(1, segmentFileName(1, "values")))).toBe("lost values");
   expect(await aside(3, logFileName(1))).toEqual(intact);
 });
 
@@ -196,7 +203,7 @@ test("P17: a crash at any step of cutting a lost end leaves a member that abstai
     await loseFrom(7, 0xff);
     await fs.syncFile(FIRST);
     isDone = await truncateDamagedLogTail(
-      disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)),
+      disk.mount(({ sequenceNumber }) => (sequenceNumber === step ? { kind: "die", when: "after" } : null)),
       FILES,
     ).catch(() => false);
     disk.crash();
@@ -213,7 +220,7 @@ test("P17: a last log file that may not be read is no lost end, so forcing does 
       : null,
   );
   await expect(readServer(refusing, STATE_DIR)).rejects.toMatchObject({ code: "io" });
-  const forcing = { clusterId: "forced", bump: 0, check: async () => {} };
+  const forcing = { clusterId: "forced", revisionBump: 0, checkBeforeRewrite: async () => {} };
   await expect(forceNewClusterOnDisk(refusing, STATE_DIR, 1, forcing)).rejects.toMatchObject({ code: "io" });
   expect((await readServer(fs, STATE_DIR)).log.entries).toEqual(puts(1, 10, 2));
 });

@@ -1,16 +1,20 @@
 import { expect, test } from "bun:test";
 import {
-  type SurvivorRanking,
+  type SurvivorRankCriteria,
   isLessComplete,
   rankSurvivors,
-  rankingFromStatus,
+  rankCriteriaFromStatus,
 } from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
 
-function log(term: number | undefined, index: number, more: Partial<SurvivorRanking> = {}): SurvivorRanking {
+function log(
+  term: number | undefined,
+  index: number,
+  more: Partial<SurvivorRankCriteria> = {},
+): SurvivorRankCriteria {
   return { last: { term, index }, damagedValues: 0, mayVote: true, ...more };
 }
 
-test.each<[string, SurvivorRanking[], number[]]>([
+test.each<[string, SurvivorRankCriteria[], number[]]>([
   ["the longest log", [log(2, 96), log(2, 100), log(2, 50)], [1, 0, 2]],
   ["a later term before a longer log", [log(2, 100), log(3, 90)], [1, 0]],
   ["the longest log, if a member reports no term", [log(3, 90), log(2, 95), log(undefined, 100)], [2, 1, 0]],
@@ -34,6 +38,6 @@ test("lengths decide if either log has no term", () => {
 
 test("a status has all that the ranking needs", () => {
   const status = { lastLogIndex: 9, lastLogTerm: 2, damagedValues: 3, abstains: true };
-  expect(rankingFromStatus(status)).toEqual(log(2, 9, { damagedValues: 3, mayVote: false }));
-  expect(rankingFromStatus({ lastLogIndex: 9, abstains: false })).toEqual(log(undefined, 9));
+  expect(rankCriteriaFromStatus(status)).toEqual(log(2, 9, { damagedValues: 3, mayVote: false }));
+  expect(rankCriteriaFromStatus({ lastLogIndex: 9, abstains: false })).toEqual(log(undefined, 9));
 });

@@ -37,7 +37,7 @@ longTest.each(["d319305", "08cada9"] as const)(
   async (commit) => {
     const recorded = await recordedDisk(commit);
     const copy = (): MemoryDisk => {
-      const disk = recorded.durableCopy();
+      const disk = recorded.copyDurableState();
       // A copy begins with nothing synced.
       disk.crash(() => true);
       return disk;
@@ -50,7 +50,9 @@ longTest.each(["d319305", "08cada9"] as const)(
       for (const kept of [[false], [true, false]]) {
         const disk = copy();
         const dying = await start(
-          disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)),
+          disk.mount(({ sequenceNumber }) =>
+            sequenceNumber === step ? { kind: "die", when: "after" } : null,
+          ),
         );
         await raise(dying).catch((error: unknown) => expect(error).toMatchObject({ code: "io" }));
         let change = 0;

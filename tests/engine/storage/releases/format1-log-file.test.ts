@@ -15,6 +15,6 @@ test.each([
   ["has an earlier term", { term: 1 }],
   ["has an unknown kind", { kind: "other" }],
 ])("a log file of format 1 is refused if an intact record %s", (_, change) => {
-  expect(scan(ENTRY).last).toMatchObject({ index: 5, term: 2 });
+  expect(scan(ENTRY).lastPosition).toMatchObject({ index: 5, term: 2 });
   expect(() => scan({ ...ENTRY, ...change })).toThrow("this is not entry 5");
 });

@@ -43,7 +43,7 @@ async function changeState(fs: FileSystem, changes: object): Promise<void> {
   await fs.writeFile(`${SERVER}.json`, Buffer.from(JSON.stringify({ ...fields, checksum })));
 }
 
-const undisturbed = DISK.durableCopy().mount();
+const undisturbed = DISK.copyDurableState().mount();
 const { identity } = await start(undisturbed);
 const STEPS = undisturbed.operationCount;
 const [OLD, NEW] = [await filesOf(DISK.mount()), await filesOf(undisturbed)];
@@ -60,11 +60,11 @@ longTest("O3: the conversion survives a crash at every step, whatever the disk k
   expect(Object.keys(NEW).filter((path) => path in OLD)).toEqual([`${SERVER}.json`]);
   for (let step = 0; step < STEPS; step++) {
     for (const kept of [[false], [true], [false, true], [true, false]]) {
-      const disk = DISK.durableCopy();
+      const disk = DISK.copyDurableState();
       // A copy begins with nothing synced.
       disk.crash(() => true);
       await start(
-        disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)),
+        disk.mount(({ sequenceNumber }) => (sequenceNumber === step ? { kind: "die", when: "after" } : null)),
       ).catch(() => {});
       let change = 0;
       disk.crash(() => kept[change++ % kept.length] === true);
@@ -75,18 +75,20 @@ longTest("O3: the conversion survives a crash at every step, whatever the disk k
 
 longTest("O3: the conversion survives ENOSPC at every step", async () => {
   for (let step = 0; step < STEPS; step++) {
-    const disk = DISK.durableCopy();
+    const disk = DISK.copyDurableState();
     await start(
-      disk.mount(({ number }) => (number === step ? { kind: "refuse", message: "ENOSPC: no space" } : null)),
+      disk.mount(({ sequenceNumber }) =>
+        sequenceNumber === step ? { kind: "refuse", message: "ENOSPC: no space" } : null,
+      ),
     ).catch(() => {});
-    disk.killAll();
+    disk.killAllProcesses();
     await expectWhole(disk.mount());
   }
 });
 
 test("O3: without room for the new files, the start says so and gives the space back", async () => {
   for (let free = 1; free < Object.values(NEW).join("").length; free += 97) {
-    const disk = DISK.durableCopy();
+    const disk = DISK.copyDurableState();
     disk.capacityBytes = disk.usedBytes + free;
     await expect(start(disk.mount())).rejects.toThrow("The old files are unchanged");
     expect([await filesOf(disk.mount()), disk.freeBytes]).toEqual([OLD, free]);
@@ -94,14 +96,14 @@ test("O3: without room for the new files, the start says so and gives the space 
 });
 
 test("O3: the new files stay if the descriptors run out after the state file was replaced", async () => {
-  const disk = DISK.durableCopy();
+  const disk = DISK.copyDurableState();
   let isReplaced = false;
   const fs = disk.mount(({ name }) => ((isReplaced ||= name === "rename"), null));
   const syncDirectory = fs.syncDirectory.bind(fs);
   const error = new RaftKvError("diskFull", "EMFILE: too many open files");
   fs.syncDirectory = (path) => (isReplaced ? Promise.reject(error) : syncDirectory(path));
   await expect(start(fs)).rejects.toBe(error);
-  disk.killAll();
+  disk.killAllProcesses();
   expect(await filesOf(disk.mount())).toMatchObject(NEW);
   await expectWhole(disk.mount());
 });
@@ -141,7 +143,7 @@ test.each<[string, number, Change]>([
     },
   ],
 ])("P3: a log that ends in %s opens up to entry %d", async (_, index, change) => {
-  const fs = DISK.durableCopy().mount();
+  const fs = DISK.copyDurableState().mount();
   await change(fs);
   expect((await start(fs)).machine.appliedIndex).toBe(index);
 });
@@ -161,7 +163,7 @@ test.each<[string, Change]>([
       changeLog(fs, (log) => Buffer.concat([log, encodeTextRecord('{"index":28,"term":3,"kind":"noop"}')])),
   ],
 ])("P4: %s is refused, and nothing is changed", async (_, change) => {
-  const fs = DISK.durableCopy().mount();
+  const fs = DISK.copyDurableState().mount();
   await change(fs);
   const before = await filesOf(fs);
   await expect(start(fs)).rejects.toMatchObject({ code: "corruption" });
@@ -169,7 +171,7 @@ test.each<[string, Change]>([
 });
 
 test("P4: a backup that is changed or cut short is refused", async () => {
-  const fs = DISK.durableCopy().mount();
+  const fs = DISK.copyDurableState().mount();
   const whole = Buffer.from(await readRequiredFile(fs, "/backup"));
   for (let at = whole.length - 1; at >= 0; at -= 11) {
     for (const bytes of [whole.subarray(0, at), Buffer.from(whole).fill("#", at, at + 1)]) {
@@ -184,7 +186,7 @@ test.each([
   [{ abstainsThrough: 2 }, { index: 1, term: 3 }],
   [{ abstainsTo: 40 }, { index: 40, term: 1 }],
 ])("P9: term, vote and abstention are kept: %j", async (fields, abstainsUntil) => {
-  const fs = DISK.durableCopy().mount();
+  const fs = DISK.copyDurableState().mount();
   await changeState(fs, fields);
   expect((await start(fs)).hardState).toEqual({ currentTerm: 2, votedFor: 3, abstainsUntil });
 });

@@ -7,7 +7,7 @@ import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.t
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import type { RecoveredStorage } from "../../../../src/engine/storage/storage.ts";
 
-/** Use `durableCopy` for a disk to change. */
+/** Use `copyDurableState` for a disk to change. */
 export async function recordedDisk(commit: string): Promise<MemoryDisk> {
   const disk = new MemoryDisk();
   const fs = disk.mount();
@@ -36,7 +36,7 @@ export async function replay(
   for (const { index, payload } of recovered.log.entries) {
     if (index <= machine.appliedIndex) continue;
     if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
-    else machine.skip(index);
+    else machine.skipNonCommandEntry(index);
   }
   return { ...recovered, machine };
 }

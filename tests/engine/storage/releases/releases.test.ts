@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { mkdtempDisposable, utimes } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { readCatalogue } from "../../../../src/backup/archive/archive-objects.ts";
+import { listArchivedHistories } from "../../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../../src/backup/archive/archived-state.ts";
-import { chooseCluster } from "../../../../src/backup/archive/choice.ts";
-import { verifyCluster } from "../../../../src/backup/archive/verification.ts";
+import { chooseHistoryToRestore } from "../../../../src/backup/archive/choice.ts";
+import { verifyArchivedHistory } from "../../../../src/backup/archive/verification.ts";
 import { DirectoryStore } from "../../../../src/backup/objects/directory-store.ts";
 import { EnvelopeStore } from "../../../../src/backup/objects/envelope.ts";
 import { readJsonLines } from "../../../../src/backup/json-lines.ts";
@@ -87,7 +87,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
     ])(
       "O1, O2: %s opens with keys, members and retry ids, alike on all servers",
       async (path, ids, keys, kinds) => {
-        const fs = disk.durableCopy().mount();
+        const fs = disk.copyDurableState().mount();
         expect((await readIdentities(fs, path)).map(({ serverId }) => serverId)).toEqual([...ids]);
         const servers = await Promise.all(ids.map((id) => replay(fs, path, id)));
         expect(new Set(servers.map(({ snapshot }) => snapshot?.info.position.index)).size).toBe(kinds);
@@ -106,7 +106,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
     );
 
     test("O2: an uncommitted entry stays in the log, where a leader can replace it", async () => {
-      const fs = disk.durableCopy().mount();
+      const fs = disk.copyDurableState().mount();
       const [leader, follower] = [await replay(fs, "/uncommitted", 0), await replay(fs, "/uncommitted", 1)];
       expect(leader.machine.get("greeting")).toBe("never committed");
       expect(leader.log.entries.at(-1)?.index).toBe(follower.machine.appliedIndex + 1);
@@ -114,7 +114,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
     });
 
     test("O1: backups and exports open", async () => {
-      const fs = disk.durableCopy().mount();
+      const fs = disk.copyDurableState().mount();
       for (const path of commit === "d319305" ? ["/backup"] : ["/backup", "/etcdctl-backup"]) {
         const machine = new KvStateMachine();
         await using backup = await readBackupFile(fs, path);
@@ -128,7 +128,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
 
     test("an inspection finds no damage, and only reads", async () => {
       const fs = disk
-        .durableCopy()
+        .copyDurableState()
         .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
       const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
       expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
@@ -146,7 +146,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
     });
 
     test("a new cluster erases them", async () => {
-      const fs = disk.durableCopy().mount();
+      const fs = disk.copyDurableState().mount();
       await eraseServer(fs, "/snapshots", 1);
       expect(await fs.listDirectory("/snapshots/server_1")).toBeNull();
     });
@@ -156,9 +156,9 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
 test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"] as const)(
   "O1: %s keeps its history, leases and users",
   async (commit) => {
-    const { store, auth } = (await replay(DISKS[commit].durableCopy().mount(), "/snapshots", 1)).machine;
-    expect(store.at("deleted", store.revision - 1)?.value).toBe("soon");
-    expect(store.at("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
+    const { store, auth } = (await replay(DISKS[commit].copyDurableState().mount(), "/snapshots", 1)).machine;
+    expect(store.getAtRevision("deleted", store.revision - 1)?.value).toBe("soon");
+    expect(store.getAtRevision("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
     expect(store.leases.get(store.get("leased")?.lease ?? 0n)?.ttlSeconds).toBe(3600);
     expect(auth.users.get("alice")?.roles).toEqual(["readers"]);
   },
@@ -172,7 +172,7 @@ longTest.each([
 ] as const)(
   "O1: the archive of %s gives the hashes and the state that its cluster had",
   async (commit, index, timeMs) => {
-    const fs = DISKS[commit].durableCopy().mount();
+    const fs = DISKS[commit].copyDurableState().mount();
     await using files = await mkdtempDisposable(`${tmpdir()}/raftkv-release-`);
     await new Bun.Archive(await Bun.file(`${import.meta.dir}/${commit}.tar.gz`).bytes()).extract(files.path);
     // A record of an idle period counts only up to its file's time, which tar has cut to whole seconds.
@@ -180,26 +180,29 @@ longTest.each([
     for (const path of new Bun.Glob("archive/*/quiet/*").scanSync(files.path))
       await utimes(`${files.path}/${path}`, later, later);
     const store = new EnvelopeStore(new DirectoryStore(new OsFileSystem(), `${files.path}/archive`));
-    const reading = { store, directory: tmpdir(), wallMs: () => later.getTime() };
-    const cluster = chooseCluster(store.location, await readCatalogue(store), null, null);
-    expect(await verifyCluster(reading, cluster)).toMatchObject({ problems: [], lastMatch: { index } });
+    const reading = { store, scratchDirectory: tmpdir(), wallMs: () => later.getTime() };
+    const cluster = chooseHistoryToRestore(store.location, await listArchivedHistories(store), null, null);
+    expect(await verifyArchivedHistory(reading, cluster)).toMatchObject({
+      problems: [],
+      lastHashMatch: { index },
+    });
     await using state = await openArchivedState(reading, null, { kind: "time", timeMs });
     expect(stateDigest(state.replay.machine)).toBe(stateDigest((await replay(fs, "/snapshots", 1)).machine));
   },
 );
 
 test("the keys of d319305 have revision 1, which stays readable after writes and a snapshot", async () => {
-  const { machine } = await replay(DISKS.d319305.durableCopy().mount(), "/snapshots", 0);
+  const { machine } = await replay(DISKS.d319305.copyDurableState().mount(), "/snapshots", 0);
   put(machine, "counter", "13", 9);
   const loader = new KvStateLoader(machine.appliedIndex);
   for (const section of machine.freeze().sections()) expect(loader.add(section)).toBeNull();
   const store = loader.finish()?.store;
-  expect(store?.at("counter", 1)).toMatchObject({ value: "12", modRevision: 1, version: 1 });
+  expect(store?.getAtRevision("counter", 1)).toMatchObject({ value: "12", modRevision: 1, version: 1 });
   expect(store?.get("counter")).toMatchObject({ value: "13", createRevision: 1, modRevision: 2, version: 2 });
 });
 
 test("O4: a log, a backup and an export of a newer format are refused as newer", async () => {
-  const fs = DISKS["08cada9"].durableCopy().mount();
+  const fs = DISKS["08cada9"].copyDurableState().mount();
   await fs.writeFile("/newer", Buffer.concat([encodeTextRecord('{"format":99}'), Buffer.alloc(5000)]));
   for (const inspect of [inspectLog, inspectSnapshot]) {
     expect((await inspect(fs, "/newer")).damage?.code).toBe("newer");

@@ -9,7 +9,7 @@ test("a growing segment is read back only as far as each checkpoint covers it", 
   await fs.writeFile("/values", bytes);
   const verifier = new ReadBackVerifier(fs, () => false);
   for (const size of [5, 12]) {
-    const files = [{ path: "/values", sum: { size, checksum: crc32(bytes.subarray(0, size)) } }];
-    expect([await verifier.step(files), await verifier.step(files)]).toEqual([false, true]);
+    const files = [{ path: "/values", sizeAndChecksum: { size, checksum: crc32(bytes.subarray(0, size)) } }];
+    expect([await verifier.verifyStep(files), await verifier.verifyStep(files)]).toEqual([false, true]);
   }
 });

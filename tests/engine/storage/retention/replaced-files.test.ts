@@ -16,7 +16,10 @@ const flipped = (bytes: Uint8Array) => bytes.with(bytes.length - 3, (bytes.at(-3
 
 async function open(fs: FileSystem, windowBytes = Infinity) {
   const opened = await openServerStorage(fs, "raft_state", 1, { maxLogFileBytes: 300, windowBytes });
-  defined(opened.storage.replacedFiles, "real storage").policy = { nowMs: () => 0, toDelete: () => [] };
+  defined(opened.storage.replacedFiles, "real storage").policy = {
+    nowMs: () => 0,
+    selectFilesToDelete: () => [],
+  };
   return opened;
 }
 
@@ -44,7 +47,7 @@ test.each([false, true])(
         const read = await storage.readLog(from, { ...ANY, ...limits });
         const count = read?.entries.length ?? 0;
         expect(read).toEqual({
-          previous: { index: from - 1, term: ENTRIES[from - 2]?.term ?? 0 },
+          previousPosition: { index: from - 1, term: ENTRIES[from - 2]?.term ?? 0 },
           entries: ENTRIES.slice(from - 1, from - 1 + Math.max(1, count)),
         });
         const { through, maxEntries, maxBytes } = { ...ANY, ...limits };
@@ -110,7 +113,7 @@ test.each([
   "with the commit hint at %p, a start keeps only the entries from %d on in memory",
   async (index, first) => {
     const { fs, storage } = await held(0);
-    if (index !== null) await storage.saveCommitted({ index, term: 2 }, false);
+    if (index !== null) await storage.saveCommitIndex({ index, term: 2 }, false);
     await storage.close();
     const { log } = (await open(fs, 0)).recovered;
     expect(log.entries).toEqual(ENTRIES.slice(first - 1));

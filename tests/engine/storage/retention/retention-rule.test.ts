@@ -23,7 +23,7 @@ function hold(
 ): RetentionRequest {
   return {
     consumerName: holder,
-    kinds: ["log"],
+    fileKinds: ["log"],
     neededFiles: { fromIndex },
     maxBytes,
     keepWhenOverBudget: ifTooLarge,
@@ -39,7 +39,7 @@ test.each([
   ["the first hold is served first", [hold("a", 1, "oldest", 32), hold("b", 21)], "CD", ["a", "b"]],
   ["a hold is whole if others keep its files", [hold("a", 21, "none", 16), hold("b", 11)], "A", []],
   ["a copy needs recent files", [{ ...hold("a", 0), neededFiles: { afterMs: 1 } }], "AB", []],
-  ["a hold needs only its kinds", [{ ...hold("a", 1), kinds: ["segment"] }], "ABCD", []],
+  ["a hold needs only its kinds", [{ ...hold("a", 1), fileKinds: ["segment"] }], "ABCD", []],
 ] as const)("%s", (_, holds, deleted, holders) => {
   const { toDelete, unmetRequests } = applyRetentionRule(FILES, holds, 48);
   expect(toDelete.map(({ path }) => path).join("")).toBe(deleted);

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
-import { LOG_ORIGIN, type SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
+import { LOG_ORIGIN, type LogPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
@@ -29,13 +29,13 @@ const SMALL = { maxLogFileBytes: 400 };
 const ENTRIES = puts(1, 20, 1, 60);
 
 /** Lets a server receive a complete snapshot. */
-async function receive(storage: Storage, position: SnapshotPosition) {
+async function receive(storage: Storage, position: LogPosition) {
   const { info, bytes } = await leaderSnapshot(position);
   const incoming = await storage.receiveSnapshot(info);
-  expect(incoming.size).toBe(0);
+  expect(incoming.nextOffset).toBe(0);
   await incoming.append(bytes.subarray(0, 100));
   await incoming.append(bytes.subarray(100));
-  expect(incoming.size).toBe(info.totalBytes);
+  expect(incoming.nextOffset).toBe(info.totalBytes);
   const content = await incoming.finish();
   expect([content.info, content.configuration]).toEqual([info, MEMBERS]);
   expect(digestOf(content)).toBe(stateDigest(machineAt(position, [], position.index)));
@@ -87,10 +87,10 @@ onBothFileSystems((fresh) => {
       "state-copy.json",
       "synced-end",
     ]);
-    const { snapshot, log, repairs } = await readServer(fs, directory, SMALL);
+    const { snapshot, log, repairMessages } = await readServer(fs, directory, SMALL);
     expect(snapshot?.info).toEqual(info);
     expect(log).toEqual({ base: info.position, entries: puts(41, 2, 3) });
-    expect(repairs).toEqual([]);
+    expect(repairMessages).toEqual([]);
   });
 
   test("S6: an open snapshot can be read to its end after a newer one has replaced it", async () => {
@@ -183,7 +183,7 @@ onBothFileSystems((fresh) => {
 });
 
 /** Returns the state in a leader's snapshot. */
-async function stateAt(position: SnapshotPosition): Promise<KvState> {
+async function stateAt(position: LogPosition): Promise<KvState> {
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/snapshot", (await leaderSnapshot(position)).bytes);
   return (await readSnapshotFile(fs, "/snapshot")).state;

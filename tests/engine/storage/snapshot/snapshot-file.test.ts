@@ -18,7 +18,7 @@ import { SnapshotFileWriter } from "../../../../src/engine/storage/snapshot/snap
 import { onBothFileSystems } from "../fs/both-file-systems.ts";
 import { refusal, SPREAD } from "../sample-log.ts";
 import { HEADER, sampleMachine, snapshotBytes, writeSnapshot } from "../sample-snapshot.ts";
-import { NEWEST_FORMAT } from "../../../../src/engine/storage/raised-format.ts";
+import { NEWEST_FILE_FORMAT } from "../../../../src/engine/storage/raised-format.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -64,7 +64,13 @@ onBothFileSystems((fresh) => {
       const { state, ...content } = await readSnapshotFile(fs, path);
       const { clusterId, configuration } = header;
       const file = { size: bytes.length, checksum: crc32(bytes) };
-      expect(content).toEqual({ clusterId, configuration, info, segmentList: null, file });
+      expect(content).toEqual({
+        clusterId,
+        configuration,
+        info,
+        segmentList: null,
+        fileSizeAndChecksum: file,
+      });
       const copy = new KvStateMachine();
       copy.restore(state);
       expect(stateDigest(copy)).toBe(stateDigest(machine));
@@ -93,7 +99,7 @@ onBothFileSystems((fresh) => {
     await fs.writeFile(path, Buffer.from(encodeTextRecord('{"format":9}')));
     expect(await refusal(readSnapshotFile(fs, path))).toMatchObject({
       code: "failedPrecondition",
-      message: `${path}: has format 9; this version of raftkv reads format ${NEWEST_FORMAT}. A newer raftkv wrote it: use that version or a later one`,
+      message: `${path}: has format 9; this version of raftkv reads format ${NEWEST_FILE_FORMAT}. A newer raftkv wrote it: use that version or a later one`,
     });
     expect((await refusal(readSnapshotFile(fs, directory))).code).toBe("io");
   });

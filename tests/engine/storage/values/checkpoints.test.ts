@@ -13,7 +13,7 @@ import {
   SEGMENT_CHUNK_BYTES,
   spoolFileOf,
 } from "../../../../src/engine/storage/values/segment-reading.ts";
-import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { copySegments } from "../../../../src/engine/storage/values/value-files.ts";
 import {
   MemoryDisk,
@@ -104,7 +104,7 @@ const LIVES: Record<string, (member: Member) => Promise<void>> = {
       await writeUpTo(member, index);
       await member.checkpoint();
     }
-    expect(member.machine.store.segments.collectedBytes).toBeGreaterThan(0);
+    expect(member.machine.store.segments.garbageCollectedBytes).toBeGreaterThan(0);
     expect(member.storage.snapshotFile?.hasKeys).toBe(false);
   },
   "transfers of format 4, of a checkpoint, and of what the next one adds": async (member) => {
@@ -120,7 +120,9 @@ const LIVES: Record<string, (member: Member) => Promise<void>> = {
 async function planned(disk: MemoryDisk, plan: FaultPlan) {
   let first = Infinity;
   const fs = disk.mount((operation) =>
-    operation.number < first ? null : plan({ ...operation, number: operation.number - first }),
+    operation.sequenceNumber < first
+      ? null
+      : plan({ ...operation, sequenceNumber: operation.sequenceNumber - first }),
   );
   const openFiles = watchOpenFiles(fs);
   const member = await Member.create(fs);
@@ -163,11 +165,11 @@ describe.each(Object.entries(LIVES))("%s", (_, life) => {
   ])(
     "P1, S1: a power loss after each operation, which keeps %s of the unsynced writes",
     async (_kept, share) => {
-      for (const { number, name } of operations) {
+      for (const { sequenceNumber, name } of operations) {
         if (/^read\.|close$|^openRead$/.test(name)) continue;
-        const [disk, random] = [new MemoryDisk(), new Random(number)];
+        const [disk, random] = [new MemoryDisk(), new Random(sequenceNumber)];
         const { member } = await planned(disk, (each) =>
-          each.number === number ? { kind: "die", when: "after" } : null,
+          each.sequenceNumber === sequenceNumber ? { kind: "die", when: "after" } : null,
         );
         await life(member).catch((error: unknown) => expect(error).toMatchObject({ code: "io" }));
         disk.crash(() => random.chance(share));
@@ -180,7 +182,7 @@ describe.each(Object.entries(LIVES))("%s", (_, life) => {
   longTest(
     "P7: each operation finds the disk full once, or no free descriptor",
     async () => {
-      for (const { number, name } of operations) {
+      for (const { sequenceNumber, name } of operations) {
         if (!["append.append", "writeFile", "rename", "openAppend", "openRead"].includes(name)) continue;
         const message = "ENOSPC: full";
         const fault =
@@ -188,7 +190,9 @@ describe.each(Object.entries(LIVES))("%s", (_, life) => {
             ? ({ kind: "short", bytes: 7, message } as const)
             : ({ kind: "refuse", message } as const);
         const disk = new MemoryDisk();
-        const { member, openFiles } = await planned(disk, (each) => (each.number === number ? fault : null));
+        const { member, openFiles } = await planned(disk, (each) =>
+          each.sequenceNumber === sequenceNumber ? fault : null,
+        );
         await life(member);
         expect(readable(member.machine)).toBe(EXPECTED[member.durableIndex] ?? "");
         await expectCleanEnd(member, openFiles);
@@ -243,7 +247,7 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
 
   test("P4: a start refuses it in a checkpoint or its keys, names that file, and changes nothing", () =>
     forEachFile(/(?<!\.values)$/, async (_member, path, disk) => {
-      disk.killAll();
+      disk.killAllProcesses();
       const fs = disk.mount();
       const [openFiles, before] = [watchOpenFiles(fs), await contents(fs, STATE_DIR)];
       expect((await refusal(Member.start(fs))).message).toContain(path);
@@ -252,14 +256,14 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
 
   test("G6: a start marks the segment of a damaged values file", () =>
     forEachFile(/\.values$/, async (_member, path, disk) => {
-      disk.killAll();
+      disk.killAllProcesses();
       expect(damageOf(await Member.start(disk.mount()))).toEqual([expect.stringContaining(path)]);
     }));
 
   longTest("P4: the scrubber finds it in any segment, and no follower or backup gets it", () =>
     forEachFile(/^segment/, async (member, path) => {
       const error = { code: "corruption", message: expect.stringContaining(path) };
-      while (!(await member.storage.scrub()));
+      while (!(await member.storage.scrubNextChunk()));
       expect(damageOf(member)).toEqual([expect.stringContaining(path)]);
       const follower = await Member.create(new MemoryDisk().mount());
       for (const work of [() => member.backup(), () => follower.receive(member, 50)]) {
@@ -282,7 +286,7 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
 test("P4: a value that is damaged on disk is never served or collected, and the member learns of it", async () => {
   const disk = new MemoryDisk();
   await memberAt(4, disk.mount());
-  disk.killAll();
+  disk.killAllProcesses();
   const member = await Member.start(disk.mount());
   const path = `${FILES.directory}/${(await snapshotFiles(member.fs)).named.find((name) => name.endsWith(".values"))}`;
   const bytes = Buffer.from((await member.fs.readFile(path)) ?? []);
@@ -355,7 +359,7 @@ test("G5: the segment with the compacted revision is collected, and a restart at
     await restarted.tidy();
     expect(readable(restarted.machine)).toBe(readable(expected));
     const { segments } = restarted.machine.store;
-    expect(segments.size).toBe(segments.liveBytes);
+    expect(segments.totalBytes).toBe(segments.liveBytes);
   }
 });
 
@@ -390,7 +394,7 @@ test("a segment that takes several pieces is copied exactly", async () => {
   const { segments } = new FrozenStore(machineAfter([putMany([["a", value]])]).store, "segments");
   await fs.makeDirectory("/copy");
   expect(await copySegments(fs, "/copy", segments ?? [])).toEqual([1]);
-  const copy = (await fs.readFile(`/copy/${valueFileName(1, "values")}`)) ?? new Uint8Array();
+  const copy = (await fs.readFile(`/copy/${segmentFileName(1, "values")}`)) ?? new Uint8Array();
   expect({ size: copy.length, checksum: crc32(copy) }).toEqual({
     size: value.length,
     checksum: crc32(value),

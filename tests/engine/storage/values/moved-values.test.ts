@@ -30,14 +30,14 @@ test("G3: a transaction compares the values of a range while their segments are 
   const success = [{ kind: "put", key: "done", value: "yes", lease: 0n, wantsFormer: false }] as const;
   const operation = { kind: "transaction", compare, success, failure: [] } as const;
   await member.write({ kind: "operation", operation, ...NO_IDS } as Command, () => member.tidy());
-  expect(member.machine.store.segments.collectedBytes).toBeGreaterThan(0);
+  expect(member.machine.store.segments.garbageCollectedBytes).toBeGreaterThan(0);
   expect(member.machine.get("done")).toBe("yes");
 });
 
 test("G3: a version finds its value after a move, and reading a freed one is a bug", async () => {
   const member = await compactedMember();
   const { store } = member.machine;
-  const [kept, freed] = [store.get("k11"), store.at("k10", 2)];
+  const [kept, freed] = [store.get("k11"), store.getAtRevision("k10", 2)];
   await member.tidy();
   await member.write(put("new", "reuses a row"));
   expect(kept?.value).toBe("k11".padEnd(60, "1"));
@@ -71,7 +71,7 @@ test("G3: a checkpoint that is given up while it waits behind a spill writes no 
   await Promise.all(waiting);
   await writer.abandon();
   await storage.spill(segments);
-  expect(segments.hasRetired).toBe(false);
+  expect(segments.hasRetiredSegments).toBe(false);
 });
 
 test("G6: reading a closed file is a bug, not damage", async () => {

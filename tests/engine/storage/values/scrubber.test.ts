@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { ValueSegment } from "../../../../src/engine/kv/store/value-segment.ts";
-import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { Scrubber } from "../../../../src/engine/storage/values/scrubber.ts";
 import { openFilePart } from "../../../../src/engine/storage/values/segment-reading.ts";
 import { ValueFiles, type OpenSegment } from "../../../../src/engine/storage/values/value-files.ts";
@@ -13,16 +13,23 @@ async function segmentsWith(...texts: readonly string[]) {
   const fs = new MemoryDisk().mount();
   const segments: OpenSegment[] = [];
   for (const [number, text] of texts.entries()) {
-    const path = `/${valueFileName(number, "values")}`;
+    const path = `/${segmentFileName(number, "values")}`;
     await fs.writeFile(path, Buffer.from(text));
-    segments.push({ number, segment: new ValueSegment(false), values: await openFilePart(fs, path, 0) });
+    segments.push({
+      fileNumber: number,
+      segment: new ValueSegment(false),
+      valuesFile: await openFilePart(fs, path, 0),
+    });
   }
   const files = new ValueFiles(fs, "", segments);
-  const scrubber = new Scrubber(fs, (path, error) => files.reportDamage(path, error));
+  const scrubber = new Scrubber(fs, (path, error) => files.tryHandleDamage(path, error));
   const sum = { size: 4, checksum: crc32("good") };
   return {
     fs,
-    scrub: () => scrubber.step(segments.map(({ values }) => ({ path: values.path, sum }))),
+    scrub: () =>
+      scrubber.verifyNextChunk(
+        segments.map(({ valuesFile }) => ({ path: valuesFile.path, sizeAndChecksum: sum })),
+      ),
     damaged: () => segments.map(({ segment }) => segment.damage !== null),
   };
 }

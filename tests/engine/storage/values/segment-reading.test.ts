@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
-import { BlockingReader } from "../../../../src/engine/storage/values/segment-reading.ts";
+import { BlockingSegmentReader } from "../../../../src/engine/storage/values/segment-reading.ts";
 
 /** Records cross the ends of the reader's buffer, and one is larger than it. */
 const KEYS = [50_000, 1, 100_000, 300_000, 2, 90_000].map((length, at) => String(at).repeat(length));
@@ -26,7 +26,11 @@ function loadedKeys(change: (file: Buffer) => Buffer): unknown[] {
       close: async () => {},
     };
     const info = segment.info();
-    new BlockingReader().load(new SegmentLoader(copy, info, 2), { path: "keys", file, start: 0 }, info.keys);
+    new BlockingSegmentReader().load(
+      new SegmentLoader(copy, info, 2),
+      { path: "keys", file, start: 0 },
+      info.keys,
+    );
   }
   return [...copy.versionsAt(FULL_KEY_RANGE, store.revision)].map((version) => version?.key);
 }

@@ -92,9 +92,9 @@ class Run {
   async #background(): Promise<void> {
     const random = this.#random;
     const { segments } = this.#member.machine.store;
-    const before = segments.collectedBytes;
+    const before = segments.garbageCollectedBytes;
     if (random.chance(0.6)) await this.#member.tidy(random.pick([0, 1, 3, Infinity]));
-    seen.collectedBytes += segments.collectedBytes - before;
+    seen.collectedBytes += segments.garbageCollectedBytes - before;
     for (const reader of this.#readers) {
       for (let left = random.pick([0, 1, 20]); left > 0; left--) {
         if (reader.next().done === true) this.#readers.delete(reader);
@@ -105,11 +105,11 @@ class Run {
   async #write(): Promise<void> {
     const command = this.#command();
     const { machine } = this.#member;
-    const { revision, size } = machine;
+    const { revision, keyCount } = machine;
     const result = await this.#member.write(command, async () => {
       if (!this.#random.chance(0.2)) return;
       seen.longEntries += 1;
-      expect([machine.revision, machine.size]).toEqual([revision, size]);
+      expect([machine.revision, machine.keyCount]).toEqual([revision, keyCount]);
       if (this.#random.chance(0.2)) this.#beginRead();
       await this.#background();
     });
@@ -195,11 +195,11 @@ class Run {
     await member.write({ kind: "put", key: "last", value: "", ...NO_IDS });
     await member.write({ kind: "compact", revision: store.revision, ...NO_IDS });
     await member.tidy();
-    expect([store.history.byteLength, store.versions.count, store.index.count(FULL_KEY_RANGE).all]).toEqual([
-      0,
-      store.size,
-      store.size,
-    ]);
+    expect([
+      store.history.retainedBytes,
+      store.versions.count,
+      store.index.count(FULL_KEY_RANGE).all,
+    ]).toEqual([0, store.keyCount, store.keyCount]);
     await member.storage.close();
     expect(openFiles).toEqual([]);
   }
@@ -208,7 +208,7 @@ class Run {
     const { revision, compactedRevision, contents, events, leases } = this.#model;
     const contentAt = (at: number): readonly Pair[] => pairs(contents[at] ?? new Map());
     const [oldest, now] = [Math.max(1, compactedRevision), contentAt(revision)];
-    expect([store.revision, store.compactedRevision, store.size]).toEqual([
+    expect([store.revision, store.compactedRevision, store.keyCount]).toEqual([
       revision,
       compactedRevision,
       now.length,

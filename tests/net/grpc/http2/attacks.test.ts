@@ -45,7 +45,7 @@ function bufferBytes(): number {
 function deliver(socket: Duplex, begin: (out: FrameWriter) => void): void {
   const out = new FrameWriter();
   begin(out);
-  for (let i = 0; i < 30; i++) out.frame(99, 0, 0, Buffer.alloc(16_000));
+  for (let i = 0; i < 30; i++) out.appendFrame(99, 0, 0, Buffer.alloc(16_000));
   socket.emit("data", out.take());
 }
 
@@ -92,11 +92,11 @@ test("streaming handlers that ignore a reset count against the limit, too", asyn
 });
 
 const FLOODS: Readonly<Record<string, (peer: RawPeer, round: number) => void>> = {
-  PING: (peer) => peer.out.frame(FRAME.ping, 0, 0, Buffer.alloc(8)),
+  PING: (peer) => peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.alloc(8)),
   SETTINGS: (peer) => peer.out.settings([]),
   "table sizes": (peer, round) => peer.out.settings([[SETTING.headerTableBytes, round % 2 === 0 ? 0 : 4096]]),
-  PRIORITY: (peer) => peer.out.frame(FRAME.priority, 0, 1, Buffer.alloc(5)),
-  "unknown frames": (peer) => peer.out.frame(99, 0, 0, Buffer.alloc(0)),
+  PRIORITY: (peer) => peer.out.appendFrame(FRAME.priority, 0, 1, Buffer.alloc(5)),
+  "unknown frames": (peer) => peer.out.appendFrame(99, 0, 0, Buffer.alloc(0)),
   "empty DATA": (peer) => peer.data(1, Buffer.alloc(0)),
   "tiny window updates": (peer) => peer.out.windowUpdate(1, 1),
   "DATA for a closed stream": (peer) => peer.data(3, Buffer.alloc(0)),
@@ -121,8 +121,8 @@ longTest("a header block without end closes the connection", async () => {
   const { port } = await startServer();
   for (const size of [0, 1, 1000]) {
     const peer = rawClient(port);
-    peer.out.frame(FRAME.headers, 0, 1, Buffer.alloc(0));
-    for (let i = 0; i < 30_000; i++) peer.out.frame(FRAME.continuation, 0, 1, Buffer.alloc(size));
+    peer.out.appendFrame(FRAME.headers, 0, 1, Buffer.alloc(0));
+    for (let i = 0; i < 30_000; i++) peer.out.appendFrame(FRAME.continuation, 0, 1, Buffer.alloc(size));
     peer.flush();
     await expectGoAway(peer, ERROR.enhanceYourCalm);
   }
@@ -136,7 +136,7 @@ test("a header bomb fails its own call", async () => {
   // Adds a field of 4 KB to the table, then refers to it 10,000 times.
   const value = Buffer.alloc(3900, "x");
   const literal = Buffer.concat([Buffer.from([0x40, 1, 0x62, 0x7f, 0xbd, 0x1d]), value]);
-  peer.out.frame(
+  peer.out.appendFrame(
     FRAME.headers,
     FLAG.endHeaders | FLAG.endStream,
     3,
@@ -299,7 +299,7 @@ test("a request that is kept does not keep the bytes that arrived with it", asyn
   const peer = rawClient(port);
   for (let id = 1; id < 100; id += 2) {
     peer.call(id, HOLD, Buffer.from("small"));
-    for (let i = 0; i < 10; i++) peer.out.frame(99, 0, 0, Buffer.alloc(16_000));
+    for (let i = 0; i < 10; i++) peer.out.appendFrame(99, 0, 0, Buffer.alloc(16_000));
   }
   peer.flush();
   await waitFor("all requests have arrived", () => requests.length === 50);
@@ -314,7 +314,7 @@ longTest("an idle connection does not keep the bytes that it has received", asyn
     onCleanUp(() => socket.destroy());
     server.serve(socket);
     deliver(socket, (out) => {
-      out.raw(PREFACE);
+      out.appendBytes(PREFACE);
       out.settings([]);
     });
     const block = new HeaderEncoder().encode([], [new HeaderField(":method", "GET")]);
@@ -406,7 +406,7 @@ test.each(["left open", "reset"])(
     const fields = Object.entries(requestFields(HOLD)).map(([name, value]) => new HeaderField(name, value));
     const block = new HeaderEncoder().encode([], fields);
     deliver(socket, (out) => {
-      out.raw(PREFACE);
+      out.appendBytes(PREFACE);
       out.settings([]);
       for (let id = 1; id < 2000; id += 2) {
         out.headers(id, block, true, 16_384);

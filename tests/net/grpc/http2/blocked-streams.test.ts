@@ -25,15 +25,15 @@ async function blockedStreams(windowBytes: number) {
     memory: new MemoryBudget(2 * ANSWER.length),
     streamWindowBytes: 65_535,
     maxStreams: STREAMS,
-    handshakeMs: 300_000,
+    handshakeTimeoutMs: 300_000,
     silenceMs: 300_000,
     onClose: (reason) => (seen.closeReason = reason),
     accept(stream) {
-      const { queue } = stream;
-      Object.defineProperty(stream, "queue", {
+      const { sendQueue } = stream;
+      Object.defineProperty(stream, "sendQueue", {
         get() {
           seen.queueReads += 1;
-          return queue;
+          return sendQueue;
         },
       });
       stream.sendData(() => {

@@ -179,7 +179,7 @@ test("a client replaces a connection on which nothing comes back", async () => {
 test("a connection without a first frame in time is given up", async () => {
   const reasons: string[] = [];
   const giveUp = (reason: string): void => void reasons.push(reason);
-  const liveness = new Liveness({ handshakeMs: 1, silenceMs: 1 }, () => {}, giveUp);
+  const liveness = new Liveness({ handshakeTimeoutMs: 1, silenceMs: 1 }, () => {}, giveUp);
   onCleanUp(() => liveness.close());
   await waitFor("the time is over", () => reasons.length > 0);
   expect(reasons).toEqual(["no handshake in time"]);
@@ -199,11 +199,11 @@ test("a PING is answered, with a call and alone", async () => {
     peer.received
       .filter(({ type, flags }) => type === FRAME.ping && flags === FLAG.ack)
       .map(({ payload }) => String(payload));
-  peer.out.frame(FRAME.ping, 0, 0, Buffer.from("12345678"));
+  peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.from("12345678"));
   peer.call(1, ECHO);
   peer.flush();
   await waitFor("both answers", () => answers().length === 1 && peer.headersOf(1)["grpc-status"] === "0");
-  peer.out.frame(FRAME.ping, 0, 0, Buffer.from("abcdefgh"));
+  peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.from("abcdefgh"));
   peer.flush();
   await waitFor("the second answer", () => answers().length === 2);
   expect(answers()).toEqual(["12345678", "abcdefgh"]);
@@ -213,7 +213,7 @@ test("the PING with which grpc-go measures the bandwidth is answered later on a 
   const { port } = await startServer({});
   const peer = rawClient(port);
   const sentAtMs = performance.now();
-  peer.out.frame(FRAME.ping, 0, 0, Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]));
+  peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]));
   peer.flush();
   await waitFor("the answer", () => peer.received.some(({ type }) => type === FRAME.ping));
   expect(performance.now() - sentAtMs).toBeGreaterThan(100);
@@ -224,13 +224,13 @@ test("a peer that answers each PING is not given up, even if timers are late", a
   let pings = 0;
   const answerAtOnce = (): void => {
     pings++;
-    liveness.received();
+    liveness.onDataReceived();
   };
-  const liveness = new Liveness({ handshakeMs: 60_000, silenceMs: 5 }, answerAtOnce, (reason) =>
+  const liveness = new Liveness({ handshakeTimeoutMs: 60_000, silenceMs: 5 }, answerAtOnce, (reason) =>
     reasons.push(reason),
   );
   onCleanUp(() => liveness.close());
-  liveness.handshakeDone();
+  liveness.onHandshakeDone();
   await waitFor("some PINGs, or the end", () => pings >= 5 || reasons.length > 0);
   expect(reasons).toEqual([]);
 });

@@ -131,7 +131,7 @@ async function attackServer(random: Random): Promise<number> {
   const socket = new FakeSocket(random);
   server.serve(socket as unknown as Duplex);
   const preface = new FrameWriter();
-  preface.raw(PREFACE);
+  preface.appendBytes(PREFACE);
   preface.settings([]);
   socket.emit("data", preface.take());
   return feed(socket, new RandomFrames(random, true, REQUESTS), random);

@@ -26,11 +26,11 @@ class Link {
     const callbacks: ((() => void) | undefined)[] = [];
     let restBytes = 0;
     const resume = (): void => {
-      while ((restBytes ||= waiting.shift() ?? 0) > 0 && !pacer.isFull) {
+      while ((restBytes ||= waiting.shift() ?? 0) > 0 && !pacer.mustPause) {
         const bytes = Math.min(restBytes, FRAME_BYTES, pacer.allowedFrameBytes(restBytes));
         restBytes -= bytes;
         this.#queue(bytes);
-        pacer.sent(bytes, restBytes === 0);
+        pacer.recordSent(bytes, restBytes === 0);
         const onAnswer = restBytes === 0 ? callbacks.shift() : undefined;
         if (onAnswer !== undefined) ping(onAnswer);
       }
@@ -39,7 +39,7 @@ class Link {
       void this.#answers.push({ atMs: this.#queue(17) + this.roundTripMs, deliver });
     const pacer = new Pacer(
       { ping, resume },
-      { slow: (rate) => this.slowRates.push(rate) },
+      { onSlowLink: (rate) => this.slowRates.push(rate) },
       () => this.nowMs,
     );
     if (probes) pacer.refreshRtt();

@@ -51,13 +51,13 @@ export class RandomFrames {
       case 1:
         return writer.windowUpdate(random.chance(0.3) ? 0 : streamId, random.int(1, 100_000));
       case 2:
-        return writer.frame(FRAME.ping, random.int(0, 1), 0, Buffer.alloc(8));
+        return writer.appendFrame(FRAME.ping, random.int(0, 1), 0, Buffer.alloc(8));
       case 3:
         return this.#addSettings(writer);
       case 4:
-        return writer.frame(random.int(10, 255), random.int(0, 255), streamId, this.#bytes(20));
+        return writer.appendFrame(random.int(10, 255), random.int(0, 255), streamId, this.#bytes(20));
       case 5:
-        return writer.frame(FRAME.priority, 0, streamId, Buffer.alloc(5));
+        return writer.appendFrame(FRAME.priority, 0, streamId, Buffer.alloc(5));
       case 6:
       case 7:
       case 8:
@@ -85,15 +85,15 @@ export class RandomFrames {
     const start = random.chance(0.8) ? 0 : random.int(0, message.length);
     const end = random.chance(0.8) ? message.length : random.int(start, message.length);
     const payload = message.subarray(start, Math.min(end, start + 16_384));
-    writer.frame(FRAME.data, random.chance(0.5) ? FLAG.endStream : 0, streamId, payload);
+    writer.appendFrame(FRAME.data, random.chance(0.5) ? FLAG.endStream : 0, streamId, payload);
   }
 
   #addSettings(writer: FrameWriter): void {
     const random = this.#random;
-    if (random.chance(0.5)) return writer.frame(FRAME.settings, FLAG.ack, 0, Buffer.alloc(0));
+    if (random.chance(0.5)) return writer.appendFrame(FRAME.settings, FLAG.ack, 0, Buffer.alloc(0));
     const values = [random.int(0, 8192), random.int(0, 1), random.int(0, 300), random.int(0, 100_000)];
     writer.settings(
-      random.some(
+      random.subset(
         values.map((value, i) => [i + 1, value] as const),
         0.5,
       ),

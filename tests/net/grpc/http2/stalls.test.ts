@@ -34,7 +34,7 @@ async function sendInTurns(port: number, count: number): Promise<readonly number
       await Bun.sleep(1);
       for (const { type, streamId, payload } of peer.received.splice(0)) {
         if (type === FRAME.windowUpdate) add(streamId, payload.readUInt32BE(0));
-        else if (type === FRAME.ping) peer.out.frame(FRAME.ping, FLAG.ack, 0, payload);
+        else if (type === FRAME.ping) peer.out.appendFrame(FRAME.ping, FLAG.ack, 0, payload);
         else if (type === FRAME.settings && payload.length === 6) {
           expect(payload.readUInt16BE(0)).toBe(SETTING.initialWindowBytes);
           initialBytes = payload.readUInt32BE(2);

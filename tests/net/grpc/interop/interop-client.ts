@@ -53,13 +53,13 @@ export function callsOf(client: GrpcClient): OpenInteropCall {
     };
     return {
       send: (request) => stream.call.send(frameMessage(method.encodeRequest(request))),
-      finish: () => stream.call.finish(),
+      finish: () => stream.call.halfClose(),
       cancel: () => stream.call.cancel(),
       next,
       header: (key) => find(stream.call.metadata, key),
       end: async () => {
         while ((await next()) !== null);
-        const { error } = defined(stream.end, "the call is not over");
+        const { error } = defined(stream.outcome, "the call is not over");
         return {
           status: error?.status ?? 0,
           message: error?.message ?? "",

@@ -19,7 +19,7 @@ async function answersTo(texts: readonly string[], serve: ServeMessage): Promise
   const { port } = await startServer({ [PATH]: requestResponseStream(() => serve, new TurnQueue()) });
   const stream = new ClientStream(newClient(port), PATH, { timeoutMs: 60_000 });
   for (const text of texts) stream.call.send(frameMessage(Buffer.from(text)));
-  stream.call.finish();
+  stream.call.halfClose();
   return Array.fromAsync(stream, String);
 }
 

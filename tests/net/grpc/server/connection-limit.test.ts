@@ -14,12 +14,13 @@ afterEach(closeAll);
 const APPEND = "/test.Service/Append";
 
 test("most descriptors go to connections, and the shares never exceed the limit", () => {
-  expect(divideDescriptorLimit(4096).connections).toBeGreaterThan(3000);
-  expect(divideDescriptorLimit(20_000).connections).toBeGreaterThan(15_000);
-  expect(divideDescriptorLimit(Infinity).connections).toBe(100_000);
+  expect(divideDescriptorLimit(4096).maxIncomingConnections).toBeGreaterThan(3000);
+  expect(divideDescriptorLimit(20_000).maxIncomingConnections).toBeGreaterThan(15_000);
+  expect(divideDescriptorLimit(Infinity).maxIncomingConnections).toBe(100_000);
   for (const limit of [64, 256, 1024, 65_536]) {
-    const { files, spareConnections, connections } = divideDescriptorLimit(limit);
-    expect(files + spareConnections + connections).toBe(limit);
+    const { reservedDescriptors, peerAndProbeConnections, maxIncomingConnections } =
+      divideDescriptorLimit(limit);
+    expect(reservedDescriptors + peerAndProbeConnections + maxIncomingConnections).toBe(limit);
   }
 });
 

@@ -27,7 +27,7 @@ test("calls are accepted until the client has seen GOAWAY", async () => {
   const drained = server.drain(50_000, 50_000);
   await waitFor("a PING", () => peer.received.some(({ type }) => type === FRAME.ping));
   peer.call(5, ECHO);
-  peer.out.frame(FRAME.ping, FLAG.ack, 0, Buffer.alloc(8));
+  peer.out.appendFrame(FRAME.ping, FLAG.ack, 0, Buffer.alloc(8));
   peer.call(7, ECHO);
   peer.flush();
   await expectReset(peer, 7, ERROR.refusedStream);

@@ -35,12 +35,12 @@ function openCalls(count: number, windowBytes = 65_535) {
     memory: new MemoryBudget(2 ** 30),
     streamWindowBytes: 65_535,
     maxStreams: count,
-    handshakeMs: 300_000,
+    handshakeTimeoutMs: 300_000,
     silenceMs: 300_000,
     accept: (stream, fields) => void calls.push((stream.listener = new ServerCall(socket, stream, fields))),
   });
   const out = new FrameWriter();
-  out.raw(PREFACE);
+  out.appendBytes(PREFACE);
   out.settings([[SETTING.initialWindowBytes, windowBytes]]);
   for (let at = 0; at < count; at++) out.headers(2 * at + 1, Buffer.of(0x83), true, 16_384);
   connection.receive(out.take());

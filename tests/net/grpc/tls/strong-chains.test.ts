@@ -21,7 +21,10 @@ async function issue(profile: ChainProfile = {}) {
 }
 
 function accepts(presented: Chain, trusted: Chain, libraryError: string | null = null): boolean {
-  return typeof verifiedChain(presented, libraryError, { trusted, allowsWeak: false }, "client") !== "string";
+  return (
+    typeof verifiedChain(presented, libraryError, { trustedCas: trusted, allowsWeak: false }, "client") !==
+    "string"
+  );
 }
 
 needs("OpenSSL 3", HAS_OPENSSL).describe("a chain that was found strong", () => {

@@ -9,8 +9,8 @@ test("credentials tell when their files end, and an old certificate beside the C
   const directory = mkdtempSync(join(tmpdir(), "raftkv-ends-"));
   using _ = { [Symbol.dispose]: () => rmSync(directory, { recursive: true }) };
   const ca = await createCa();
-  const own = await createCertificate(ca, { name: "own", hosts: ["localhost"], days: 10 });
-  const old = await createCertificate(ca, { name: "old", hosts: [], days: 1 });
+  const own = await createCertificate(ca, { commonName: "own", hosts: ["localhost"], validityDays: 10 });
+  const old = await createCertificate(ca, { commonName: "old", hosts: [], validityDays: 1 });
   const files = { cert: join(directory, "cert"), key: join(directory, "key"), ca: join(directory, "ca") };
   writeFileSync(files.cert, own.cert);
   writeFileSync(files.key, own.key);

@@ -9,7 +9,11 @@ import { Duplex } from "node:stream";
 import { connect as connectTls, type SecureVersion } from "node:tls";
 
 import { Client, credentials } from "@grpc/grpc-js";
-import { createCa, createCertificate, type Certificate } from "../../../../src/cli/shared/certificates.ts";
+import {
+  createCa,
+  createCertificate,
+  type CertificateWithKey,
+} from "../../../../src/cli/shared/certificates.ts";
 import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
 import { PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import type { ByteStream } from "../../../../src/net/grpc/tcp-socket.ts";
@@ -23,18 +27,18 @@ import { waitFor } from "../../../harness/waiting.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
 
-const SUBJECT = { name: "test", hosts: ["localhost", "127.0.0.1"] };
+const SUBJECT = { commonName: "test", hosts: ["localhost", "127.0.0.1"] };
 
 let directory = "";
-let ca: Certificate;
-let certificate: Certificate;
+let ca: CertificateWithKey;
+let certificate: CertificateWithKey;
 let own: TlsCredentials;
 
 beforeAll(async () => {
   directory = mkdtempSync(join(tmpdir(), "raftkv-tls-"));
   ca = await createCa();
-  certificate = await createCertificate(ca, { ...SUBJECT, days: 1 });
-  const expired = await createCertificate(ca, { ...SUBJECT, days: -0.5 });
+  certificate = await createCertificate(ca, { ...SUBJECT, validityDays: 1 });
+  const expired = await createCertificate(ca, { ...SUBJECT, validityDays: -0.5 });
   const files = {
     "ca.crt": ca.cert,
     "other-ca.crt": (await createCa()).cert,
@@ -238,7 +242,7 @@ test("handshakes that arrive together do not all run in one turn of the event lo
       Bun.sleepSync(6);
       return own.context;
     },
-    trusted: own.trusted,
+    trustedCas: own.trustedCas,
   };
   const { port } = await listen({ credentials: slow as TlsCredentials });
   // On a busy machine, the client's timeout of one second may end a handshake.

@@ -7,7 +7,7 @@ import { clientTls, serverTls, type TlsOptions } from "../../../../src/net/tls.t
 import { waitFor } from "../../../harness/waiting.ts";
 import { call, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
 
-const DEFAULTS = { allowsPlain: false, onProblem: (): void => {} };
+const DEFAULTS = { allowsPlain: false, onReloadFailed: (): void => {} };
 
 /** Starts a server, and returns its port. */
 export function serveWith(

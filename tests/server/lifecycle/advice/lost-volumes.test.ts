@@ -19,6 +19,6 @@ test("the advice is to restore only if the installation has a backup agent", () 
 });
 
 test("deleting the record is advised only if the order is to restore into a new installation", () => {
-  expect(adviceWith({ order: "none:restore" })).toContain("delete configmap");
-  expect(adviceWith({ order: "" })).not.toContain("delete configmap");
+  expect(adviceWith({ recoveryOrderText: "none:restore" })).toContain("delete configmap");
+  expect(adviceWith({ recoveryOrderText: "" })).not.toContain("delete configmap");
 });

@@ -46,11 +46,11 @@ export class Pods implements AsyncDisposable {
   }
 
   start(ordinals: readonly number[], renderedFor: Namespace = this.#namespace): void {
-    const { host, port, directory } = this.api.access;
+    const { host, port, serviceAccountDirectory } = this.api.access;
     for (const n of ordinals) {
       const ip = `${SUBNETS[this.#namespace]}.${n + 1}`;
       const script = [
-        `mount -t tmpfs none /var/run && mkdir -p ${ACCOUNT} && cp ${directory}/* ${ACCOUNT} &&`,
+        `mount -t tmpfs none /var/run && mkdir -p ${ACCOUNT} && cp ${serviceAccountDirectory}/* ${ACCOUNT} &&`,
         `KUBERNETES_SERVICE_HOST=${host} KUBERNETES_SERVICE_PORT=${port}`,
         `RAFTKV_CHART_NAMESPACE=${renderedFor} RAFTKV_POD_NAMESPACE=${this.#namespace}`,
         `exec raftkv etcd --name kv-${n} --data-dir ${this.#namespace}/${n} --stateful-set kv --insecure`,

@@ -41,7 +41,7 @@ test.each([
     peers.setBoth({ members: voters(...ids) });
     return { code, index: 0 };
   };
-  expect((await observe()).survey?.isRemoved).toBe(isRemoved);
+  expect((await observe()).survey?.isOwnRemovalConfirmed).toBe(isRemoved);
 });
 
 test.each([
@@ -69,14 +69,17 @@ test("a cluster that has answered stays known while it is silent", async () => {
   const { peers, observe } = await observing();
   await observe();
   peers.down(1, 2);
-  expect((await observe()).rememberedFacts.cluster).toMatchObject({ clusterId: "c", addresses: CONTACTS });
+  expect((await observe()).rememberedFacts.lastSeenCluster).toMatchObject({
+    clusterId: "c",
+    addresses: CONTACTS,
+  });
 });
 
 test("a silent platform is given up after three seconds", async () => {
   const { peers, observer } = await observing(SILENT_PLATFORM);
   expect(await peers.outcomeOf(observer.readDesiredMembers(), 3100)).toMatchObject({
     platformState: null,
-    lookupFailure: "no answer within 3000 ms",
+    memberLookupFailure: "no answer within 3000 ms",
   });
 });
 
@@ -98,7 +101,7 @@ test.each([
     ...SILENT_PLATFORM,
     async read(poll) {
       if (poll !== undefined) throw new RaftKvError("unavailable", "backing off");
-      return { wantedSize: 1, record: null, order: "" };
+      return { wantedSize: 1, record: null, recoveryOrderText: "" };
     },
   });
   const decision = observer.decide({ ...local, phase });

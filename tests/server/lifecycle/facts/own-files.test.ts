@@ -43,8 +43,8 @@ test("after a power loss at any step, the files are whole, in their old place or
   for (let step = 1, isDone = false; !isDone; step++) {
     const disk = new MemoryDisk();
     const place = await withFiles(REMOVED, disk);
-    const fs = disk.mount(({ number }) =>
-      number >= step ? { kind: "refuse", message: "EIO: failed" } : null,
+    const fs = disk.mount(({ sequenceNumber }) =>
+      sequenceNumber >= step ? { kind: "refuse", message: "EIO: failed" } : null,
     );
     isDone = await setMemberFilesAside({ ...place, fs }, REMOVED).then(Boolean, () => false);
     disk.crash();

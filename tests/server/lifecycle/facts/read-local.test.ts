@@ -23,7 +23,7 @@ test.each<[string, Partial<ManualIntent>, string[]]>([
   ["remove --auto-rejoin", { rejoinsIfListed: true }, [RETIRED_MARKER_FILE, LISTED_BY_OTHER_CLUSTER_FILE]],
   ["history", {}, [RETIRED_MARKER_FILE, DIVERGED_MARKER_FILE]],
   ["--bootstrap", { id: 1 }, []],
-  ["intact", { force: { bump: 0 } }, [DIVERGED_MARKER_FILE]],
+  ["intact", { forceNewCluster: { revisionBump: 0 } }, [DIVERGED_MARKER_FILE]],
 ])("a start finds %p with the intent %j and the marks %j", async (found, intent, marks) => {
   const peers = new ScriptedPeers();
   const { fs, files } = peers.server;
@@ -38,21 +38,23 @@ test.each<[string, Partial<ManualIntent>, string[]]>([
   };
   expect(await outcome()).toContain(found);
   await new ForcedStartMarker(fs, "/state", 0).set();
-  expect(await outcome()).toContain(intent.force ? "history" : found);
+  expect(await outcome()).toContain(intent.forceNewCluster ? "history" : found);
 });
 
-test.each<ManualIntent["creation"]>([
+test.each<ManualIntent["creationMethod"]>([
   BOOTSTRAP,
   { kind: "join", id: 0, contacts: CONTACTS },
   { kind: "rejoin", id: 0, clusterId: "c", members: IDENTITY.members },
 ])(
   "P7: a server that has files starts with them and asks no other server, in spite of $kind",
   async (creation) => {
-    const peers = new ScriptedPeers({ contacts: CONTACTS });
+    const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
     const { fs, files } = peers.server;
     await createServerStorage(fs, "/state", IDENTITY);
     const before = await fs.readFile(files.stateFile);
-    expect(await peers.outcomeOf(start(peers, { creation, rejoinsIfListed: true }))).toMatchObject(IDENTITY);
+    expect(
+      await peers.outcomeOf(start(peers, { creationMethod: creation, rejoinsIfListed: true })),
+    ).toMatchObject(IDENTITY);
     expect([await fs.readFile(files.stateFile), peers.requestsOf("Status")]).toEqual([before, []]);
   },
 );
@@ -76,8 +78,8 @@ test.each([
 ] as const)(
   "a member that was %s finds its id at the leader, whose answer is final",
   async (kind, why, identity) => {
-    const peers = new ScriptedPeers({ contacts: CONTACTS });
-    const intent = { addresses: ["m7:2380"], creation: { kind } };
+    const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+    const intent = { ownAddresses: ["m7:2380"], creationMethod: { kind } };
     expect(await peers.outcomeOf(start(peers, intent), 100)).toContain(why);
     peers.set(1, { members: voters(1, 2, 7), unstarted: voters(7) });
     peers.answers.Reincarnate = () => ({ index: 20, term: 3, members: voters(1, 2, 7) });
@@ -86,8 +88,9 @@ test.each([
 );
 
 test("without a leader, the search for an id ends after ten seconds or with a stop", async () => {
-  const peers = new ScriptedPeers({ contacts: CONTACTS });
-  const search = (): Promise<unknown> => start(peers, { addresses: ["m7:2380"], creation: { kind: "lost" } });
+  const peers = new ScriptedPeers({ contactAddresses: CONTACTS });
+  const search = (): Promise<unknown> =>
+    start(peers, { ownAddresses: ["m7:2380"], creationMethod: { kind: "lost" } });
   peers.down(1);
   const found = search();
   expect(await peers.outcomeOf(found, 9900)).toBe("pending");

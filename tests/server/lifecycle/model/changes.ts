@@ -24,8 +24,8 @@ import { FILES, NO_FILES, PLATFORM, addressOf, automatic, found, holder, peerNam
 
 export type Change = (facts: Facts) => Partial<Facts>;
 
-export const VIEW: PlatformState = { wantedSize: 3, record: null, order: "" };
-export const MANUAL = firstStart({ ...EXISTING_FILES_ONLY_INTENT, addresses: [addressOf(0)] }, null);
+export const VIEW: PlatformState = { wantedSize: 3, record: null, recoveryOrderText: "" };
+export const MANUAL = firstStart({ ...EXISTING_FILES_ONLY_INTENT, ownAddresses: [addressOf(0)] }, null);
 export const AUTOMATIC = firstStart(automatic(0, null, ""), null);
 export const ON_PLATFORM = firstStart(automatic(0, PLATFORM, ""), VIEW);
 
@@ -41,7 +41,7 @@ function firstStart(intent: Intent, platformView: PlatformState | null): Facts {
     local: NO_FILES,
     survey,
     rememberedFacts: NO_REMEMBERED_FACTS,
-    waitedMs: 60_000,
+    startupWaitedMs: 60_000,
     leaderlessMs: 60_000,
   };
 }
@@ -70,7 +70,7 @@ export function files(more: Partial<OwnFiles> = {}): Change {
 
 /** The member has files, and has read its log. */
 export function log(more: Partial<ReplicaState> = {}): Change {
-  return files({ log: holder(0, more) });
+  return files({ logSummary: holder(0, more) });
 }
 
 export function serving(more: Partial<ReplicaState> = {}): Change {
@@ -107,5 +107,5 @@ export function record(clusterId: string, more: Partial<PlatformClusterRecord> =
 
 export function order(text: string): Change {
   return (facts) =>
-    (asAutomaticIntent(facts.intent).platform === null ? flags : view)({ order: text })(facts);
+    (asAutomaticIntent(facts.intent).platform === null ? flags : view)({ recoveryOrderText: text })(facts);
 }

@@ -22,7 +22,7 @@ import {
 } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import {
   addressForMemberName,
-  memberNameForRecovery,
+  memberNameInOrders,
   peerNamed,
 } from "../../../../src/server/lifecycle/model/platform.ts";
 import {
@@ -83,7 +83,7 @@ test.each<[string, number[], Change[]]>([
     [order("z:force:m9"), files({ standing: "replaced" })],
   ],
   ["no survivor of a past order", [1, 2, 3, 4], [order("z:force:m9"), files()]],
-  ["the members that have called", [1, 2, 3, 4, 9], [recalls({ cluster: AT_M9 })]],
+  ["the members that have called", [1, 2, 3, 4, 9], [recalls({ lastSeenCluster: AT_M9 })]],
   [
     "the contacts of files that were put away",
     [1, 2, 3, 4, 9],
@@ -106,7 +106,7 @@ test.each<[string, number[], Change[]]>([
   expect(new Set(contacts)).toEqual(new Set(expected.map(addressOf)));
 });
 
-test.each<[string, SurveyedPeer[], RememberedFacts["cluster"]]>([
+test.each<[string, SurveyedPeer[], RememberedFacts["lastSeenCluster"]]>([
   ["a silent cluster", [], AT_M9],
   ["all members of a cluster without a leader", [holder(1)], { clusterId: "a", addresses: ["m9:1", "m1:1"] }],
   [
@@ -116,16 +116,19 @@ test.each<[string, SurveyedPeer[], RememberedFacts["cluster"]]>([
   ],
   ["the last cluster", [holder(1, { clusterId: "b" })], { clusterId: "b", addresses: ["m1:1"] }],
 ])("a member recalls %s", (_, answers, cluster) => {
-  const before = { ...NO_REMEMBERED_FACTS, cluster: AT_M9, platformState: VIEW };
-  expect(rememberSurvey(before, { ...EMPTY_SURVEY, peers: answers })).toEqual({ ...before, cluster });
+  const before = { ...NO_REMEMBERED_FACTS, lastSeenCluster: AT_M9, platformState: VIEW };
+  expect(rememberSurvey(before, { ...EMPTY_SURVEY, peers: answers })).toEqual({
+    ...before,
+    lastSeenCluster: cluster,
+  });
 });
 
 test("a member recalls a claim", () => {
   expect(
     rememberMembershipNotice(NO_REMEMBERED_FACTS, { clusterId: "a", id: 0, members: voters(0, 9) }),
   ).toMatchObject({
-    cluster: AT_M9,
-    addressListedByCluster: "m0:1",
+    lastSeenCluster: AT_M9,
+    ownAddressInOtherCluster: "m0:1",
   });
 });
 
@@ -136,7 +139,7 @@ test.each<[string, WaitReason, Change[], Partial<PeerState>]>([
   ["a manual intent", "searching", [set(MANUAL)], UNKNOWN_PEER_STATE],
   ["no files", "noLeader", [], { kind: "empty" }],
   ["foreign files", "otherCluster", [log()], { kind: "stopped" }],
-  ["an unreadable log", "cannotRun", [files({ log: "unreadable" })], { kind: "stopped" }],
+  ["an unreadable log", "cannotRun", [files({ logSummary: "unreadable" })], { kind: "stopped" }],
   ["unrecorded files", "noLeader", [log(), record("b")], { kind: "stopped" }],
   [
     "files that do not tell their cluster",
@@ -216,7 +219,7 @@ test.each([
 ])("an order names %s as %s", (address, name) => {
   const intent = automatic(0, null, "");
   const wanted = [{ name: "first", address: "east:1", url: "" }];
-  expect(memberNameForRecovery(intent, wanted, address)).toBe(name);
+  expect(memberNameInOrders(intent, wanted, address)).toBe(name);
   expect(addressForMemberName(intent, wanted, name)).toBe(address);
   expect(addressForMemberName(intent, wanted, "unknown")).toBeNull();
   expect(peerNamed(intent.peers, "x1")).toBeNull();

@@ -34,7 +34,7 @@ table("automatic", AUTOMATIC, [
   ["a lost disk", "rejoin a as 0", [peers(leader(1), holder(2, OTHER))]],
   ["a lost disk between two clusters", "wait severalClusters", [peers(leader(1), leader(2, OTHER))]],
   ["a restart", "serve", [files(), SILENCE]],
-  ["a confirmed removal", "giveUp removed", [files(), surveyed({ isRemoved: true })]],
+  ["a confirmed removal", "giveUp removed", [files(), surveyed({ isOwnRemovalConfirmed: true })]],
   ["a removed member", "wait removed", [REMOVED, peers(leader(1, UNLISTED))]],
   ["a removed member that was added again", "putAway", [REMOVED, LED]],
   ["a successor", "giveUp replaced", [files(), peers(leader(1, SUCCESSOR))]],
@@ -84,7 +84,7 @@ table("automatic", AUTOMATIC, [
   [
     "a removal of files that are given up",
     "putAway",
-    [files({ standing: "outdated" }), LED, surveyed({ isRemoved: true })],
+    [files({ standing: "outdated" }), LED, surveyed({ isOwnRemovalConfirmed: true })],
   ],
   ["a voter that is behind", "serve", [log(), peers(holder(1, { configurationIndex: 5 }))]],
 ]);

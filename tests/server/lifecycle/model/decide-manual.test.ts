@@ -18,11 +18,11 @@ import {
 } from "./decision-table.ts";
 import { bootstrapOf, found, holder, leader, voters } from "./examples.ts";
 
-const FORCE = flags({ force: { bump: 0 } });
-const FOUNDER = flags({ creation: bootstrapOf(0, [0, 1, 2]) });
-const SINGLE = flags({ creation: bootstrapOf(0, [0]) });
-const ADDED = flags({ creation: { kind: "added" } });
-const LOST = flags({ creation: { kind: "lost" } });
+const FORCE = flags({ forceNewCluster: { revisionBump: 0 } });
+const FOUNDER = flags({ creationMethod: bootstrapOf(0, [0, 1, 2]) });
+const SINGLE = flags({ creationMethod: bootstrapOf(0, [0]) });
+const ADDED = flags({ creationMethod: { kind: "added" } });
+const LOST = flags({ creationMethod: { kind: "lost" } });
 
 table("manual", MANUAL, [
   ["files of etcd", "convert", [set({ local: { kind: "etcd" } })]],
@@ -72,9 +72,17 @@ table("manual", MANUAL, [
     [FORCED, peers(holder(1, RIVAL), leader(2, OTHER), leader(3, { formerClusters: ["z"] }))],
   ],
   ["no files", "refuse noFiles", []],
-  ["invalid flags", "refuse invalidFlags", [flags({ creation: { kind: "invalid", error: new Error("x") } })]],
+  [
+    "invalid flags",
+    "refuse invalidFlags",
+    [flags({ creationMethod: { kind: "invalid", error: new Error("x") } })],
+  ],
   ["a first start", "bootstrap", [SINGLE, UNASKED, EARLY]],
-  ["a given id", "join a as 4", [flags({ creation: { kind: "join", id: 4, clusterId: "a", contacts: [] } })]],
+  [
+    "a given id",
+    "join a as 4",
+    [flags({ creationMethod: { kind: "join", id: 4, clusterId: "a", contacts: [] } })],
+  ],
   ["an added member, at first", "survey", [ADDED, UNASKED]],
   ["an added member", "join a as 0", [ADDED, peers(leader(1, { unstarted: [0] }))]],
   ["an added member that has run", "refuse hasRunBefore", [ADDED, LED, EARLY]],
@@ -96,15 +104,15 @@ table("manual", MANUAL, [
   ],
   ["a lost disk between two clusters", "rejoin b as 0", [LOST, peers(holder(1), leader(2, OTHER))]],
   ["a lost disk and no answer yet", "wait searching", [LOST, EARLY]],
-  ["a lost disk and no answer", "refuse notListed", [LOST, set({ waitedMs: 10_000 })]],
+  ["a lost disk and no answer", "refuse notListed", [LOST, set({ startupWaitedMs: 10_000 })]],
 ]);
 
 table("P19: rejoins if listed", changed(MANUAL, [FOUNDER, flags({ rejoinsIfListed: true })]), [
   ["no files, at first", "survey", [UNASKED]],
   ["a first start", "bootstrap", [EARLY]],
   ["a single member, at first", "wait listening", [SINGLE, EARLY]],
-  ["a single member", "bootstrap", [SINGLE, set({ waitedMs: 3000 })]],
-  ["a caller", "wait called", [recalls({ callingClusterId: "a" })]],
+  ["a single member", "bootstrap", [SINGLE, set({ startupWaitedMs: 3000 })]],
+  ["a caller", "wait called", [recalls({ raftSenderClusterId: "a" })]],
   ["a claimant that is silent", "wait noLeader", [HAS_SEEN]],
   [
     "a claimant that has lost all disks",
@@ -112,7 +120,7 @@ table("P19: rejoins if listed", changed(MANUAL, [FOUNDER, flags({ rejoinsIfListe
     [HAS_SEEN, peers(holder(2, UNLISTED), found("empty", 1), found("empty", 7))],
   ],
   ["a lost disk", "rejoin a as 0", [flags({ id: 0 }), peers(leader(1), holder(0, OTHER))]],
-  ["a claim for another address", "rejoin a as 2", [LED, recalls({ addressListedByCluster: "m2:1" })]],
+  ["a claim for another address", "rejoin a as 2", [LED, recalls({ ownAddressInOtherCluster: "m2:1" })]],
   ["an added member", "join a as 0", [peers(leader(1, { unstarted: [0] }))]],
   ["a duplicate", "refuse duplicate", [peers(leader(1), holder(0))]],
   ["a wrong id", "refuse otherId", [LED, flags({ id: 5 })]],

@@ -38,7 +38,7 @@ import {
 } from "./decision-table.ts";
 import { holder, leader, voters } from "./examples.ts";
 
-const API_DOWN = surveyed({ platformState: null, desiredMembers: [], lookupFailure: "no answer" });
+const API_DOWN = surveyed({ platformState: null, desiredMembers: [], memberLookupFailure: "no answer" });
 const PENDING = files({ standing: "pending" });
 const PENDING_B = all(PENDING, files({ clusterId: "b", replaces: "a" }));
 const PENDING_FORCE = all(PENDING_B, files({ forcedAt: { index: 10, term: 2 } }));
@@ -85,7 +85,7 @@ table("M8: a platform with a record", changed(ON_PLATFORM, [record("a")]), [
   [
     "the only voter without the API",
     "serve",
-    [log(ALONE), files({ phase: "opened" }), API_DOWN, set({ waitedMs: 20_000 })],
+    [log(ALONE), files({ phase: "opened" }), API_DOWN, set({ startupWaitedMs: 20_000 })],
   ],
   ["the only voter loses the API", "serve", [serving(ALONE), API_DOWN, EARLY]],
   ["a copy of the only voter", "giveUp outdated", [log(ALONE), record("a", { grownAt: 1 })]],
@@ -109,7 +109,7 @@ table("M8: a platform with a record", changed(ON_PLATFORM, [record("a")]), [
   [
     "named as lost before the API failed",
     "wait noPlatform",
-    [log(), API_DOWN, recalls({ platformState: { ...VIEW, order: "a:force:m1:m0" } })],
+    [log(), API_DOWN, recalls({ platformState: { ...VIEW, recoveryOrderText: "a:force:m1:m0" } })],
   ],
   ["a restore", "found restore", [order("a:restore")]],
   ["a restore at another pod", "wait noLeader -> await m0", [AS_M1, order("a:restore")]],

@@ -83,7 +83,7 @@ table("B9: advice", AUTOMATIC, [
   [
     "files that do not tell their cluster",
     "serve -> none:restore",
-    [files({ clusterId: "", log: "unreadable" })],
+    [files({ clusterId: "", logSummary: "unreadable" })],
   ],
   [
     "a rival that has given way",
@@ -107,19 +107,19 @@ table("B9: advice", AUTOMATIC, [
   ["claimed files, at first", "examine", [files({ condition: "claimed" })]],
   ["broken files", "wait cannotRun -> a@2:force:m1:m2", [BROKEN, log(), peers(holder(1))]],
   ["broken files beside a majority", "serve", [BROKEN, log(), peers(holder(1), holder(2))]],
-  ["an unreadable log", "serve -> a:restore", [files({ log: "unreadable" })]],
+  ["an unreadable log", "serve -> a:restore", [files({ logSummary: "unreadable" })]],
 ]);
 
 table("B9: orders", AUTOMATIC, [
   ["the survivor, at first", "examine", [files(), SURVIVES]],
   ["the survivor", "force", [log(), SURVIVES, EARLY]],
   ["the survivor without answers", "force", [log(), SURVIVES_ALONE, SILENCE]],
-  ["a failed lookup", "serve -> await m0", [log(), SURVIVES, surveyed({ lookupFailure: "DNS" })]],
+  ["a failed lookup", "serve -> await m0", [log(), SURVIVES, surveyed({ memberLookupFailure: "DNS" })]],
   ["unexpected silence, at first", "wait noLeader", [log(), SURVIVES, SILENCE, EARLY]],
   [
     "unexpected silence",
     "serve -> a@2:force:m0:m1+m2",
-    [log(), SURVIVES, SILENCE, set({ waitedMs: 10_000 })],
+    [log(), SURVIVES, SILENCE, set({ startupWaitedMs: 10_000 })],
   ],
   ["unexpected silence during a repair", "serve", [log(), REPAIRING, SURVIVES, SILENCE, EARLY]],
   [
@@ -127,7 +127,7 @@ table("B9: orders", AUTOMATIC, [
     "serve -> a@2:force:m1",
     [log(), SURVIVES, peers(holder(1, { ...LONGER, mayVote: false }), EMPTY_2), EARLY],
   ],
-  ["an unreadable survivor", "wait cannotRun -> a:restore", [files({ log: "unreadable" }), SURVIVES]],
+  ["an unreadable survivor", "wait cannotRun -> a:restore", [files({ logSummary: "unreadable" }), SURVIVES]],
   ["an empty survivor", "wait noLeader -> a@2:force:m1", [SURVIVES, peers(holder(1), EMPTY_2)]],
   ["a leader", "serve", [files(), SURVIVES, peers(leader(1), holder(2))]],
   ["a leader while it serves", "refuseOrder after read", [serving({ leaderId: 1 }), SURVIVES]],
@@ -147,7 +147,7 @@ table("B9: orders", AUTOMATIC, [
     "wait noLeader -> await m1",
     [order("a:force:m1"), peers(found("starting", 1))],
   ],
-  ["named as lost, at first", "examine", [NAMED_AS_LOST, files({ log: "unread" }), LED]],
+  ["named as lost, at first", "examine", [NAMED_AS_LOST, files({ logSummary: "unread" }), LED]],
   [
     "named as lost, in a majority",
     "wait namedAsLost -> removeOrder",
@@ -189,7 +189,11 @@ table("B9: orders", AUTOMATIC, [
   ["a leader after the log was read", "serve", [log(), SURVIVES_ALONE, LED]],
   ["a member that starts", "wait noLeader", [order("a:restore"), peers(found("starting", 1), EMPTY_2)]],
   ["a restore beside a silent first member", "wait noLeader", [AS_M1, order("a:restore"), SILENCE, EARLY]],
-  ["a given bump", "bootstrap bumped", [flags({ origin: { token: null, backupPath: "x", bump: 5 } })]],
+  [
+    "a given bump",
+    "bootstrap bumped",
+    [flags({ origin: { token: null, backupPath: "x", revisionBump: 5 } })],
+  ],
   ["released by an election", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, LATER))]],
   ["released by a refusal", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, { refusedOrder: "a@2:empty" }))]],
   [

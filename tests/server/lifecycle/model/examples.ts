@@ -13,7 +13,7 @@ import {
   EMPTY_ORIGIN,
 } from "../../../../src/server/lifecycle/model/intent.ts";
 import { formatRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
-import type { PeerName, Platform } from "../../../../src/server/lifecycle/model/platform.ts";
+import type { NamedPeer, Platform } from "../../../../src/server/lifecycle/model/platform.ts";
 import type { Remedy, Step } from "../../../../src/server/lifecycle/model/step.ts";
 
 export const NO_FILES: NoFiles = { kind: "empty", previousCluster: null, refusedOrder: "" };
@@ -28,7 +28,7 @@ export const FILES: OwnFiles = {
   savedMemberAddresses: [],
   formerClusters: [],
   yieldsToClaims: false,
-  log: "unread",
+  logSummary: "unread",
   phase: "closed",
 };
 export const PLATFORM: Platform = { read: neverCalled, compareAndSwapRecord: neverCalled };
@@ -38,7 +38,7 @@ function neverCalled(): never {
 }
 
 /** The search spends much of its time on these strings, unless they are built once. */
-const peerNames: PeerName[] = [];
+const peerNames: NamedPeer[] = [];
 
 export function addressOf(id: number): string {
   return peerName(id).address;
@@ -48,7 +48,7 @@ function ordinalOf(address: string): number | null {
   return /^m\d+:1$/.test(address) ? Number(address.slice(1, -2)) : null;
 }
 
-export function peerName(id: number): PeerName {
+export function peerName(id: number): NamedPeer {
   return (peerNames[id] ??= { name: `m${id}`, address: `m${id}:1`, url: "" });
 }
 
@@ -72,11 +72,18 @@ export function found(kind: Exclude<SurveyedPeer["kind"], "holder">, id: number)
 
 export function automatic(id: number, platform: Platform | null, order: string): AutomaticIntent {
   const peers = { initialMembers: neverCalled, at: peerName, ordinalOf };
-  return { kind: "automatic", self: peerName(id), peers, platform, order, origin: EMPTY_ORIGIN };
+  return {
+    kind: "automatic",
+    self: peerName(id),
+    peers,
+    platform,
+    recoveryOrderText: order,
+    origin: EMPTY_ORIGIN,
+  };
 }
 
 export function bootstrapOf(id: number, founders: readonly number[]): BootstrapStep {
-  return { kind: "bootstrap", id, members: voters(...founders), matchingFlagsText: "flags" };
+  return { kind: "bootstrap", id, members: voters(...founders), flagsThatMustMatch: "flags" };
 }
 
 /** Returns a step in a few words. The advised remedy follows "->". */
@@ -85,7 +92,7 @@ export function stepText(step: Step): string {
     case "serve":
       return `serve${step.competingReplica ? ` beside ${step.competingReplica.clusterId}` : ""}${remedyText(step.advice?.remedy)}`;
     case "wait":
-      return `wait ${step.obstacle}${remedyText(step.advice?.remedy)}`;
+      return `wait ${step.waitReason}${remedyText(step.advice?.remedy)}`;
     case "refuse":
     case "fence":
       return `${step.kind} ${step.why}`;
@@ -101,7 +108,7 @@ export function stepText(step: Step): string {
     case "force":
       return step.isCopy ? "force copy" : "force";
     case "bootstrap":
-      return step.origin?.bump ? "bootstrap bumped" : "bootstrap";
+      return step.origin?.revisionBump ? "bootstrap bumped" : "bootstrap";
     case "refuseOrder":
       return step.needsRead ? "refuseOrder after read" : "refuseOrder";
     default:

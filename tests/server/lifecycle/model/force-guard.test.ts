@@ -3,7 +3,7 @@ import type { SurveyedPeer } from "../../../../src/server/lifecycle/model/facts.
 import { checkForceNewCluster } from "../../../../src/server/lifecycle/model/force-guard.ts";
 import { found, holder, leader } from "./examples.ts";
 
-const OWN = { clusterId: "a", id: 1, last: { index: 10, term: 2 } };
+const OWN = { clusterId: "a", id: 1, logEnd: { index: 10, term: 2 } };
 const LONGER = { last: { index: 11, term: 2 } };
 const SHORTER = { last: { index: 9, term: 2 } };
 const DAMAGED = { id: null, mayVote: false, members: [] };

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { isFromOtherInstallation } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
-import type { PeerName } from "../../../../src/server/lifecycle/model/platform.ts";
+import type { NamedPeer } from "../../../../src/server/lifecycle/model/platform.ts";
 import { FILES, PLATFORM, automatic } from "./examples.ts";
 
-const at = (n: number): PeerName => ({ name: `kv-${n}`, address: `kv-${n}.peers.own.svc:2380`, url: "" });
+const at = (n: number): NamedPeer => ({ name: `kv-${n}`, address: `kv-${n}.peers.own.svc:2380`, url: "" });
 
 test.each([
   [3, "kv-N.peers.other.svc", true],

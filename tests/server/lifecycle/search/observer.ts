@@ -127,7 +127,7 @@ function recalledBy({ process }: Machine): RememberedFacts {
 }
 
 function decisionFrom(step: Step, facts: Facts): Decision {
-  const { intent, local, survey, waitedMs } = facts;
+  const { intent, local, survey, startupWaitedMs } = facts;
   const holders = peersWithData(survey?.peers ?? []);
   const replaced = [
     survey?.platformState?.record?.replaced ?? [],
@@ -136,7 +136,7 @@ function decisionFrom(step: Step, facts: Facts): Decision {
   const serves = step.kind === "serve";
   return {
     step: "advice" in step && step.advice ? { ...step, advice: { ...step.advice, members: [] } } : step,
-    waitedMs,
+    waitedMs: startupWaitedMs,
     heedsClaims: prefersExistingCluster(intent),
     answer: serves ? SILENT : shared(peerStateWhileWaiting(facts, step.kind === "wait" ? step : null)),
     recalled: serves ? NO_REMEMBERED_FACTS : shared(facts.rememberedFacts),
@@ -162,7 +162,7 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
       local,
       survey,
       rememberedFacts: recalled,
-      waitedMs,
+      startupWaitedMs: waitedMs,
       leaderlessMs: leaderIdOf(own) === null ? waitedMs : 0,
     };
     const step = world.scenario.decide(facts);
@@ -193,10 +193,11 @@ function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
     return automatic(id, scenario.intent === "platform" ? PLATFORM : null, flags.order);
   return {
     ...EXISTING_FILES_ONLY_INTENT,
-    addresses: [addressOf(id)],
-    creation: flags.creation === "bootstrap" ? bootstrapOf(id, scenario.founders) : { kind: flags.creation },
+    ownAddresses: [addressOf(id)],
+    creationMethod:
+      flags.creation === "bootstrap" ? bootstrapOf(id, scenario.founders) : { kind: flags.creation },
     rejoinsIfListed: scenario.intent === "rejoinsIfListed",
-    force: flags.force ? { bump: 0 } : null,
+    forceNewCluster: flags.force ? { revisionBump: 0 } : null,
   };
 }
 
@@ -213,7 +214,7 @@ const localOf = memoized(
       savedMemberAddresses: membersOf(files).map(({ address }) => address),
       formerClusters: files.formerClusters,
       yieldsToClaims: false,
-      log: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
+      logSummary: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
       phase: own.process.kind === "serving" ? "serving" : phase,
     };
   },
@@ -257,13 +258,15 @@ function surveyOf(
   const view = failure === "" ? outside.view : null;
   // An operator who adds a member by hand names the present ones in its flags.
   const named =
-    intent.kind === "manual" && intent.creation?.kind !== "bootstrap" ? idsOf(machines) : scenario.founders;
+    intent.kind === "manual" && intent.creationMethod?.kind !== "bootstrap"
+      ? idsOf(machines)
+      : scenario.founders;
   const wanted = (outside.view === null ? named : idsOf(view === null ? [] : machines)).map(peerName);
   const unasked = {
     platformState: view,
     desiredMembers: wanted,
-    lookupFailure: failure,
-    isRemoved: false,
+    memberLookupFailure: failure,
+    isOwnRemovalConfirmed: false,
     peers: [],
   };
   const log = ownReplicaState(local);
@@ -280,7 +283,7 @@ function surveyOf(
   const further = looksFurther ? wanted.map(({ address }) => address) : [];
   return {
     ...unasked,
-    peers: ask(world, id, [...further, ...(recalled.cluster?.addresses ?? []), ...listed], "status"),
+    peers: ask(world, id, [...further, ...(recalled.lastSeenCluster?.addresses ?? []), ...listed], "status"),
   };
 }
 

@@ -14,13 +14,16 @@ import { type Scenario, scenarioOf } from "./scenarios.ts";
 import { search } from "./search.ts";
 
 function bootstrapsInSpiteOfOrder(facts: Facts): Step {
-  const unordered = decide({ ...facts, intent: { ...asAutomaticIntent(facts.intent), order: "" } });
+  const unordered = decide({
+    ...facts,
+    intent: { ...asAutomaticIntent(facts.intent), recoveryOrderText: "" },
+  });
   return unordered.kind === "bootstrap" ? unordered : decide(facts);
 }
 
 function servesWhenNamedAsLost(facts: Facts): Step {
   const step = decide(facts);
-  return step.kind === "wait" && step.obstacle === "namedAsLost"
+  return step.kind === "wait" && step.waitReason === "namedAsLost"
     ? { kind: "serve", advice: null, competingReplica: null }
     : step;
 }
@@ -41,7 +44,7 @@ function ranksWithoutTerms(facts: Facts): Step {
   const log = ownReplicaState(local);
   return decide({
     ...facts,
-    local: local.kind === "files" && log !== null ? { ...local, log: withoutTerm(log) } : local,
+    local: local.kind === "files" && log !== null ? { ...local, logSummary: withoutTerm(log) } : local,
     survey: survey && {
       ...survey,
       peers: survey.peers.map((peer) => (peer.kind === "holder" ? withoutTerm(peer) : peer)),
@@ -61,7 +64,7 @@ function forcesAtEachStart(facts: Facts): Step {
 function waitsForAllMembers(facts: Facts): Step {
   const step = decide(facts);
   const missesOne = facts.survey?.peers.some(({ kind, address }) => kind === "silent" && address === "m0:1");
-  return step.kind === "serve" && missesOne ? { kind: "wait", obstacle: "noLeader", advice: null } : step;
+  return step.kind === "serve" && missesOne ? { kind: "wait", waitReason: "noLeader", advice: null } : step;
 }
 
 longTest.each<[string, RegExp, Partial<Scenario>]>([

@@ -62,7 +62,7 @@ export function* interventions(world: World): Generator<Transition> {
         `the operator reads ${formatRecoveryOrder(order)} at m${id}`,
         { ...spend(world, "orders"), printed: formatRecoveryOrder(order) },
       ];
-    if (printed !== (outside.view ?? flags).order) yield ordering(world, [id], printed);
+    if (printed !== (outside.view?.recoveryOrderText ?? flags.order)) yield ordering(world, [id], printed);
   }
 }
 
@@ -103,20 +103,21 @@ function printedCommand(world: World, id: number, ids: readonly number[]): Comma
       transition: ordering(world, ids, formatRecoveryOrder(order)),
       ...(order.kind === "force" && { survivor: idNamed(order.survivor) }),
     };
-  if (step.kind === "refuse" || (step.kind === "wait" && step.obstacle === "otherCluster"))
+  if (step.kind === "refuse" || (step.kind === "wait" && step.waitReason === "otherCluster"))
     return { transition: [`the operator saves and empties the disk of m${id}`, emptied(world, id)] };
   const advice = "advice" in step ? step.advice : null;
   if (!advice?.remedy) return null;
   const isGiven = ids.every(
-    (each) => (world.outside.view ?? machineOf(world, each).flags).order === advice.order,
+    (each) =>
+      (world.outside.view?.recoveryOrderText ?? machineOf(world, each).flags.order) === advice.orderText,
   );
-  if (!isGiven) return { transition: ordering(world, ids, advice.order) };
+  if (!isGiven) return { transition: ordering(world, ids, advice.orderText) };
   return advice.remedy.kind === "removeOrder" ? { transition: ordering(world, ids, "") } : null;
 }
 
 function ordering(world: World, ids: readonly number[], order: string): Transition {
   if (world.outside.view !== null)
-    return [`the operator gives the order "${order}"`, withView(world, { order })];
+    return [`the operator gives the order "${order}"`, withView(world, { recoveryOrderText: order })];
   return [
     `the operator restarts m${ids.join("+m")} with the order "${order}"`,
     atEach(world, ids, (next, id) => restart(next, id, { order })),

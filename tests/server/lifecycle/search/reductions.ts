@@ -59,7 +59,7 @@ export function relevantAddresses(
 export function relevantRecall(world: World, recalled: RememberedFacts): RememberedFacts {
   const { scenario, outside, left } = world;
   if (isManual(scenario)) return recalled;
-  const cluster = outside.view?.record ? null : recalled.cluster;
+  const cluster = outside.view?.record ? null : recalled.lastSeenCluster;
   const view = left.faults > 0 || outside.withoutApi.length > 0 ? recalled.platformState : null;
   return recalling(cluster?.clusterId, cluster && relevantAddresses(world, cluster.addresses), view);
 }
@@ -72,7 +72,7 @@ const recalling = memoized(
   ): RememberedFacts =>
     shared({
       ...NO_REMEMBERED_FACTS,
-      cluster: clusterId && addresses ? { clusterId, addresses } : null,
+      lastSeenCluster: clusterId && addresses ? { clusterId, addresses } : null,
       platformState: view,
     }),
 );

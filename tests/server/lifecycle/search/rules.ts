@@ -40,7 +40,7 @@ export function checkDecision(world: World, id: number, decision: Decision): voi
 }
 
 function givenOrder({ outside }: World, { id, flags }: Machine): string {
-  return outside.withoutApi.includes(id) ? "" : (outside.view ?? flags).order;
+  return outside.withoutApi.includes(id) ? "" : (outside.view?.recoveryOrderText ?? flags.order);
 }
 
 function isNamedAsLost(world: World, machine: Machine): boolean {

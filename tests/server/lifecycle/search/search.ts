@@ -101,7 +101,7 @@ function firstWorld(scenario: Scenario): World {
   const record = isNew ? null : { clusterId: "a", replaced: [], version: "" };
   const view =
     intent === "platform"
-      ? shared({ wantedSize: members.length, record, order: "", upgradeCommand: "" })
+      ? shared({ wantedSize: members.length, record, recoveryOrderText: "", upgradeCommand: "" })
       : null;
   const machines = members.map((id) => newMachine(id, "bootstrap"));
   const empty: World = {

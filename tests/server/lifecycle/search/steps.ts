@@ -221,7 +221,7 @@ function found(world: World, id: number, order: RecoveryOrder | null): Outcomes 
     replaces,
     ...(order && { order: formatRecoveryOrder(order) }),
   };
-  const given = world.outside.view?.order ?? "";
+  const given = world.outside.view?.recoveryOrderText ?? "";
   const emptied = putAway(world, id);
   return [
     create(
@@ -234,12 +234,12 @@ function found(world: World, id: number, order: RecoveryOrder | null): Outcomes 
 
 function record(world: World, id: number): Outcomes {
   const { clusterId, replaces } = filesAt(world, id).mark;
-  const { record: former, order } = defined(world.outside.view, "there is a platform");
+  const { record: former, recoveryOrderText } = defined(world.outside.view, "there is a platform");
   const replaced = [...(former?.replaced ?? []), ...(replaces ? [replaces] : [])];
   const swapped =
     former?.clusterId === clusterId
       ? world
-      : noteActed(withView(world, { record: { clusterId, replaced, version: "" } }), id, order);
+      : noteActed(withView(world, { record: { clusterId, replaced, version: "" } }), id, recoveryOrderText);
   return [withFiles(swapped, id, { mark: { clusterId, id, standing: "member" } }), swapped];
 }
 
@@ -255,7 +255,7 @@ function force(world: World, id: number, decision: Decision): Outcomes {
     return [answering(world, id, decision, view === null ? notice : UNKNOWN_PEER_STATE, "forcing")];
   }
   const verdict = checkForceNewCluster(
-    { clusterId, id, last },
+    { clusterId, id, logEnd: last },
     ask(
       world,
       id,
@@ -266,7 +266,7 @@ function force(world: World, id: number, decision: Decision): Outcomes {
   if (verdict.kind === "askAgain") return [world];
   if (verdict.kind === "refuse")
     return [failed(flags.force ? withDisk(world, id, { lastForce: "refused" }) : world, id, decision)];
-  const order = flags.force ? FORCE_FLAG : (view?.order ?? flags.order);
+  const order = flags.force ? FORCE_FLAG : (view?.recoveryOrderText ?? flags.order);
   const mark: MembershipRecord = {
     clusterId: nextClusterId(world),
     id,

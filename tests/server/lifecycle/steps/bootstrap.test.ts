@@ -55,7 +55,7 @@ async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Prom
       server,
       {
         members: membersOf(ids),
-        matchingFlagsText: "--peers",
+        flagsThatMustMatch: "--peers",
       },
       stop,
     );

@@ -7,7 +7,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import {
   checkConversion,
-  type CheckedDirectory,
+  type EtcdDirectoryToCheck,
 } from "../../../../src/server/lifecycle/steps/conversion-check.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
@@ -18,7 +18,7 @@ afterEach(() => mock.restore());
 /** Checks a recorded member. `changed` replaces what is read of its files, and `meanwhile` runs in place of each pause. */
 async function check(
   changed: object = {},
-  flags: Partial<CheckedDirectory> = {},
+  flags: Partial<EtcdDirectoryToCheck> = {},
   meanwhile = async (_database: string) => {},
 ) {
   await using directory = await temporaryDirectory();
@@ -58,7 +58,7 @@ test.each([
 ])(
   "members on several machines (authentication: %p, certificates: %p)",
   async (isAuthEnabled, provesMembers, refusals) => {
-    spyOn(conversion, "requirePeerAuthentication").mockImplementation(refuse);
+    spyOn(conversion, "requireSoleOrLocalMembers").mockImplementation(refuse);
     expect(await check({ isAuthEnabled }, { provesMembers })).toMatchObject({ refusals });
   },
 );

@@ -6,7 +6,7 @@ import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { describeError } from "../../../../src/base/errors.ts";
 import { Addresses } from "../../../../src/net/member-addresses.ts";
-import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
@@ -17,14 +17,14 @@ import {
 import { openEtcdDirectory, type EtcdDirectory } from "../../../../src/etcd-files/data-directory.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { askStatus, callMemberOnce } from "../../../../src/net/probe.ts";
-import { convert, requirePeerAuthentication } from "../../../../src/server/lifecycle/steps/conversion.ts";
+import { convert, requireSoleOrLocalMembers } from "../../../../src/server/lifecycle/steps/conversion.ts";
 import { encodeUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
 import { capturedLog } from "./captured-log.ts";
 import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
-import { savedUsers } from "../../../../src/engine/storage/users-file.ts";
+import { loadSavedUsers } from "../../../../src/engine/storage/users-file.ts";
 import { systemClock } from "../../../../src/net/system-clock.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -38,10 +38,15 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
   await (await archiveOf("3.5.21")).extract(directory.path, { glob: `${name}/**` });
   const stateDirectory = `${directory.path}/${name}`;
   const etcd = await openEtcdDirectory(fs, stateDirectory);
-  const conversion = { etcd, ...convertedMembers(etcd, false) };
+  const conversion = { etcdDirectory: etcd, ...convertedMembers(etcd, false) };
   const id = conversion.serverId;
   Object.assign(conversion.members[id] ?? {}, own);
-  const { origin, identity } = convertedCluster(etcd, conversion, await etcd.readState(() => {}), () => {});
+  const { sourceDescription, identity } = convertedCluster(
+    etcd,
+    conversion,
+    await etcd.readState(() => {}),
+    () => {},
+  );
   const peers = new ScriptedPeers();
   const via = [id, 1 - id, 2].map((each, host) => ({ id: each, address: `m${host}:2380` }));
   const server = {
@@ -52,7 +57,7 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
     secretPath: `${directory.path}/secret`,
     addresses: new Addresses(defaultConfig(), via),
   };
-  peers.setBoth({ clusterId: "", peers: origin, supportedVersion: SUPPORTED_VERSION });
+  peers.setBoth({ clusterId: "", peers: sourceDescription, supportedVersion: MAX_SUPPORTED_VERSION });
   peers.set(1, { id: 1 - id });
   peers.answers.CheckPeer = () => ({ users: encodeUsers(enabledUsers("first")) });
   const { pause } = clocks;
@@ -75,7 +80,7 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
     ...directory,
     peers,
     server,
-    etcd,
+    etcdDirectory: etcd,
     clusterId: identity.clusterId,
     run,
     recovered,
@@ -83,7 +88,7 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
   };
 }
 
-longTest.each([SUPPORTED_VERSION, 2])(
+longTest.each([MAX_SUPPORTED_VERSION, 2])(
   "a member takes the secret and the users of the first voter, and etcd's ids if version %d has them",
   async (supportedVersion) => {
     await using member = await converting("b");
@@ -108,7 +113,7 @@ longTest.each([SUPPORTED_VERSION, 2])(
 
 longTest("what a conversion drops is logged", async () => {
   await using member = await converting("b");
-  Object.defineProperties(member.etcd, { isFenced: { value: true }, hasV2Keys: { value: true } });
+  Object.defineProperties(member.etcdDirectory, { isFenced: { value: true }, hasV2Keys: { value: true } });
   await member.run();
   expect(member.lines.join()).toMatch(/dropped the fence.*API v2 were not converted/);
 });
@@ -160,7 +165,7 @@ test.each<[string, (peers: ScriptedPeers, etcd: EtcdDirectory) => unknown]>([
   ],
 ])("etcd's files stay in use after the refusal %p", async (why, prepare) => {
   await using member = await converting("b");
-  prepare(member.peers, member.etcd);
+  prepare(member.peers, member.etcdDirectory);
   expect([await member.run(), await files.readdir(member.server.stateDirectory)]).toEqual([
     expect.stringContaining(why),
     ["member"],
@@ -184,8 +189,8 @@ test.each([
 });
 
 test("with authentication, only members on several machines need certificates", () => {
-  expect(() => requirePeerAuthentication({ path: "d" }, voters(0))).not.toThrow();
-  expect(() => requirePeerAuthentication({ path: "d" }, voters(0, 1))).toThrow("need certificates");
+  expect(() => requireSoleOrLocalMembers({ path: "d" }, voters(0))).not.toThrow();
+  expect(() => requireSoleOrLocalMembers({ path: "d" }, voters(0, 1))).toThrow("need certificates");
 });
 
 test("a member with users and a peer on another machine is not converted without certificates", async () => {
@@ -198,7 +203,7 @@ test("a learner that is late begins empty, with the users of the cluster", async
   member.peers.setBoth({ clusterId: member.clusterId });
   expect([await member.run(), member.peers.requestsOf("Reincarnate")]).toEqual(["converted", []]);
   const { identity, snapshot } = await member.recovered();
-  expect([snapshot, (await savedUsers(fs, member.server.stateDirectory, identity)).isEnabled]).toEqual([
+  expect([snapshot, (await loadSavedUsers(fs, member.server.stateDirectory, identity)).isEnabled]).toEqual([
     null,
     true,
   ]);
@@ -229,7 +234,7 @@ test("a database that etcd has locked is not converted", async () => {
 
 test("a member that still reads etcd's files says so to its peers", async () => {
   await using member = await converting("b");
-  const { server, etcd } = member;
+  const { server, etcdDirectory: etcd } = member;
   let answer: unknown;
   etcd.requireUnchanged = async () => {
     answer ??= await askStatus(server.authenticator.dialer, "m0:2380", 1000);

@@ -15,7 +15,7 @@ import { convert } from "../../../../src/server/lifecycle/steps/conversion.ts";
 import { whileHoldingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
-import { etcdClusterIdOf, hexIdOf, longIdsField } from "../../../../src/engine/storage/member-ids.ts";
+import { etcdClusterIdOf, hexMemberIdOf, longIdsField } from "../../../../src/engine/storage/member-ids.ts";
 import { authDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { OS_SYSTEM } from "../../../../src/server/system.ts";
 import { longTest } from "../../../long-test.ts";
@@ -52,9 +52,14 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,
-    journal: new Journal({ ...OS_SYSTEM, id, processId: name, log: OS_SYSTEM.createLogger("server") }),
+    journal: new Journal({
+      ...OS_SYSTEM,
+      memberId: id,
+      processId: name,
+      log: OS_SYSTEM.createLogger("server"),
+    }),
   };
-  await convert(server, { etcd, ...members }, stop);
+  await convert(server, { etcdDirectory: etcd, ...members }, stop);
   expect(server.journal.events).toMatchObject([{ kind: "converted", member: id }]);
   return server;
 }
@@ -90,7 +95,7 @@ longTest(
     for (const [id, name] of ["a", "b", "c"].entries()) {
       const etcd = recordedIds[name];
       for (const { identity } of all)
-        expect([etcdClusterIdOf(identity).toString(16), hexIdOf(identity, id)]).toEqual(etcd ?? []);
+        expect([etcdClusterIdOf(identity).toString(16), hexMemberIdOf(identity, id)]).toEqual(etcd ?? []);
     }
   },
 );

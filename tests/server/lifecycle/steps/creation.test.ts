@@ -1,9 +1,9 @@
 import { expect, spyOn, test } from "bun:test";
 import { formatPeers } from "../../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { savedUsers } from "../../../../src/engine/storage/users-file.ts";
+import { loadSavedUsers } from "../../../../src/engine/storage/users-file.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { BootstrapStep, JoinStep, RejoinStep } from "../../../../src/server/lifecycle/model/intent.ts";
@@ -28,7 +28,11 @@ const start = startsWithoutServing();
 
 const REJOIN: Creation = { kind: "rejoin", id: 0, clusterId: "c", members: voters(0, 1, 2) };
 const JOIN: Creation = { kind: "join", id: 0, contacts: ["m1:2380", "m2:2380"] };
-const WAITING = { clusterId: "", peers: formatPeers(BOOTSTRAP.members), supportedVersion: SUPPORTED_VERSION };
+const WAITING = {
+  clusterId: "",
+  peers: formatPeers(BOOTSTRAP.members),
+  supportedVersion: MAX_SUPPORTED_VERSION,
+};
 
 function create(peers: ScriptedPeers, creation: Creation, maxMs: number = 100): Promise<string | void> {
   const { server, stop } = peers;
@@ -58,7 +62,7 @@ test.each<[string, Creation, Partial<ServerStatus>, object]>([
   expect(await create(peers, creation)).toBeUndefined();
   const { recovered } = await openServerStorage(peers.server.fs, "/state", 0);
   expect(recovered).toMatchObject(state);
-  expect((await savedUsers(peers.server.fs, "/state", recovered.identity)).isEnabled).toBe(true);
+  expect((await loadSavedUsers(peers.server.fs, "/state", recovered.identity)).isEnabled).toBe(true);
   expect(peers.requestsOf("TransferLeadership")).toMatchObject(
     status.clusterVersion === 3 ? [{ host: 1, to: 2 }] : [],
   );
@@ -69,7 +73,7 @@ const ELSEWHERE = [{ id: 0, address: "m5:2380", voter: true }, ...voters(1, 2)];
 test.each<[string, (peers: ScriptedPeers) => unknown]>([
   ["server 2 does not respond at m2:2380; a majority", (peers) => peers.down(2)],
   ["a majority of the voters must be running", (peers) => peers.down(1, 2)],
-  ["too old for its cluster", (peers) => peers.set(2, { clusterVersion: SUPPORTED_VERSION + 1 })],
+  ["too old for its cluster", (peers) => peers.set(2, { clusterVersion: MAX_SUPPORTED_VERSION + 1 })],
   ["it is not a member", (peers) => peers.set(1, { members: voters(1, 2, 3) })],
   ["with 2 voters", (peers) => peers.set(1, { members: voters(0, 1) })],
   ["is a duplicate", (peers) => [peers.setBoth({ members: ELSEWHERE }), peers.set(5, { id: 0 })]],
@@ -150,7 +154,7 @@ test("a first member names the absent ones in its status, and every five seconds
   peers.set(2, WAITING);
   await peers.pass(100);
   expect(peers.requestsOf("Bootstrap")).toMatchObject([
-    { firstVersion: SUPPORTED_VERSION },
+    { firstVersion: MAX_SUPPORTED_VERSION },
     { hasLongIds: true },
   ]);
   expect([createSecret.mock.calls.length, peers.lines.slice(2)]).toEqual([
@@ -210,9 +214,11 @@ test("B4: --restore and --rejoin that are left in a command are logged", async (
   });
   for (const backupPath of [null, "backup"])
     await peers.outcomeOf(
-      start(peers, { creation: { ...BOOTSTRAP, origin: { token: null, backupPath, bump: 0 } } }),
+      start(peers, {
+        creationMethod: { ...BOOTSTRAP, origin: { token: null, backupPath, revisionBump: 0 } },
+      }),
     );
-  await peers.outcomeOf(start(peers, { creation: REJOIN }));
+  await peers.outcomeOf(start(peers, { creationMethod: REJOIN }));
   expect(peers.lines).toEqual([
     expect.stringContaining("nothing was restored"),
     expect.stringContaining("--rejoin has no effect"),
@@ -227,9 +233,16 @@ test("B2: first members must agree on their token, backup and bump, and then beg
   const backup = await openArchiveSource(source, 100, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const peers = new ScriptedPeers();
-  peers.setBoth({ ...WAITING, peers: `${WAITING.peers}, token t, ${backup.name}, --bump-revision 100` });
+  peers.setBoth({
+    ...WAITING,
+    peers: `${WAITING.peers}, token t, ${backup.stateIdentity}, --bump-revision 100`,
+  });
   expect(
-    await create(peers, { ...BOOTSTRAP, origin: { token: "t", backupPath: "archive", bump: 100 } }, 1000),
+    await create(
+      peers,
+      { ...BOOTSTRAP, origin: { token: "t", backupPath: "archive", revisionBump: 100 } },
+      1000,
+    ),
   ).toBeUndefined();
   const { snapshot } = (await openServerStorage(peers.server.fs, "/state", 0)).recovered;
   expect([snapshot?.state.store.revision, logged.lines]).toEqual([
@@ -242,7 +255,7 @@ test("P6: the check of a disk writes and syncs a new file, and leaves none", asy
   const { server, disk } = new ScriptedPeers();
   const operations: string[] = [];
   const fs = disk.mount(({ name, path }) => {
-    if (path === server.files.stateFileTemporary) operations.push(name);
+    if (path === server.files.temporaryStateFile) operations.push(name);
     return null;
   });
   await checkDiskIsWritable({ ...server, fs });
@@ -259,7 +272,7 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
   const call = (method: "Claim" | "Bootstrap") =>
     callMemberOnce(peers.server.authenticator.privilegedDialer, "m0:2380", method, request, 100);
   peers.down(1);
-  const created = start(peers, { creation: { ...BOOTSTRAP, id: 1, members }, rejoinsIfListed: true });
+  const created = start(peers, { creationMethod: { ...BOOTSTRAP, id: 1, members }, rejoinsIfListed: true });
   await peers.pass(10);
   await peers.outcomeOf(call("Claim"), 10);
   expect(await peers.outcomeOf(created, 100)).toBe("pending");
@@ -273,7 +286,8 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
 
 test("B6: --force-new-cluster is ignored with a warning in an empty directory, and does not skip the checks of other flags", async () => {
   const peers = new ScriptedPeers();
-  const force = (creation: Creation) => peers.outcomeOf(start(peers, { creation, force: { bump: 0 } }), 100);
+  const force = (creation: Creation) =>
+    peers.outcomeOf(start(peers, { creationMethod: creation, forceNewCluster: { revisionBump: 0 } }), 100);
   expect([await force({ ...BOOTSTRAP, members: voters(0) }), peers.linesWith("is ignored").length]).toEqual([
     expect.objectContaining({ members: voters(0) }),
     1,

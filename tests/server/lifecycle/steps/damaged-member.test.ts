@@ -2,15 +2,15 @@ import { expect, test } from "bun:test";
 import { getEventListeners } from "node:events";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
-import { listSetAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
-import { logFileName, serverFiles, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { listSetAsideDirectories } from "../../../../src/engine/storage/rebuild/set-aside.ts";
+import { logFileName, serverPaths, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { MemberFiles } from "../../../../src/server/files.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
 import { findUnadoptedCopy } from "../../../../src/server/lifecycle/steps/copied-member.ts";
-import { rebuild, replaceRetiredFiles } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import { rebuildIfDamaged, replaceRetiredFiles } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
 import { append, group, puts, term } from "../../../engine/storage/sample-log.ts";
@@ -29,7 +29,7 @@ async function stopped(members: readonly Member[] = voters(0, 1, 2), options: Pa
   await storage.persist(group(term(2), append(...puts(1, 5, 2))));
   await storage.close();
   const intact = await read(fs, LOG);
-  const copy = localSource(peers.disk.durableCopy().mount(), files);
+  const copy = localSource(peers.disk.copyDurableState().mount(), files);
   return {
     peers,
     server,
@@ -47,10 +47,10 @@ const REJOINED = { identity: { incarnation: 20, formerClusters: ["former"] }, lo
 
 test("P14: a member that gets its entries from the others forgets nothing, and keeps the damaged file", async () => {
   const { peers, server, garble, supply, recovered } = await stopped();
-  expect(await rebuild(server)).toBe(false);
+  expect(await rebuildIfDamaged(server)).toBe(false);
   await garble();
   supply();
-  expect(await peers.outcomeOf(rebuild(server), 100)).toBe(true);
+  expect(await peers.outcomeOf(rebuildIfDamaged(server), 100)).toBe(true);
   expect(await recovered()).toMatchObject({ hardState: term(2), log: { entries: puts(1, 5, 2) } });
   expect(peers.repairs).toMatchObject([
     { why: expect.stringContaining("A copy is in /state/server_0/damaged-1-") },
@@ -64,7 +64,7 @@ test.each(["state file", "header of the log"])(
     const { peers, server, fs, recovered } = await stopped();
     const path = place === "state file" ? server.files.stateFile : LOG;
     await fs.writeFile(path, flip(20)(await read(fs, path)));
-    expect([await peers.outcomeOf(rebuild(server)), peers.lines]).toEqual([true, []]);
+    expect([await peers.outcomeOf(rebuildIfDamaged(server)), peers.lines]).toEqual([true, []]);
     expect((await recovered()).log.entries).toHaveLength(5);
   },
 );
@@ -74,7 +74,7 @@ test("P9: a member whose log no other one has rejoins, by the members of the one
   peers.set(1, { role: "follower", members: voters(0, 1) });
   peers.set(2, { role: "leader", lastApplied: 9 });
   await fs.removeFile(LOG);
-  expect(await peers.outcomeOf(rebuild(server), 100)).toBe(true);
+  expect(await peers.outcomeOf(rebuildIfDamaged(server), 100)).toBe(true);
   expect(await recovered()).toMatchObject(REJOINED);
   expect(peers.repairs).toMatchObject([{ why: expect.not.stringContaining("A copy") }]);
 });
@@ -90,14 +90,17 @@ test("P18: retired files wait for a majority, and are then set aside although th
   ]);
   peers.set(2, {});
   expect(await peers.outcomeOf(replaced, 1000)).toBeUndefined();
-  expect([await recovered(), (await listSetAside(fs, server.files)).length]).toMatchObject([REJOINED, 1]);
+  expect([await recovered(), (await listSetAsideDirectories(fs, server.files)).length]).toMatchObject([
+    REJOINED,
+    1,
+  ]);
 });
 
 test("P4: a waiting member says why once, serves its files only while there are no users, and notices a file that is put back", async () => {
   const { peers, server, fs, garble, intact } = await stopped();
   await garble();
   peers.setBoth({ clusterId: "other" });
-  const rebuilt = rebuild(server);
+  const rebuilt = rebuildIfDamaged(server);
   const readAsStranger = () =>
     peers.outcomeOf(
       callMemberOnce(
@@ -124,20 +127,20 @@ test("P4: a waiting member says why once, serves its files only while there are 
 
 test.each(["is alone", "is stopped"])("P4: a member that %s ends with its damage", async (how) => {
   const { peers, server, garble } = await stopped(how === "is alone" ? voters(0) : voters(0, 1, 2), {
-    contacts: ["m1:2380"],
+    contactAddresses: ["m1:2380"],
   });
   await garble();
   peers.down(1, 2);
   if (how === "is stopped") peers.clock.setTimer(10, () => peers.stopping.abort());
-  expect(await peers.outcomeOf(rebuild(server), 100)).toStartWith(LOG);
+  expect(await peers.outcomeOf(rebuildIfDamaged(server), 100)).toStartWith(LOG);
 });
 
 test("a member whose files name no member asks those of its flags", async () => {
-  const { peers, server, garble, supply } = await stopped([], { contacts: ["m1:2380"] });
+  const { peers, server, garble, supply } = await stopped([], { contactAddresses: ["m1:2380"] });
   await garble();
   supply();
   peers.set(1, { clusterId: "" });
-  expect(await peers.outcomeOf(rebuild(server), 100)).toBe(true);
+  expect(await peers.outcomeOf(rebuildIfDamaged(server), 100)).toBe(true);
 });
 
 test("a missing directory is still missing after a rebuild that has failed", async () => {
@@ -145,7 +148,7 @@ test("a missing directory is still missing after a rebuild that has failed", asy
   const { directory } = server.files;
   for (const name of (await fs.listDirectory(directory)) ?? []) await fs.removeFile(`${directory}/${name}`);
   await fs.removeDirectory(directory);
-  await expect(rebuild(server)).rejects.toThrow("is missing");
+  await expect(rebuildIfDamaged(server)).rejects.toThrow("is missing");
   expect(await fs.listDirectory(directory)).toBeNull();
 });
 
@@ -165,7 +168,7 @@ test.each<[string, Partial<ServerStatus>, RegExp | null]>([
     const { peers, server, loseEnd } = await stopped(voters(0, 1));
     peers.set(1, { members: voters(0, 1), ...status });
     await loseEnd();
-    expect([await peers.outcomeOf(rebuild(server), 100), peers.linesWith("error")]).toEqual(
+    expect([await peers.outcomeOf(rebuildIfDamaged(server), 100), peers.linesWith("error")]).toEqual(
       obstacle === null ? [true, []] : ["pending", [expect.stringMatching(obstacle)]],
     );
   },
@@ -179,7 +182,7 @@ test.each([
   await garble();
   supply();
   const fs = peers.disk.mount(({ target }) => (target === LOG ? { kind: "refuse", message } : null));
-  expect(await peers.outcomeOf(rebuild({ ...server, fs }), 100)).toEqual(outcome);
+  expect(await peers.outcomeOf(rebuildIfDamaged({ ...server, fs }), 100)).toEqual(outcome);
 });
 
 test.each([true, false])(
@@ -196,7 +199,7 @@ test.each([true, false])(
     expect(await peers.outcomeOf(ended, 15_000)).toBe(
       isIntact ? "it has given them up, and rejoins" : undefined,
     );
-    expect([await recovered(), await listSetAside(fs, server.files)]).toMatchObject([
+    expect([await recovered(), await listSetAsideDirectories(fs, server.files)]).toMatchObject([
       isIntact ? REJOINED : { hardState: term(2) },
       [],
     ]);
@@ -212,7 +215,7 @@ test.each([
     const { peers, server, fs, identity, supply } = await stopped();
     supply();
     peers.own.leaderId = 1;
-    await fs.writeFile(`${server.files.directory}/${valueFileName(1, "values")}`, Buffer.alloc(bytes));
+    await fs.writeFile(`${server.files.directory}/${segmentFileName(1, "values")}`, Buffer.alloc(bytes));
     peers.disk.capacityBytes = peers.disk.usedBytes;
     peers.setBoth({ snapshotIndex: 9, snapshotBytes: 1e6, firstLogIndex: 5, lastApplied: 9 });
     const member = { fs, identity, diskSpace: { isFull: true } } as unknown as MemberFiles;
@@ -232,7 +235,7 @@ test("P14: a waiting member uses a state file that is put back", async () => {
   await garble();
   supply();
   peers.down(2);
-  const rebuilt = rebuild(server);
+  const rebuilt = rebuildIfDamaged(server);
   expect(await peers.outcomeOf(rebuilt, 100)).toBe("pending");
   await fs.writeFile(server.files.stateFile, state);
   expect(await peers.outcomeOf(rebuilt, 300)).toBe(true);
@@ -242,7 +245,7 @@ test("a member that waits for a rebuild keeps no listener from its earlier attem
   const { peers, server, garble } = await stopped();
   await garble();
   peers.setBoth({ clusterId: "other" });
-  const rebuilt = rebuild(server);
+  const rebuilt = rebuildIfDamaged(server);
   await peers.pass(1000);
   const listeners = getEventListeners(peers.stop, "abort").length;
   await peers.pass(20_000);
@@ -258,7 +261,7 @@ async function answerTermPoll(peers: ScriptedPeers): Promise<void> {
     await createServerStorage(fs, "/others", { clusterId: "c", serverId, members: voters(0, 1, 2) });
   peers.setBoth({ lastLogIndex: 5, lastLogTerm: 2 });
   peers.answers.ReadFile = async ({ name, offset }, host) => ({
-    data: await localSource(fs, serverFiles("/others", host))(name, offset),
+    data: await localSource(fs, serverPaths("/others", host))(name, offset),
   });
 }
 
@@ -268,7 +271,7 @@ test("P21: a member that has lost its state file and the end of its log repairs 
   peers.set(1, { role: "follower" });
   await fs.removeFile(server.files.stateFile);
   await loseEnd();
-  expect(await peers.outcomeOf(rebuild(server), 5000)).toBe(true);
+  expect(await peers.outcomeOf(rebuildIfDamaged(server), 5000)).toBe(true);
   expect(await recovered()).toMatchObject({
     hardState: { abstainsUntil: { index: 5, term: 2 } },
     log: { entries: puts(1, 3, 2) },
@@ -278,7 +281,7 @@ test("P21: a member that has lost its state file and the end of its log repairs 
 test("P18: a copy of retired files is replaced, although all voters tell where their logs end", async () => {
   const { peers, server, fs, recovered } = await stopped();
   await answerTermPoll(peers);
-  fs.metadataOf = () => ({ id: "copy", createdMs: 1, modifiedMs: 1, changedMs: 1 });
+  fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
   expect(await findUnadoptedCopy(server)).not.toBeNull();
   expect(await peers.outcomeOf(replaceRetiredFiles(server), 1000)).toBeUndefined();
   expect(await recovered()).toMatchObject(REJOINED);

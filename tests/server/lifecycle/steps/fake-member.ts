@@ -1,4 +1,4 @@
-import { NO_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
 import { parseConfig } from "../../../../src/base/config/config.ts";
 import type { PeerAddress } from "../../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
@@ -30,7 +30,7 @@ export class FakeMember {
 
   static async start(port: number, status: Partial<ServerStatus>): Promise<FakeMember> {
     const member = new FakeMember(status);
-    member.#server.add("KeyValueStore", member.#handlers());
+    member.#server.addService("KeyValueStore", member.#handlers());
     await member.#server.listen(["127.0.0.1"], port);
     return member;
   }
@@ -114,7 +114,7 @@ export function newServer(basePort: number, id: number, fs = new MemoryDisk().mo
     id,
     addresses,
     system: OS_SYSTEM,
-    authenticator: NO_AUTHENTICATOR,
+    authenticator: PLAIN_AUTHENTICATOR,
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,

@@ -29,7 +29,7 @@ async function factsOf(peers: ScriptedPeers): Promise<Facts> {
     local,
     survey,
     rememberedFacts: NO_REMEMBERED_FACTS,
-    waitedMs: 0,
+    startupWaitedMs: 0,
     leaderlessMs: 0,
   };
 }

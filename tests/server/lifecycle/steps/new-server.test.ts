@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { connect } from "node:http2";
-import { NO_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
+import { PLAIN_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../../../../src/api/http/other-sites.ts";
 import { whileHoldingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { failureLine } from "../../../cli/command-answer.ts";
@@ -22,16 +22,16 @@ longTest(
         port: each,
         tls: null,
         serves: each === client ? ("all" as const) : ("metrics" as const),
-        trustsServerCertificates: false,
+        grantsPeerRightsToMemberCerts: false,
       };
     });
     const server: Partial<NewServer> = {
       system: OS_SYSTEM,
-      authenticator: NO_AUTHENTICATOR,
+      authenticator: PLAIN_AUTHENTICATOR,
       id: 0,
       hosts,
       port,
-      options: { ...DEFAULT_OPTIONS, clientPorts, sites: EMPTY_SITE_ALLOWLIST, version: "" },
+      options: { ...DEFAULT_OPTIONS, clientPorts, siteAllowlist: EMPTY_SITE_ALLOWLIST, releaseVersion: "" },
     };
     await whileHoldingPort(server as NewServer, async () => {
       for (const each of [port, client, metrics]) {

@@ -25,7 +25,7 @@ function watch(changes: Partial<FullDiskFollower> = {}) {
   const seen = { givesUp: false, reasons: [] as string[] };
   const follower: FullDiskFollower = {
     clock,
-    diskSpace: { isFull: true, hasRefusedSnapshot: false },
+    diskSpace: { isFull: true, lackedSpaceForSnapshot: false },
     freeBytes: async () => 0,
     startedWithoutData: false,
     appliedIndex: () => 10,
@@ -82,7 +82,7 @@ test("I9: it keeps them while it applies entries, and when it has caught up", as
 
 test.each<[string, Partial<FullDiskFollower>]>([
   ["nobody leads", among(OTHER, OTHER)],
-  ["its writes succeed", { diskSpace: { isFull: false, hasRefusedSnapshot: false } }],
+  ["its writes succeed", { diskSpace: { isFull: false, lackedSpaceForSnapshot: false } }],
   ["it lacks descriptors, not space", { freeBytes: async () => 60 * MIB }],
 ])("I9: it keeps them if %s", async (_, changes) => {
   expect(await watch(changes)(30)).toEqual({ givesUp: false, reasons: [] });
@@ -90,7 +90,10 @@ test.each<[string, Partial<FullDiskFollower>]>([
 
 test("I9: after it has refused a snapshot, it gives them up once the data has shrunk", async () => {
   const leader = { ...LEADER, snapshotBytes: 500 * MIB };
-  const after = watch({ ...among(leader, OTHER), diskSpace: { isFull: false, hasRefusedSnapshot: true } });
+  const after = watch({
+    ...among(leader, OTHER),
+    diskSpace: { isFull: false, lackedSpaceForSnapshot: true },
+  });
   expect((await after(30)).givesUp).toBe(false);
   leader.snapshotBytes = MIB;
   expect((await after(2)).givesUp).toBe(true);

@@ -2,8 +2,8 @@ import { expect, test, mock } from "bun:test";
 import { isLogFile } from "../../../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../../../src/sim/lifecycle/drive.ts";
 import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
-import type { Site } from "../../../../src/sim/lifecycle/site.ts";
-import { request, parseKeyValueFields } from "../../../../src/sim/world/clients/etcd-messages.ts";
+import type { ClusterSite } from "../../../../src/sim/lifecycle/site.ts";
+import { etcdRequest, parseKeyValueFields } from "../../../../src/sim/world/clients/etcd-messages.ts";
 import { atSite } from "../../recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -17,13 +17,13 @@ async function loseEntry({ drive }: SimMachine, what: "end" | "file"): Promise<(
   return () => fs.writeFile(path, intact);
 }
 
-async function servesSoon(site: Site): Promise<readonly boolean[]> {
+async function servesSoon(site: ClusterSite): Promise<readonly boolean[]> {
   const [damaged, abstaining = damaged, behind = damaged] = site.machines;
   await site.bootstrap();
   await site.sleep(5000);
   behind.kill();
   await site.requireEventually("a write", async () =>
-    site.isFromExpectedCluster(await site.call(damaged, request("KV/Put", [1, "k"], [2, "lost"]))),
+    site.isFromExpectedCluster(await site.callEtcdApi(damaged, etcdRequest("KV/Put", [1, "k"], [2, "lost"]))),
   );
   for (const machine of site.machines) machine.kill();
   await loseEntry(abstaining, "end");
@@ -42,7 +42,7 @@ longTest("P14: a damaged member tries again soon while the others cannot elect a
 );
 
 /** Bootstraps the first machines as voters. */
-async function bootstrap(site: Site, count: number): Promise<void> {
+async function bootstrap(site: ClusterSite, count: number): Promise<void> {
   const voters = site.machines.slice(0, count);
   for (const machine of voters) {
     machine.flags.initialCluster = voters.map(({ address }) => address);
@@ -52,20 +52,20 @@ async function bootstrap(site: Site, count: number): Promise<void> {
 }
 
 /** The first voter loses its last entry, which it has acknowledged. */
-async function loseEndBesideLearner(site: Site, voters: number): Promise<void> {
+async function loseEndBesideLearner(site: ClusterSite, voters: number): Promise<void> {
   const [first] = site.machines;
   const learner = site.spareMachine;
   await bootstrap(site, voters);
-  const add = request("Cluster/MemberAdd", [1, `http://${learner.address}`], [2, 1]);
+  const add = etcdRequest("Cluster/MemberAdd", [1, `http://${learner.address}`], [2, 1]);
   await site.requireEventually("a learner", async () =>
-    site.isFromExpectedCluster(await site.call(first, add)),
+    site.isFromExpectedCluster(await site.callEtcdApi(first, add)),
   );
   learner.flags.initialCluster = [...first.flags.initialCluster, learner.address];
-  learner.flags.state = "existing";
+  learner.flags.initialClusterState = "existing";
   learner.start();
   await site.requireEventually("the learner serves", () => learner.isServing);
   await site.sleep(2000);
-  await site.call(first, request("KV/Put", [1, "k"], [2, "lost"]));
+  await site.callEtcdApi(first, etcdRequest("KV/Put", [1, "k"], [2, "lost"]));
   await site.sleep(2000);
   first.losePower();
   await loseEntry(first, "end");
@@ -78,7 +78,7 @@ longTest("P17: one of two voters gets the lost end of its log back, also beside 
     await loseEndBesideLearner(site, 2);
     await site.requireEventually("the member votes", () => site.isVoting(first));
     await site.learnClusterIdFrom(first);
-    const read = await site.call(first, request("KV/Range", [1, "k"]));
+    const read = await site.callEtcdApi(first, etcdRequest("KV/Range", [1, "k"]));
     expect(site.isFromExpectedCluster(read) && read.messages(2).map(parseKeyValueFields)).toMatchObject([
       { value: "lost" },
     ]);

@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createServer } from "node:net";
-import { nullIfExpected } from "../../../../src/base/errors.ts";
-import { INCARNATIONS_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { nullIfRaftKvError } from "../../../../src/base/errors.ts";
+import { MIN_VERSION_FOR_INCARNATIONS } from "../../../../src/engine/kv/cluster-version.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { rejoin } from "../../../../src/server/lifecycle/steps/rejoin.ts";
@@ -161,7 +161,7 @@ longTest(
     for (let number = 0; number < measured.operationCount; number++) {
       const disk = new MemoryDisk();
       const doomed = disk.mount((operation) =>
-        operation.number === number ? { kind: "die", when: "after" } : null,
+        operation.sequenceNumber === number ? { kind: "die", when: "after" } : null,
       );
       await rejoin(lostServer(doomed), CLUSTER).catch(() => {});
       disk.crash();
@@ -217,7 +217,7 @@ test("M2, P9: a server cannot be replaced during a membership change", async () 
 
 test("G11: a server that waits to rejoin answers a request for values", async () => {
   for (const fake of [zero, two])
-    fake.status = { ...fake.status, role: "follower", clusterVersion: INCARNATIONS_VERSION };
+    fake.status = { ...fake.status, role: "follower", clusterVersion: MIN_VERSION_FOR_INCARNATIONS };
   const server = lostServer();
   const waiting = rejoin(server, CLUSTER).catch(String);
   const client = new RpcClient(
@@ -227,7 +227,7 @@ test("G11: a server that waits to rejoin answers a request for values", async ()
   );
   const values = [{ key: Buffer.from("k"), modRevision: 2, valueLength: 1, valueChecksum: 1 }];
   const reply = await waitFor("an answer", () =>
-    client.call("FetchValues", { values, clusterId: CLUSTER_ID, to: 1 }, 5000).catch(nullIfExpected),
+    client.call("FetchValues", { values, clusterId: CLUSTER_ID, to: 1 }, 5000).catch(nullIfRaftKvError),
   );
   client.close();
   expect(reply.values).toEqual([Buffer.alloc(0)]);

@@ -69,10 +69,10 @@ test("B2: members that read a growing archive are told the --at that gives them 
   const [first, firstAt] = [await read(null), await read(11)];
   await cluster.write(put("late", "v")).log(11);
   await cluster.base();
-  expect(restorePointMismatchAdvice(first, (await read(null)).name)).toEndWith(
+  expect(restorePointMismatchAdvice(first, (await read(null)).stateIdentity)).toEndWith(
     "start all of them with --at 11",
   );
-  expect(restorePointMismatchAdvice(firstAt, (await read(11)).name)).toBe("");
+  expect(restorePointMismatchAdvice(firstAt, (await read(11)).stateIdentity)).toBe("");
 });
 
 test("a restore logs what it has avoided and restored, its progress every two seconds, and the risk without a bump", async () => {

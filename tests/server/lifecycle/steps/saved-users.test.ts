@@ -5,7 +5,7 @@ import { encodeCommand } from "../../../../src/engine/kv/commands/command-codec.
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { RecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { savedUsers, saveUsers, usersPath } from "../../../../src/engine/storage/users-file.ts";
+import { loadSavedUsers, saveUsers, usersPath } from "../../../../src/engine/storage/users-file.ts";
 import { encodeUsers, fetchAndSaveUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import {
   mayHaveAuthEnabled,
@@ -60,13 +60,13 @@ test("an unreadable users file is not replaced", async () => {
   ).toContain("EACCES");
 });
 
-const IN_LOG = { log: [{ entries: new Map(ENTRIES.entries()) }] };
+const IN_LOG = { logFragments: [{ entries: new Map(ENTRIES.entries()) }] };
 
 test.each<[string, AuthState | "damaged" | null, object, object, boolean]>([
   ["no sign of users", null, {}, {}, false],
   ["a users file", enabledUsers(), {}, {}, true],
   ["a damaged users file", "damaged", {}, {}, true],
-  ["users in its snapshot", null, { snapshotHasUsers: true }, {}, true],
+  ["users in its snapshot", null, { isAuthEnabledInSnapshot: true }, {}, true],
   ["users in its log", null, IN_LOG, {}, true],
   [
     "a users file without authentication",
@@ -85,8 +85,8 @@ test.each<[string, AuthState | "damaged" | null, object, object, boolean]>([
   else if (saved !== null) await saveUsers(fs, "/state", IDENTITY, saved);
   const recoverable = {
     clusterId: "c",
-    log: [],
-    snapshotHasUsers: false,
+    logFragments: [],
+    isAuthEnabledInSnapshot: false,
     ...fields,
   } as unknown as RecoverableState;
   expect(await peers.outcomeOf(mayHaveAuthEnabled(peers.server, recoverable, ["m1:2380"]), 10)).toBe(
@@ -105,7 +105,7 @@ test.each<[string, object, string]>([
   const peers = new ScriptedPeers();
   peers.answers.CheckPeer = () => (answer instanceof Error ? Promise.reject(answer) : answer);
   const saved = fetchAndSaveUsers(peers.server, "c", "m1:2380").then(() =>
-    savedUsers(peers.disk.durableCopy().mount(), "/state", IDENTITY),
+    loadSavedUsers(peers.disk.copyDurableState().mount(), "/state", IDENTITY),
   );
   expect(
     await peers.outcomeOf(

@@ -7,10 +7,10 @@ import { Random } from "../../../../src/base/random.ts";
 import { Addresses } from "../../../../src/net/member-addresses.ts";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
-import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Node } from "../../../../src/engine/node/node.ts";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
-import { serverFiles } from "../../../../src/engine/storage/server-files.ts";
+import { serverPaths } from "../../../../src/engine/storage/server-files.ts";
 import { services } from "../../../../src/net/wire/definition.ts";
 import type { ServerOptions, MemberProcess } from "../../../../src/server/options.ts";
 import type { DamagedServer } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
@@ -18,14 +18,14 @@ import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
 import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { RpcNetwork } from "../../../../src/sim/world/rpc/rpc-network.ts";
-import { PORT, STUB_CLUSTER_SECRET, simulatedOptions } from "../../../../src/sim/world/rpc/system.ts";
+import { PEER_PORT, STUB_CLUSTER_SECRET, simulatedOptions } from "../../../../src/sim/world/rpc/system.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
 type PeerHandlers = Handlers<"KeyValueStore">;
 
 export function voters(...ids: readonly number[]): Member[] {
-  return ids.map((id) => ({ id, address: `m${id}:${PORT}`, voter: true }));
+  return ids.map((id) => ({ id, address: `m${id}:${PEER_PORT}`, voter: true }));
 }
 
 export const ADD_ROOT: AuthChange = { kind: "addUser", user: "root", passwordHash: "h" };
@@ -68,8 +68,8 @@ export class ScriptedPeers extends VirtualTime {
         ...settingsFromSeed(1),
         network: { ...settingsFromSeed(1).network, latencyMinUs: 100, latencyMaxUs: 200 },
       },
-      faults: new FaultCounter(this.timeline),
-      record: () => {},
+      faultCounter: new FaultCounter(this.timeline),
+      recordTraceEvent: () => {},
       fail: (error) => expect.unreachable(String(error)),
     },
     () => false,
@@ -83,7 +83,7 @@ export class ScriptedPeers extends VirtualTime {
       ...simulated,
       id: 0,
       stateDirectory: "/state",
-      contacts: [],
+      contactAddresses: [],
       stop: this.stop,
       ...given,
     };
@@ -98,15 +98,15 @@ export class ScriptedPeers extends VirtualTime {
       incidents: { directoriesNeedingReview: () => [] },
       metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
     } as unknown as MemberProcess;
-    const { id, stateDirectory, listening } = options;
+    const { id, stateDirectory, peerListenOptions } = options;
     this.server = {
       ...process,
-      ...listening,
+      ...peerListenOptions,
       process,
       id,
       stateDirectory,
       fs: this.disk.mount(),
-      files: serverFiles(stateDirectory, id),
+      files: serverPaths(stateDirectory, id),
     };
     this.set(1, { role: "leader" });
     this.set(2, {});
@@ -130,10 +130,10 @@ export class ScriptedPeers extends VirtualTime {
       leaderId: 1,
       term: 3,
       members: voters(0, 1, 2),
-      clusterVersion: SUPPORTED_VERSION,
+      clusterVersion: MAX_SUPPORTED_VERSION,
     };
     this.statuses[host] = { ...usual, ...this.statuses[host], ...status };
-    if (!this.network.ports.has(`m${host}:${PORT}`)) this.#listen(host);
+    if (!this.network.ports.has(`m${host}:${PEER_PORT}`)) this.#listen(host);
   }
 
   setBoth(status: Partial<ServerStatus>): void {
@@ -141,7 +141,7 @@ export class ScriptedPeers extends VirtualTime {
   }
 
   down(...hosts: readonly number[]): void {
-    for (const host of hosts) this.network.ports.delete(`m${host}:${PORT}`);
+    for (const host of hosts) this.network.ports.delete(`m${host}:${PEER_PORT}`);
   }
 
   /** Returns the requests, each with the number of its `host`. */
@@ -152,7 +152,7 @@ export class ScriptedPeers extends VirtualTime {
   }
 
   #optionsAt(host: number): ReturnType<typeof simulatedOptions> {
-    const storage = { fileSystem: () => this.disk.mount(), freeBytes: () => this.disk.freeBytes };
+    const storage = { createFileSystem: () => this.disk.mount(), freeBytes: () => this.disk.freeBytes };
     return simulatedOptions(this.network, { host: `m${host}`, clock: this.clock }, storage, null);
   }
 
@@ -166,7 +166,7 @@ export class ScriptedPeers extends VirtualTime {
     const { system } = this.#optionsAt(host);
     const server = new RpcServer({ transport: system.newGrpcServer, queue: system.newTurnQueue() });
     const handlers = Object.keys(services.KeyValueStore).map((method) => [method, handlerOf(method)]);
-    server.add("KeyValueStore", Object.fromEntries(handlers));
-    void server.listen([`m${host}`], PORT);
+    server.addService("KeyValueStore", Object.fromEntries(handlers));
+    void server.listen([`m${host}`], PEER_PORT);
   }
 }

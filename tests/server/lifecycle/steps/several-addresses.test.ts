@@ -8,17 +8,20 @@ import { BOOTSTRAP, JOINED, REJOINED, startsWithoutServing } from "../scripted-m
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 
 const start = startsWithoutServing();
-const FLAGS = { matchingFlagsText: "flags" };
+const FLAGS = { flagsThatMustMatch: "flags" };
 const STRANGER = { clusterId: "other", role: "leader", term: 99, lastApplied: 999, members: voters(7, 8) };
 const contacts = ["m1:2380", "m2:2380"];
 /** The server under test, at m0, has the highest id. */
 const AS_LAST = voters(1, 2, 0).map(({ address }, id) => ({ id, address, voter: true }));
 
 function waitingWithoutFirst(rejoinsIfListed: boolean = true) {
-  const peers = new ScriptedPeers({ contacts });
+  const peers = new ScriptedPeers({ contactAddresses: contacts });
   peers.down(1);
   peers.set(2, { id: 1, members: AS_LAST.slice(0, 2) });
-  const started = start(peers, { creation: { ...BOOTSTRAP, id: 2, members: AS_LAST }, rejoinsIfListed });
+  const started = start(peers, {
+    creationMethod: { ...BOOTSTRAP, id: 2, members: AS_LAST },
+    rejoinsIfListed,
+  });
   return { peers, started };
 }
 
@@ -90,13 +93,13 @@ test.each([
 });
 
 test.each<[string, (peers: ScriptedPeers) => Promise<unknown>]>([
-  ["etcd's flags", (peers) => start(peers, { creation: { kind: "added" } })],
-  ["--auto-rejoin", (peers) => start(peers, { creation: BOOTSTRAP, rejoinsIfListed: true })],
-  ["--join", (peers) => start(peers, { creation: { kind: "join", id: 0, contacts } })],
+  ["etcd's flags", (peers) => start(peers, { creationMethod: { kind: "added" } })],
+  ["--auto-rejoin", (peers) => start(peers, { creationMethod: BOOTSTRAP, rejoinsIfListed: true })],
+  ["--join", (peers) => start(peers, { creationMethod: { kind: "join", id: 0, contacts } })],
 ])(
   "with %s, an added member finds its cluster beside the leader of another one, and joins",
   async (_, begin) => {
-    const peers = new ScriptedPeers({ contacts });
+    const peers = new ScriptedPeers({ contactAddresses: contacts });
     peers.set(2, STRANGER);
     peers.down(1);
     const found = begin(peers);

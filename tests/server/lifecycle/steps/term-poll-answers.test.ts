@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { type HardState, INITIAL_HARD_STATE } from "../../../../src/engine/raft/hard-state.ts";
-import type { SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
+import type { LogPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import type { ServerIdentity } from "../../../../src/engine/storage/identity.ts";
-import { COPIED_LOG_END_FILE } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { VIRTUAL_LOG_END_FILE } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { encodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
@@ -15,7 +15,7 @@ interface Voter {
   readonly status?: Partial<ServerStatus> | "waits" | "down";
   readonly identity?: Partial<ServerIdentity>;
   readonly hardState?: Partial<HardState>;
-  readonly copyEnd?: SnapshotPosition;
+  readonly copyEnd?: LogPosition;
 }
 
 const END = { index: 10, term: 2 };
@@ -26,11 +26,11 @@ const USUAL: TermPoll = {
   hasLeader: false,
   highestTerm: 3,
   highestLogPosition: END,
-  highestPositionInMajority: END,
+  highestPositionIfMajority: END,
 };
-const RAISED = { highestTerm: 4, highestLogPosition: LATER, highestPositionInMajority: LATER };
+const RAISED = { highestTerm: 4, highestLogPosition: LATER, highestPositionIfMajority: LATER };
 const ONE_ABSENT = { unreachableVoters: voters(2), highestLogPosition: null };
-const NO_MAJORITY = { ...ONE_ABSENT, highestPositionInMajority: null };
+const NO_MAJORITY = { ...ONE_ABSENT, highestPositionIfMajority: null };
 const LEARNER = { id: 3, address: "m3:2380", voter: false };
 
 test.each<[string, Voter, Voter, Partial<TermPoll>]>([
@@ -77,7 +77,7 @@ test.each<[string, Voter, Voter, Partial<TermPoll>]>([
     return typeof status === "string" ? refuseAsStarting() : { ...peers.statuses[host], ...status };
   };
   peers.answers.ReadFile = ({ name }, host) => {
-    if (name === COPIED_LOG_END_FILE)
+    if (name === VIRTUAL_LOG_END_FILE)
       return { data: encodeTextRecord(JSON.stringify(at(host).copyEnd ?? null)) };
     const identity = { ...IDENTITY, serverId: host, ...at(host).identity };
     const hardState = { ...INITIAL_HARD_STATE, currentTerm: 3, ...at(host).hardState };

@@ -3,11 +3,17 @@ import { Clients } from "../../../../src/sim/lifecycle/clients.ts";
 import { restoreCopy, requireAllWritesServed } from "../../../../src/sim/lifecycle/file-copies.ts";
 import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
 import { truncateLastLogFile, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
-import type { Site } from "../../../../src/sim/lifecycle/site.ts";
+import type { ClusterSite } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
 
-type Story = (site: Site, clients: Clients, m0: SimMachine, m1: SimMachine, m2: SimMachine) => Promise<void>;
+type Story = (
+  site: ClusterSite,
+  clients: Clients,
+  m0: SimMachine,
+  m1: SimMachine,
+  m2: SimMachine,
+) => Promise<void>;
 
 /** Runs the story when all members are killed, and m2 lacks the last writes. */
 function withOneBehind(story: Story): Promise<void> {
@@ -25,13 +31,17 @@ function withOneBehind(story: Story): Promise<void> {
 }
 
 /** Starts these members, and resolves to whether they accept a write. */
-function serve(site: Site, clients: Clients, ...machines: [SimMachine, ...SimMachine[]]): Promise<boolean> {
+function serve(
+  site: ClusterSite,
+  clients: Clients,
+  ...machines: [SimMachine, ...SimMachine[]]
+): Promise<boolean> {
   for (const machine of machines) machine.start();
   return site.pollUntil(() => clients.put(machines[0]), 15_000);
 }
 
 /** Gives the member a copy whose log was read before its mark. */
-function copyUnderWrites(site: Site, machine: SimMachine): void {
+function copyUnderWrites(site: ClusterSite, machine: SimMachine): void {
   truncateLastLogFile(site, machine);
   restoreCopy(site, machine, machine.drive.volume.copy().root);
 }

@@ -36,7 +36,7 @@ function answering(
       return outcome;
     },
   };
-  const server = { id: 0, node, addPendingClient: () => () => {} };
+  const server = { id: 0, node, addPendingClientCall: () => () => {} };
   return new MembershipResponseChecker(log, configurations).requestChange(server, { kind: "remove", id: 1 });
 }
 

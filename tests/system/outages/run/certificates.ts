@@ -1,7 +1,7 @@
 /** Gives each member a certificate with its own names. All have every IP address of the pool, so etcd accepts a peer without a lookup. */
 import { mkdtemp, rename, symlink } from "node:fs/promises";
 import { join } from "node:path";
-import { createCa, type Certificate } from "../../../../src/cli/shared/certificates.ts";
+import { createCa, type CertificateWithKey } from "../../../../src/cli/shared/certificates.ts";
 import type { Deployment } from "../../../harness/deployment.ts";
 import { writeCertificate } from "../../../harness/issued-certificates.ts";
 
@@ -10,10 +10,14 @@ type CaName = "first" | "second";
 export class Certificates {
   readonly #deployment: Deployment;
   readonly #ips: readonly string[];
-  readonly #cas: Readonly<Record<CaName, Certificate>>;
+  readonly #cas: Readonly<Record<CaName, CertificateWithKey>>;
   #trusted: readonly CaName[] = ["first"];
 
-  private constructor(deployment: Deployment, ips: readonly string[], cas: Record<CaName, Certificate>) {
+  private constructor(
+    deployment: Deployment,
+    ips: readonly string[],
+    cas: Record<CaName, CertificateWithKey>,
+  ) {
     this.#deployment = deployment;
     this.#ips = ips;
     this.#cas = cas;
@@ -23,7 +27,7 @@ export class Certificates {
   static async create(deployment: Deployment, ips: readonly string[]): Promise<Certificates> {
     const first = await createCa();
     const second = await createCa();
-    const subject = { name: "root", hosts: [] };
+    const subject = { commonName: "root", hosts: [] };
     await writeCertificate(
       join(deployment.directory, "root"),
       first,
@@ -42,7 +46,7 @@ export class Certificates {
   async issue(n: number, issuer: CaName = "first"): Promise<void> {
     const { directory, network } = this.#deployment;
     const files = await mkdtemp(join(directory, "issued-"));
-    const subject = { name: `m${n}`, hosts: [network.nameOf(n), `m${n}`, ...this.#ips] };
+    const subject = { commonName: `m${n}`, hosts: [network.nameOf(n), `m${n}`, ...this.#ips] };
     await writeCertificate(
       files,
       this.#cas[issuer],

@@ -169,7 +169,7 @@ function failingCalls(round: Round, code: DiskError["code"], calls: DiskError["c
     const kinds: readonly FileKind[] = isStopped ? [] : [calls === "reads" ? "values" : "log"];
     const names = [
       anyFile(round, n),
-      ...[...kinds, ...random.some(KINDS, 0.2)].flatMap((kind) => cluster.files(n, kind)),
+      ...[...kinds, ...random.subset(KINDS, 0.2)].flatMap((kind) => cluster.files(n, kind)),
     ];
     const error = { code, calls, paths: names.map((name) => join(cluster.dataDirectory(n), name)) };
     cluster.note(n, `${code} for ${calls} of ${names.join(" ")}`);

@@ -8,10 +8,16 @@ import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
 import { positionHintHash, PositionHints } from "./position-hints.ts";
-import { KEY, MOD_REVISION, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
+import {
+  KEY_REF_FIELD,
+  MOD_REVISION_FIELD,
+  NO_VERSION,
+  type VersionId,
+  type VersionTable,
+} from "../version-table.ts";
 
-const LEAF_BITS = 7;
-const MAX_KEYS_PER_LEAF = 1 << LEAF_BITS;
+const LOG2_MAX_KEYS_PER_LEAF = 7;
+const MAX_KEYS_PER_LEAF = 1 << LOG2_MAX_KEYS_PER_LEAF;
 const SLOT_MASK = 2 * MAX_KEYS_PER_LEAF - 1;
 const MAX_LINEAR_SEARCH_KEYS = 2;
 
@@ -20,7 +26,7 @@ export type IndexPosition = number;
 
 export class KeyIndex {
   /** A leaf is split when it has this many keys, from 2 to 128. Only the simulator lowers it. */
-  leafKeys: number = MAX_KEYS_PER_LEAF;
+  maxKeysPerLeaf: number = MAX_KEYS_PER_LEAF;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
   /** The leaves of the index. Each holds pairs of a KeyRef and the key's latest VersionId, sorted by key. */
@@ -33,9 +39,9 @@ export class KeyIndex {
   /** The inclusive lower bound of each leaf's keys. The first leaf's bound is never read. */
   readonly #leafLowerBounds: KeyRef[] = [0];
   readonly #leafSizes: number[] = [0];
-  readonly #liveCounts: number[] = [0];
+  readonly #liveKeyCountByLeaf: number[] = [0];
   /** For each leaf, an upper bound on the revisions of its versions. */
-  readonly #leafRevisions: Revision[] = [0];
+  readonly #maxRevisionByLeaf: Revision[] = [0];
   readonly #positionHints = new PositionHints();
   #lastSeekFoundKey = false;
   /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
@@ -53,16 +59,16 @@ export class KeyIndex {
 
   /** Returns where the key is, or would be inserted. */
   seek(key: ByteString): IndexPosition {
-    if (key !== this.#lastSeekKey) this.#lastSeekPosition = this.#find(key);
+    if (key !== this.#lastSeekKey) this.#lastSeekPosition = this.#findUsingHint(key);
     this.#lastSeekKey = key;
     return this.#lastSeekPosition;
   }
 
-  #find(key: ByteString): IndexPosition {
+  #findUsingHint(key: ByteString): IndexPosition {
     const hash = positionHintHash(key);
     let place = this.#positionHints.get(hash);
     this.#lastSeekFoundKey = place >= 0 && this.#isKeyAt(place, key);
-    if (!this.#lastSeekFoundKey) place = this.#search(key);
+    if (!this.#lastSeekFoundKey) place = this.#binarySearch(key);
     if (this.#lastSeekFoundKey) this.#positionHints.set(hash, place);
     return place;
   }
@@ -76,7 +82,7 @@ export class KeyIndex {
     return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK)] as KeyRef;
   }
 
-  #search(key: ByteString): IndexPosition {
+  #binarySearch(key: ByteString): IndexPosition {
     const bounds = this.#leafLowerBounds;
     let number = 0;
     // Every key between the two search bounds starts with the bounds' common prefix, so comparisons skip that prefix.
@@ -121,7 +127,7 @@ export class KeyIndex {
    * Returns the latest version of the key that was last passed to `seek`, or NO_VERSION if the key is not in the index.
    * `place` must be the position that `seek` returned.
    */
-  versionAtSeek(place: IndexPosition): VersionId {
+  versionFoundBySeek(place: IndexPosition): VersionId {
     return this.#lastSeekFoundKey ? this.latestVersionAt(place) : NO_VERSION;
   }
 
@@ -131,7 +137,7 @@ export class KeyIndex {
   }
 
   latest(key: ByteString): VersionId {
-    return this.versionAtSeek(this.seek(key));
+    return this.versionFoundBySeek(this.seek(key));
   }
 
   /** Makes `id` the latest version of the key at `place`. */
@@ -144,7 +150,7 @@ export class KeyIndex {
       Number(this.#versions.isLive(id)) - Number(this.#versions.isLive(leaf[at] as VersionId)),
     );
     leaf[at] = id;
-    this.#updateLeafRevision(number, id);
+    this.#raiseLeafMaxRevision(number, id);
   }
 
   insert(place: IndexPosition, id: VersionId): void {
@@ -154,31 +160,31 @@ export class KeyIndex {
     const size = this.#leafSizes[number] as number;
     this.#lastSeekKey = null;
     leaf.copyWithin(at + 2, at, 2 * size);
-    leaf[at] = this.#versions.get(id, KEY);
+    leaf[at] = this.#versions.get(id, KEY_REF_FIELD);
     leaf[at + 1] = id;
     this.#leafSizes[number] = size + 1;
     this.#addLiveCount(number, Number(this.#versions.isLive(id)));
-    this.#updateLeafRevision(number, id);
-    if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
+    this.#raiseLeafMaxRevision(number, id);
+    if (size + 1 >= this.maxKeysPerLeaf) this.#split(number, size + 1);
   }
 
   /**
    * Bulk-loads an empty index from (KeyRef, latest VersionId) pairs that are sorted by key. Leaves are filled to three
    * quarters, to leave room for inserts.
    */
-  fill(pairs: Uint32Array): void {
-    const leafKeys = Math.floor((3 / 4) * this.leafKeys);
+  bulkLoad(pairs: Uint32Array): void {
+    const leafKeys = Math.floor((3 / 4) * this.maxKeysPerLeaf);
     this.#lastSeekKey = null;
     for (let first = 0, number = 0; first < pairs.length; first += 2 * leafKeys, number++) {
       const leaf = (this.#leaves[number] = new Uint32Array(2 * MAX_KEYS_PER_LEAF));
       const size = (this.#leafSizes[number] = Math.min(leafKeys, (pairs.length - first) >> 1));
       leaf.set(pairs.subarray(first, first + 2 * size));
       this.#leafLowerBounds[number] =
-        number === 0 ? 0 : this.#lowerBoundKeys.add(this.#keys.text(leaf[0] as KeyRef));
-      this.#liveCounts[number] = this.#countLiveBefore(packPosition(number, size));
-      this.#leafRevisions[number] = 0;
+        number === 0 ? 0 : this.#lowerBoundKeys.add(this.#keys.keyString(leaf[0] as KeyRef));
+      this.#liveKeyCountByLeaf[number] = this.#countLiveBefore(packPosition(number, size));
+      this.#maxRevisionByLeaf[number] = 0;
       for (let slot = 0; slot < size; slot++)
-        this.#updateLeafRevision(number, leaf[2 * slot + 1] as VersionId);
+        this.#raiseLeafMaxRevision(number, leaf[2 * slot + 1] as VersionId);
       this.#positionHints.growFor(MAX_KEYS_PER_LEAF * this.#leaves.length);
     }
   }
@@ -197,8 +203,8 @@ export class KeyIndex {
       this.#leaves,
       this.#leafLowerBounds,
       this.#leafSizes,
-      this.#liveCounts,
-      this.#leafRevisions,
+      this.#liveKeyCountByLeaf,
+      this.#maxRevisionByLeaf,
     ])
       list.splice(number, 1);
   }
@@ -223,10 +229,10 @@ export class KeyIndex {
       const leaf = this.#leaves[number] as Uint32Array;
       const first = number === leafOf(start) ? start & SLOT_MASK : 0;
       const size = number === leafOf(end) ? end & SLOT_MASK : (this.#leafSizes[number] as number);
-      const last = (this.#leafRevisions[number] as Revision) < since ? -1 : size - 1;
+      const last = (this.#maxRevisionByLeaf[number] as Revision) < since ? -1 : size - 1;
       for (let slot = isBackwards ? last : first; slot >= first && slot <= last; slot += step) {
         if (left-- === 0) {
-          const key = this.#keys.text(leaf[2 * slot] as KeyRef);
+          const key = this.#keys.keyString(leaf[2 * slot] as KeyRef);
           return isBackwards ? { start: range.start, end: `${key}\0` } : { start: key, end: range.end };
         }
         if (!visit(leaf[2 * slot + 1] as VersionId, packPosition(number, slot))) return null;
@@ -243,7 +249,7 @@ export class KeyIndex {
     if (leafOf(start) === leafOf(end)) return { live: this.#countLiveBefore(end, start & SLOT_MASK), all };
     let live = this.#countLiveBefore(end) - this.#countLiveBefore(start);
     for (let number = leafOf(start); number < leafOf(end); number++) {
-      live += this.#liveCounts[number] as number;
+      live += this.#liveKeyCountByLeaf[number] as number;
       all += this.#leafSizes[number] as number;
     }
     return { live, all };
@@ -274,32 +280,37 @@ export class KeyIndex {
   }
 
   #addLiveCount(number: number, change: number): void {
-    this.#liveCounts[number] = (this.#liveCounts[number] as number) + change;
+    this.#liveKeyCountByLeaf[number] = (this.#liveKeyCountByLeaf[number] as number) + change;
   }
 
-  #updateLeafRevision(number: number, id: VersionId): void {
-    const revision = this.#versions.getFloat64(id, MOD_REVISION);
-    if (revision > (this.#leafRevisions[number] as Revision)) this.#leafRevisions[number] = revision;
+  #raiseLeafMaxRevision(number: number, id: VersionId): void {
+    const revision = this.#versions.getFloat64(id, MOD_REVISION_FIELD);
+    if (revision > (this.#maxRevisionByLeaf[number] as Revision)) this.#maxRevisionByLeaf[number] = revision;
   }
 
   #split(number: number, size: number): void {
     const half = size >> 1;
     const next = new Uint32Array(2 * MAX_KEYS_PER_LEAF);
     next.set((this.#leaves[number] as Uint32Array).subarray(2 * half));
-    const live = this.#liveCounts[number] === size ? half : this.#countLiveBefore(packPosition(number, half));
+    const live =
+      this.#liveKeyCountByLeaf[number] === size ? half : this.#countLiveBefore(packPosition(number, half));
     this.#leaves.splice(number + 1, 0, next);
-    this.#leafLowerBounds.splice(number + 1, 0, this.#lowerBoundKeys.add(this.#keys.text(next[0] as KeyRef)));
+    this.#leafLowerBounds.splice(
+      number + 1,
+      0,
+      this.#lowerBoundKeys.add(this.#keys.keyString(next[0] as KeyRef)),
+    );
     this.#leafSizes.splice(number, 1, half, size - half);
-    this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
-    this.#leafRevisions.splice(number, 0, this.#leafRevisions[number] as Revision);
+    this.#liveKeyCountByLeaf.splice(number, 1, live, (this.#liveKeyCountByLeaf[number] as number) - live);
+    this.#maxRevisionByLeaf.splice(number, 0, this.#maxRevisionByLeaf[number] as Revision);
     this.#positionHints.growFor(MAX_KEYS_PER_LEAF * this.#leaves.length);
   }
 }
 
 function packPosition(leaf: number, slot: number): IndexPosition {
-  return (leaf << (LEAF_BITS + 1)) | slot;
+  return (leaf << (LOG2_MAX_KEYS_PER_LEAF + 1)) | slot;
 }
 
 function leafOf(place: IndexPosition): number {
-  return place >>> (LEAF_BITS + 1);
+  return place >>> (LOG2_MAX_KEYS_PER_LEAF + 1);
 }

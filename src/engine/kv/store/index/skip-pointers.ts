@@ -7,9 +7,9 @@ import { binarySearchFirst } from "../../../../base/bisect.ts";
 import type { Revision } from "../../key-version.ts";
 import type { KeyRef } from "../key-table.ts";
 import {
-  PREVIOUS_ID,
-  KEY,
-  MOD_REVISION,
+  PREVIOUS_ID_FIELD,
+  KEY_REF_FIELD,
+  MOD_REVISION_FIELD,
   NO_VERSION,
   type VersionId,
   type VersionTable,
@@ -22,33 +22,37 @@ export class SkipPointers {
    * For each key, pairs of a revision and a version id, oldest first. Pointers to freed versions are harmless: a reader
    * follows only pointers newer than its own revision, and those versions are still allocated.
    */
-  readonly #byKey = new Map<KeyRef, number[]>();
+  readonly #pointersByKey = new Map<KeyRef, number[]>();
 
   constructor(versions: VersionTable) {
     this.#versions = versions;
   }
 
   clear(): void {
-    this.#byKey.clear();
+    this.#pointersByKey.clear();
   }
 
   /**
    * Returns the key's newest version at or before `revision`, which may be a deletion, or NO_VERSION if there is none.
    * `revision` must be readable, and older than the version `latest`.
    */
-  find(latest: VersionId, revision: Revision): VersionId {
+  findVersionAt(latest: VersionId, revision: Revision): VersionId {
     const versions = this.#versions;
-    const key = versions.get(latest, KEY);
-    const known = this.#byKey.get(key);
+    const key = versions.get(latest, KEY_REF_FIELD);
+    const known = this.#pointersByKey.get(key);
     const at =
       known === undefined
         ? 0
         : 2 * binarySearchFirst(0, known.length >> 1, (n) => (known[2 * n] as number) > revision);
     let id = known?.[at + 1] ?? latest;
     let passed: VersionId[] | null = null;
-    for (let steps = 0; id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION) > revision; steps++) {
+    for (
+      let steps = 0;
+      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_FIELD) > revision;
+      steps++
+    ) {
       if (steps > 0 && steps % THRESHOLDS.skipPointerSpacing === 0) (passed ??= []).push(id);
-      id = versions.get(id, PREVIOUS_ID);
+      id = versions.get(id, PREVIOUS_ID_FIELD);
     }
     if (passed !== null && (known !== undefined || passed.length >= THRESHOLDS.minSkipPointers))
       this.#insert(key, known ?? [], at, passed);
@@ -57,8 +61,9 @@ export class SkipPointers {
 
   #insert(key: KeyRef, known: number[], at: number, newestFirst: readonly VersionId[]): void {
     const later = known.splice(at);
-    for (const id of newestFirst.toReversed()) known.push(this.#versions.getFloat64(id, MOD_REVISION), id);
+    for (const id of newestFirst.toReversed())
+      known.push(this.#versions.getFloat64(id, MOD_REVISION_FIELD), id);
     for (const number of later) known.push(number);
-    this.#byKey.set(key, known);
+    this.#pointersByKey.set(key, known);
   }
 }

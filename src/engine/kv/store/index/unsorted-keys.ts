@@ -20,11 +20,11 @@ export class KeyIndexBuilder {
   readonly keyRefs: Uint32Array;
   readonly latestVersionIds: Uint32Array;
   readonly #keys: KeyTable;
-  readonly #seed: number;
+  readonly #hashSeed: number;
   /** An open-addressing table. A slot is 0 if empty, or has a KeyId in its low bits and a hash tag in its high bits. */
   readonly #slots: Int32Array;
   readonly #keyIdMask: number;
-  #count = 0;
+  #keyCount = 0;
 
   /**
    * `records` is an upper bound on the number of keys. `seed` varies the hash, so that clients cannot choose keys that
@@ -34,14 +34,14 @@ export class KeyIndexBuilder {
     this.keyRefs = new Uint32Array(records + 1);
     this.latestVersionIds = new Uint32Array(records + 1);
     this.#keys = keys;
-    this.#seed = seed | 0;
+    this.#hashSeed = seed | 0;
     this.#slots = new Int32Array(Math.ceil(SLOTS_PER_RECORD * records) + 1);
     this.#keyIdMask = -1 >>> Math.clz32(records | 1);
   }
 
   /** Returns the hash of the key in `bytes[start..end)`. */
   hashOf(bytes: Buffer, start: number, end: number): number {
-    let hash = this.#seed;
+    let hash = this.#hashSeed;
     let at = start;
     for (; at + 2 <= end; at += 2) hash = Math.imul(hash ^ bytes.readUInt16LE(at), 0x3779b1e9);
     if (at < end) hash = Math.imul(hash ^ (bytes[at] as number), 0x01000193);
@@ -68,7 +68,7 @@ export class KeyIndexBuilder {
       const found = slots[slot] as number;
       if ((found & ~mask) === tag && this.#keyEquals(found & mask, bytes, start, end)) return found & mask;
     }
-    const number = ++this.#count;
+    const number = ++this.#keyCount;
     slots[slot] = tag | number;
     this.keyRefs[number] = this.#keys.addBytes(bytes, start, end - start);
     return number;
@@ -82,7 +82,7 @@ export class KeyIndexBuilder {
       pairs[at] = this.keyRefs[number] as KeyRef;
       pairs[at + 1] = this.latestVersionIds[number] as VersionId;
     }
-    index.fill(pairs);
+    index.bulkLoad(pairs);
   }
 
   #slotOf(hash: number): number {
@@ -103,7 +103,7 @@ export class KeyIndexBuilder {
    * after their common prefix. Each group of ties is then sorted again in the same way.
    */
   #sortKeyIds(): Uint32Array {
-    const count = this.#count;
+    const count = this.#keyCount;
     // Use the native 64-bit sort: the high half holds the 4 key bytes, and the low half the KeyId.
     const pairs = new BigUint64Array(count);
     const halves = new Uint32Array(pairs.buffer);

@@ -10,8 +10,15 @@ import { NO_LEASE, type Revision } from "../../key-version.ts";
 import type { ChangeNumber } from "../history.ts";
 import type { IndexPosition } from "../index/key-index.ts";
 import type { WritableStore } from "./writable-store.ts";
-import { RECORD_HEAD_BYTES, writeTombstoneHeader, type ValueSegment } from "../value-segment.ts";
-import { KEY, LENGTH, MOD_REVISION, SEGMENT, prefetchSink, type VersionId } from "../version-table.ts";
+import { RECORD_HEADER_BYTES, writeTombstoneHeader, type ValueSegment } from "../value-segment.ts";
+import {
+  KEY_REF_FIELD,
+  VALUE_LENGTH_FIELD,
+  MOD_REVISION_FIELD,
+  SEGMENT_HANDLE_FIELD,
+  prefetchSink,
+  type VersionId,
+} from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { WorkBudget, Steps } from "../../steps.ts";
@@ -24,7 +31,7 @@ type OnDeleted = (former: VersionId) => void;
  * [next, end).
  */
 interface DeferredTombstones {
-  next: ChangeNumber;
+  nextToWrite: ChangeNumber;
   end: ChangeNumber;
   segmentHandle: number;
 }
@@ -39,12 +46,12 @@ export class KeyDeleter {
     this.#store = store;
   }
 
-  get hasDeferredRecords(): boolean {
+  get hasDeferredTombstones(): boolean {
     return this.#deferredTombstones !== null;
   }
 
   /** Deletes the live keys at the given index positions. Returns the number of keys deleted. */
-  remove(places: readonly IndexPosition[], revision: Revision, deleted: OnDeleted): number {
+  deleteKeysAt(places: readonly IndexPosition[], revision: Revision, deleted: OnDeleted): number {
     const { history } = this.#store;
     const first = history.end;
     const postponed = this.#isDeferringTombstones ? this.#deferredTombstones : null;
@@ -66,11 +73,11 @@ export class KeyDeleter {
    */
   *beginRangeDeletion(rest: KeyRange, pace: WorkBudget): Steps<void> {
     const { history, segments } = this.#store;
-    const recordBytes = RECORD_HEAD_BYTES * this.#store.count(rest);
+    const recordBytes = RECORD_HEADER_BYTES * this.#store.count(rest);
     if (recordBytes < THRESHOLDS.postponedSegmentShare * segments.tuning.segmentBytes) return;
-    while (this.writeDeferredBatch()) if (pace.spend(pace.stepKeys)) yield;
+    while (this.writeDeferredBatch()) if (pace.spend(pace.keysPerStep)) yield;
     this.#deferredTombstones = {
-      next: history.end,
+      nextToWrite: history.end,
       end: history.end,
       segmentHandle: segments.reserveSegment(),
     };
@@ -88,10 +95,11 @@ export class KeyDeleter {
   writeDeferredBatch(): boolean {
     const unrecorded = this.#deferredTombstones;
     if (unrecorded === null || this.#isDeferringTombstones) return false;
-    const end = Math.min(unrecorded.end, unrecorded.next + this.#store.stepKeys);
+    const end = Math.min(unrecorded.end, unrecorded.nextToWrite + this.#store.stepKeys);
     unrecorded.segmentHandle =
-      this.#writeTombstones(unrecorded.next, end, unrecorded.segmentHandle) ?? unrecorded.segmentHandle;
-    unrecorded.next = end;
+      this.#writeTombstones(unrecorded.nextToWrite, end, unrecorded.segmentHandle) ??
+      unrecorded.segmentHandle;
+    unrecorded.nextToWrite = end;
     if (end < unrecorded.end) return true;
     this.#store.segments.seal(unrecorded.segmentHandle);
     this.#deferredTombstones = null;
@@ -120,11 +128,11 @@ export class KeyDeleter {
       const former = index.latestVersionAt(place);
       if (!versions.isLive(former)) continue;
       const id = versions.allocateDeletion(former, revision, history.end);
-      versions.set(id, SEGMENT, handle);
+      versions.set(id, SEGMENT_HANDLE_FIELD, handle);
       index.replace(place, id);
       history.add(id);
-      const valueLength = versions.get(former, LENGTH);
-      history.byteLength += valueLength;
+      const valueLength = versions.get(former, VALUE_LENGTH_FIELD);
+      history.retainedBytes += valueLength;
       const lease = versions.lease(former);
       if (lease !== NO_LEASE) store.leases.moveKey(store.keyOf(id), lease, NO_LEASE);
       store.onResize?.(store.keyOf(id), -store.numericField(id, "keyLength") - valueLength);
@@ -139,7 +147,7 @@ export class KeyDeleter {
   #writeTombstones(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;
     for (let start = first; start < end; start += THRESHOLDS.deletionBatchKeys) {
-      const used = this.#store.segments.appendRecords(handle, (segment, itsHandle) =>
+      const used = this.#store.segments.appendTombstones(handle, (segment, itsHandle) =>
         this.#writeTombstoneBatch(
           start,
           Math.min(end, start + THRESHOLDS.deletionBatchKeys),
@@ -154,22 +162,22 @@ export class KeyDeleter {
 
   #writeTombstoneBatch(first: ChangeNumber, end: ChangeNumber, segment: ValueSegment, handle: number): void {
     const { keys, versions, history, segments } = this.#store;
-    const revision = versions.getFloat64(history.versionIdOf(first), MOD_REVISION);
+    const revision = versions.getFloat64(history.versionIdOf(first), MOD_REVISION_FIELD);
     let fetched = 0;
     for (let change = first; change < end; change++)
-      fetched ^= keys.prefetch(versions.get(history.versionIdOf(change), KEY));
+      fetched ^= keys.prefetch(versions.get(history.versionIdOf(change), KEY_REF_FIELD));
     prefetchSink[0] = fetched;
     for (let change = first; change < end; change++) {
       const id = history.versionIdOf(change);
-      const key = versions.get(id, KEY);
+      const key = versions.get(id, KEY_REF_FIELD);
       const keyLength = keys.lengthOf(key);
-      const at = segment.keys.reserve(RECORD_HEAD_BYTES + keyLength, segments.tuning.chunkBytes);
-      const { tail } = segment.keys;
-      writeTombstoneHeader(tail, at, revision, keyLength);
-      keys.copy(key, tail, at + RECORD_HEAD_BYTES);
+      const at = segment.keys.reserve(RECORD_HEADER_BYTES + keyLength, segments.tuning.chunkBytes);
+      const { lastChunkBuffer } = segment.keys;
+      writeTombstoneHeader(lastChunkBuffer, at, revision, keyLength);
+      keys.copy(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
       segments.setLocation(id, segment, handle, segment.values.size);
       // The history grows by two records: the deletion and the deleted version.
-      history.byteLength += 2 * (RECORD_HEAD_BYTES + keyLength);
+      history.retainedBytes += 2 * (RECORD_HEADER_BYTES + keyLength);
     }
     segment.lastRevision = revision;
   }

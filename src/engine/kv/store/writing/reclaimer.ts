@@ -1,7 +1,13 @@
 /** Frees the memory and the disk space of compacted versions, in steps. */
 import type { Revision } from "../../key-version.ts";
 import type { KeyDeleter } from "./deletions.ts";
-import { PREVIOUS_ID, KEY, MOD_REVISION, NO_VERSION, type VersionId } from "../version-table.ts";
+import {
+  PREVIOUS_ID_FIELD,
+  KEY_REF_FIELD,
+  MOD_REVISION_FIELD,
+  NO_VERSION,
+  type VersionId,
+} from "../version-table.ts";
 import type { WritableStore } from "./writable-store.ts";
 
 export class Reclaimer {
@@ -26,7 +32,7 @@ export class Reclaimer {
    */
   reclaimStep(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
     if (this.#keyDeleter.writeDeferredBatch()) return "recorded";
-    if (this.#store.segments.damaged.unrepaired.size > 0) this.#store.stamps.freeLostBlocks();
+    if (this.#store.segments.damagedValues.unrepaired.size > 0) this.#store.stamps.freeLostBlocks();
     if (this.#freeBatch()) return "freed";
     return mayCollect && this.#store.segments.collectGarbage(this.#store.historyStart) ? "collected" : null;
   }
@@ -58,19 +64,19 @@ export class Reclaimer {
       left--
     ) {
       const id = history.versionIdOf(this.#freedUpToChange++);
-      const former = versions.get(id, PREVIOUS_ID);
+      const former = versions.get(id, PREVIOUS_ID_FIELD);
       // If a key changed twice in revision `end`, keep the first version too, because that revision stays in the
       // history.
-      if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION) < end)
+      if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION_FIELD) < end)
         this.freePreviousVersion(id);
     }
     return true;
   }
 
   freePreviousVersion(id: VersionId): void {
-    const former = this.#store.versions.get(id, PREVIOUS_ID);
+    const former = this.#store.versions.get(id, PREVIOUS_ID_FIELD);
     if (former === NO_VERSION) return;
-    this.#store.versions.set(id, PREVIOUS_ID, NO_VERSION);
+    this.#store.versions.set(id, PREVIOUS_ID_FIELD, NO_VERSION);
     this.#freeVersion(former);
   }
 
@@ -79,17 +85,17 @@ export class Reclaimer {
    * is compacted.
    */
   #freeDeletion(id: VersionId): void {
-    const key = this.#store.versions.get(id, KEY);
-    const place = this.#store.index.seek(this.#store.keys.text(key));
-    if (this.#store.index.versionAtSeek(place) !== id) return;
+    const key = this.#store.versions.get(id, KEY_REF_FIELD);
+    const place = this.#store.index.seek(this.#store.keys.keyString(key));
+    if (this.#store.index.versionFoundBySeek(place) !== id) return;
     this.#store.index.remove(place);
     this.#freeVersion(id);
     this.#store.keys.free(key);
   }
 
   #freeVersion(id: VersionId): void {
-    this.#store.history.byteLength -= this.#store.segments.recordBytes(id);
-    this.#store.stamps.addReferences(this.#store.versions.getFloat64(id, MOD_REVISION), -1);
+    this.#store.history.retainedBytes -= this.#store.segments.recordBytes(id);
+    this.#store.stamps.addReferences(this.#store.versions.getFloat64(id, MOD_REVISION_FIELD), -1);
     this.#store.segments.markDead(id);
     this.#store.versions.free(id);
   }

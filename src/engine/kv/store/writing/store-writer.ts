@@ -8,20 +8,20 @@ import type { IndexPosition } from "../index/key-index.ts";
 import type { KeyRef } from "../key-table.ts";
 import type { LostValue } from "../segment-set.ts";
 import {
-  CREATE_REVISION,
-  PREVIOUS_ID,
-  KEY,
-  MOD_REVISION,
+  CREATE_REVISION_FIELD,
+  PREVIOUS_ID_FIELD,
+  KEY_REF_FIELD,
+  MOD_REVISION_FIELD,
   NO_VERSION,
-  CHANGE_NUMBER,
-  KEY_VERSION,
+  CHANGE_NUMBER_FIELD,
+  KEY_VERSION_FIELD,
   type VersionId,
 } from "../version-table.ts";
 import type { WritableStore } from "./writable-store.ts";
 import type { Reclaimer } from "./reclaimer.ts";
 
 /** The numeric metadata of a key version. `version` is 0 for a deletion. */
-export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
+export type KeyVersionMetadata = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
 
 export class StoreWriter {
   readonly #store: WritableStore;
@@ -46,7 +46,7 @@ export class StoreWriter {
   }
 
   /** The number of keys at the last commit. */
-  get size(): number {
+  get keyCount(): number {
     return this.#keyCount;
   }
 
@@ -59,11 +59,11 @@ export class StoreWriter {
   put(key: ByteString, value: ByteString | ByteRange | LostValue, lease: LeaseId): void {
     const { versions } = this.#store;
     const place = this.#store.index.seek(key);
-    const former = this.#store.index.versionAtSeek(place);
+    const former = this.#store.index.versionFoundBySeek(place);
     const modRevision = this.#revision + 1;
     const isNew = !versions.isLive(former);
-    const createRevision = isNew ? modRevision : versions.getFloat64(former, CREATE_REVISION);
-    const version = isNew ? 1 : versions.getFloat64(former, KEY_VERSION) + 1;
+    const createRevision = isNew ? modRevision : versions.getFloat64(former, CREATE_REVISION_FIELD);
+    const version = isNew ? 1 : versions.getFloat64(former, KEY_VERSION_FIELD) + 1;
     const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
     this.#store.segments.append(id, value, false);
     this.#addToIndex(place, id, key, true);
@@ -79,7 +79,7 @@ export class StoreWriter {
    */
   putWithoutHistory(key: ByteString, value: ByteString): void {
     if (this.pendingRevision > 1) return this.put(key, value, NO_LEASE);
-    const id = this.restore(
+    const id = this.restoreVersion(
       key,
       { createRevision: 1, modRevision: 1, version: 1, lease: NO_LEASE },
       value,
@@ -94,10 +94,10 @@ export class StoreWriter {
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
       const before = this.#txnChangeCount;
       const places: IndexPosition[] = [];
-      rest = this.#store.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
-      this.#remove(places, deleted);
+      rest = this.#store.index.visit(rest, pace.keysPerStep, false, (_, place) => places.push(place) > 0);
+      this.#deleteKeysAt(places, deleted);
       if (isFirst && rest !== null) yield* this.#keyDeleter.beginRangeDeletion(rest, pace);
-      if (pace.spend(rest === null ? this.#txnChangeCount - before : pace.stepKeys)) yield;
+      if (pace.spend(rest === null ? this.#txnChangeCount - before : pace.keysPerStep)) yield;
     }
     this.#keyDeleter.endRangeDeletion();
   }
@@ -108,12 +108,12 @@ export class StoreWriter {
     if (key === null && this.#store.count(range) > 0) return false;
     this.#store.counts.deletes += 1;
     if (key !== null && this.#store.index.latest(key) !== NO_VERSION)
-      this.#remove([this.#store.index.seek(key)], deleted);
+      this.#deleteKeysAt([this.#store.index.seek(key)], deleted);
     return true;
   }
 
-  #remove(places: readonly IndexPosition[], deleted: (former: VersionId) => void): void {
-    const count = this.#keyDeleter.remove(places, this.#revision + 1, deleted);
+  #deleteKeysAt(places: readonly IndexPosition[], deleted: (former: VersionId) => void): void {
+    const count = this.#keyDeleter.deleteKeysAt(places, this.#revision + 1, deleted);
     this.#txnChangeCount += count;
     this.#keyCountAfterTxn -= count;
   }
@@ -134,14 +134,14 @@ export class StoreWriter {
    * arrive in revision order, and after any older version of their key. If the value is already on disk, pass a
    * callback that sets its location as `value`.
    */
-  restore(
+  restoreVersion(
     key: ByteString,
-    numbers: VersionNumbers,
+    numbers: KeyVersionMetadata,
     value: ByteString | ByteRange | ((id: VersionId) => void),
     isChange: boolean,
   ): VersionId {
     const place = this.#store.index.seek(key);
-    const id = this.#newVersion(this.#store.index.versionAtSeek(place), key, numbers);
+    const id = this.#newVersion(this.#store.index.versionFoundBySeek(place), key, numbers);
     if (typeof value !== "function") this.#store.segments.append(id, value, !isChange);
     else value(id);
     this.#addToIndex(place, id, key, isChange);
@@ -156,13 +156,13 @@ export class StoreWriter {
   restoreUnindexed(
     former: VersionId,
     key: KeyRef,
-    numbers: VersionNumbers,
+    numbers: KeyVersionMetadata,
     locate: (id: VersionId) => void,
     isChange: boolean,
   ): VersionId {
     const id = this.#newVersion(former, key, numbers);
     locate(id);
-    this.#updateBookkeeping(id, null, isChange);
+    this.#accountForNewVersion(id, null, isChange);
     this.#store.stamps.addReferences(numbers.modRevision, 1);
     return id;
   }
@@ -173,34 +173,39 @@ export class StoreWriter {
     this.#keyCount = this.#keyCountAfterTxn;
   }
 
-  #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: VersionNumbers): VersionId {
+  #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: KeyVersionMetadata): VersionId {
     const { versions } = this.#store;
     const id = versions.allocate();
-    versions.setFloat64(id, MOD_REVISION, numbers.modRevision);
-    versions.setFloat64(id, CREATE_REVISION, numbers.createRevision);
-    versions.setFloat64(id, KEY_VERSION, numbers.version);
+    versions.setFloat64(id, MOD_REVISION_FIELD, numbers.modRevision);
+    versions.setFloat64(id, CREATE_REVISION_FIELD, numbers.createRevision);
+    versions.setFloat64(id, KEY_VERSION_FIELD, numbers.version);
     versions.setLease(id, numbers.lease);
-    if (typeof key === "number") versions.set(id, KEY, key);
-    else versions.set(id, KEY, former === NO_VERSION ? this.#store.keys.add(key) : versions.get(former, KEY));
-    versions.set(id, PREVIOUS_ID, former);
-    versions.set(id, CHANGE_NUMBER, this.#store.history.end);
+    if (typeof key === "number") versions.set(id, KEY_REF_FIELD, key);
+    else
+      versions.set(
+        id,
+        KEY_REF_FIELD,
+        former === NO_VERSION ? this.#store.keys.add(key) : versions.get(former, KEY_REF_FIELD),
+      );
+    versions.set(id, PREVIOUS_ID_FIELD, former);
+    versions.set(id, CHANGE_NUMBER_FIELD, this.#store.history.end);
     return id;
   }
 
   /** Makes a version the latest one of its key. */
   #addToIndex(place: IndexPosition, id: VersionId, key: ByteString, isChange: boolean): void {
-    if (this.#store.versions.get(id, PREVIOUS_ID) === NO_VERSION) this.#store.index.insert(place, id);
+    if (this.#store.versions.get(id, PREVIOUS_ID_FIELD) === NO_VERSION) this.#store.index.insert(place, id);
     else this.#store.index.replace(place, id);
-    this.#updateBookkeeping(id, key, isChange);
+    this.#accountForNewVersion(id, key, isChange);
   }
 
-  #updateBookkeeping(id: VersionId, key: ByteString | null, isChange: boolean): void {
+  #accountForNewVersion(id: VersionId, key: ByteString | null, isChange: boolean): void {
     const { versions, history, segments } = this.#store;
-    const former = versions.get(id, PREVIOUS_ID);
+    const former = versions.get(id, PREVIOUS_ID_FIELD);
     const isLive = versions.isLive(id);
     const wasLive = versions.isLive(former);
     if (isChange) history.add(id);
-    history.byteLength +=
+    history.retainedBytes +=
       (isLive ? 0 : segments.recordBytes(id)) + (wasLive ? segments.recordBytes(former) : 0);
     this.#keyCountAfterTxn += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
@@ -208,11 +213,11 @@ export class StoreWriter {
     if (from !== to) this.#store.leases.moveKey(key ?? this.#store.keyOf(id), from, to);
     this.#store.onResize?.(
       key ?? this.#store.keyOf(id),
-      (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0),
+      (isLive ? this.#keyAndValueBytes(id) : 0) - (wasLive ? this.#keyAndValueBytes(former) : 0),
     );
   }
 
-  #sizeOf(id: VersionId): number {
+  #keyAndValueBytes(id: VersionId): number {
     return this.#store.numericField(id, "keyLength") + this.#store.numericField(id, "valueLength");
   }
 }

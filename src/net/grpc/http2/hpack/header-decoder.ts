@@ -29,7 +29,7 @@ export class HeaderDecoder {
   /** The buffer that holds the header block being decoded. */
   #bytes = NO_BYTES;
   #readOffset = 0;
-  #end = 0;
+  #blockEndOffset = 0;
 
   /** `maxListBytes` limits the total decoded size of the fields in one header block. */
   constructor(maxListBytes: number) {
@@ -43,14 +43,14 @@ export class HeaderDecoder {
   decode(bytes: Buffer, start = 0, end = bytes.length): HeaderList {
     this.#bytes = bytes;
     this.#readOffset = start;
-    this.#end = end;
+    this.#blockEndOffset = end;
     const fields: HeaderField[] = [];
     let byteLength = 0;
     let isValid = true;
     while (this.#readOffset < end) {
       const first = bytes[this.#readOffset] ?? 0;
       if ((first & 0xe0) === 0x20) {
-        if (byteLength > 0) throw malformed("a table size after a field");
+        if (byteLength > 0) throw malformedBlockError("a table size after a field");
         this.#resizeTable(this.#readInteger(5));
         continue;
       }
@@ -78,12 +78,12 @@ export class HeaderDecoder {
 
   #fieldAtIndex(index: number): HeaderField {
     const field = this.#table.at(index);
-    if (field === null) throw malformed(`no field at index ${index}`);
+    if (field === null) throw malformedBlockError(`no field at index ${index}`);
     return field;
   }
 
   #resizeTable(maxBytes: number): void {
-    if (maxBytes > DEFAULT_TABLE_BYTES) throw malformed(`a table of ${maxBytes} bytes`);
+    if (maxBytes > DEFAULT_TABLE_BYTES) throw malformedBlockError(`a table of ${maxBytes} bytes`);
     this.#table.resize(maxBytes);
   }
 
@@ -97,7 +97,7 @@ export class HeaderDecoder {
       value += (byte & 0x7f) << shift;
       if (byte < 0x80) return value;
     }
-    throw malformed("a number that is too large");
+    throw malformedBlockError("a number that is too large");
   }
 
   /** Reads a string: whether it is Huffman-coded (1 bit), its length, its bytes (RFC 7541 §5.2). */
@@ -106,17 +106,18 @@ export class HeaderDecoder {
     const length = this.#readInteger(7);
     const start = this.#readOffset;
     const end = start + length;
-    if (end > this.#end) throw malformed("a string that ends after the block");
+    if (end > this.#blockEndOffset) throw malformedBlockError("a string that ends after the block");
     this.#readOffset = end;
     return isCoded ? decodeHuffman(this.#bytes, start, end) : this.#bytes.toString("latin1", start, end);
   }
 
   #readByte(): number {
-    if (this.#readOffset >= this.#end) throw malformed("a field that ends after the block");
+    if (this.#readOffset >= this.#blockEndOffset)
+      throw malformedBlockError("a field that ends after the block");
     return this.#bytes[this.#readOffset++] ?? 0;
   }
 }
 
-function malformed(what: string): ConnectionError {
+function malformedBlockError(what: string): ConnectionError {
   return new ConnectionError(ERROR.compression, `header block: ${what}`);
 }

@@ -5,12 +5,12 @@ import { DEFAULT_TABLE_BYTES, HeaderTable, type HeaderField } from "./header-tab
  * Header fields that are the same in many calls. Callers reuse one array, because its identity is the key for caching
  * the encoded block.
  */
-export type FixedFields = readonly HeaderField[];
+export type CacheableHeaders = readonly HeaderField[];
 
 export class HeaderEncoder {
   readonly #table = new HeaderTable();
   /** Caches the encoded block of each set of fixed fields. Cleared whenever the dynamic table changes. */
-  readonly #cachedBlocks = new Map<FixedFields, Buffer>();
+  readonly #cachedBlocks = new Map<CacheableHeaders, Buffer>();
   /**
    * The smallest size that the dynamic table has had since the last header block, or null if it was not resized. The
    * next block must announce this size to the peer.
@@ -31,12 +31,12 @@ export class HeaderEncoder {
    * The fields in `others` are sent as literals, because changing values such as timeouts would evict useful table
    * entries.
    */
-  encode(fixed: FixedFields, others: readonly HeaderField[] = []): Buffer {
-    const block = this.#cachedBlocks.get(fixed) ?? this.#encodeFixed(fixed);
+  encode(fixed: CacheableHeaders, others: readonly HeaderField[] = []): Buffer {
+    const block = this.#cachedBlocks.get(fixed) ?? this.#encodeCacheable(fixed);
     return others.length === 0 ? block : Buffer.concat([block, encodeWithoutTable(others)]);
   }
 
-  #encodeFixed(fields: FixedFields): Buffer {
+  #encodeCacheable(fields: CacheableHeaders): Buffer {
     const bytes: number[] = [];
     let isStable = true;
     if (this.#pendingMinTableBytes !== null) {

@@ -15,7 +15,7 @@ const CODE_LENGTHS =
   "u";
 
 /** The Huffman decoding tree. `TREE[2 * node + bit]` is the next node. A negative entry is a leaf, and holds `~symbol`. */
-const TREE = buildTree();
+const DECODING_TREE = buildTree();
 
 function buildTree(): Int16Array {
   const tree = new Int16Array(2 * END_OF_STRING + 2);
@@ -57,7 +57,7 @@ export function decodeHuffman(bytes: Buffer, start: number, end: number): string
     const byte = bytes[at] ?? 0;
     for (let shift = 7; shift >= 0; shift--) {
       const bit = (byte >> shift) & 1;
-      const next = TREE[2 * node + bit] ?? 0;
+      const next = DECODING_TREE[2 * node + bit] ?? 0;
       if (next >= 0) {
         node = next;
         pendingBits += 1;

@@ -1,7 +1,7 @@
 /** Simulated client calls that set and list quotas and rate limits, and that exceed them on purpose. */
-import { keysWithPrefix, singleKey } from "../../../../engine/kv/key-range.ts";
+import { prefixKeyRange, singleKey } from "../../../../engine/kv/key-range.ts";
 import { isQuota, LIMIT_MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
-import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "../../../../net/wire/limit-codec.ts";
+import { LIST_LIMITS_RPC, REMOVE_LIMIT_RPC, SET_LIMIT_RPC } from "../../../../net/wire/limit-codec.ts";
 import { check } from "../../../checks/violation.ts";
 import { permissionsForOperation, expectedAuthVerdict } from "../../../model/rights.ts";
 import { plainPut } from "../../../model/store-model.ts";
@@ -23,15 +23,15 @@ const BURST_ALLOWANCE_SECONDS = 0.2;
  * The tolerance of the rate limit checks, in seconds' worth of tokens. An earlier call that is still in flight can
  * return its tokens to the bucket, so the limiter may briefly exceed its rate.
  */
-const TOKEN_REFUND_SLACK_SECONDS = 1;
+const RATE_CHECK_TOLERANCE_SECONDS = 1;
 
 /**
  * Sets or removes a random quota or rate limit. A quota is set close to the current usage, so that the next few writes
  * hit it.
  */
-export async function changeLimit(client: DirectClient, user: string): Promise<void> {
+export async function changeRandomLimit(client: DirectClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
-  const { model } = checks.stateMachine;
+  const { model } = checks.stateMachineChecker;
   const name = random.pick(["r/", "r/a", "r/b"]);
   const keys = Math.max(0, quotaUsageAt(model, name, "keys", Infinity) + random.int(-1, 2));
   const bytes = Math.max(0, quotaUsageAt(model, name, "bytes", Infinity) + random.int(-20, 100));
@@ -51,7 +51,7 @@ export async function changeLimit(client: DirectClient, user: string): Promise<v
   ]);
   const limit: Limit = { scope: "prefix", name, isDryRun: random.chance(0.15), ...measures };
   const [isRemoval, { index }] = [random.chance(0.2), model.currentState];
-  const answer = await client.call(nativeRequest(isRemoval ? REMOVE_LIMIT : SET_LIMIT, limit), limit);
+  const answer = await client.call(nativeRequest(isRemoval ? REMOVE_LIMIT_RPC : SET_LIMIT_RPC, limit), limit);
   const isDone = model
     .statesFrom(index)
     .some(
@@ -71,13 +71,13 @@ export async function changeLimit(client: DirectClient, user: string): Promise<v
  * one needs real sockets.
  */
 export async function listLimits(client: DirectClient): Promise<void> {
-  const { model } = client.cluster.checks.stateMachine;
+  const { model } = client.cluster.checks.stateMachineChecker;
   const server = client.pickServer();
   const { node } = server;
   const index = node?.appliedIndex ?? 0;
-  const answer = await client.call(nativeRequest(LIST_LIMITS, { local: true }), {}, server);
+  const answer = await client.call(nativeRequest(LIST_LIMITS_RPC, { local: true }), {}, server);
   if (!(answer instanceof ProtoFields) || server.node !== node) return;
-  const { limits } = LIST_LIMITS.responseDeserialize(answer.encoded);
+  const { limits } = LIST_LIMITS_RPC.responseDeserialize(answer.encoded);
   const [points, found] = [model.statesFrom(index), serializeLimits(limits.map(({ limit }) => limit))];
   check(
     "Limits",
@@ -108,7 +108,7 @@ export async function listLimits(client: DirectClient): Promise<void> {
  * Sends a burst of concurrent Puts or Gets to one member, and checks that the member enforces its rate limits (rule
  * Q3). The Puts also compete for the remaining quota.
  */
-export async function sendBurst(tenant: Tenant): Promise<void> {
+export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
   const { model, session } = tenant;
   const { random, timeline, settings } = tenant.cluster;
   const server = tenant.pickServer();
@@ -143,8 +143,8 @@ export async function sendBurst(tenant: Tenant): Promise<void> {
   // Allow for refunds if there are several rate limits: when one limit refuses a call, the call returns the tokens that
   // it took from the others.
   const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRateLimit).length > 1);
-  const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? TOKEN_REFUND_SLACK_SECONDS : 0);
-  const user = points.every(({ users }) => users.isEnabled) ? session?.user : null;
+  const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? RATE_CHECK_TOLERANCE_SECONDS : 0);
+  const user = points.every(({ authState }) => authState.isEnabled) ? session?.user : null;
   for (const limit of points[0].limits.filter(
     (each) => !each.isDryRun && model.currentState.limits.includes(each),
   )) {
@@ -163,14 +163,14 @@ export async function sendBurst(tenant: Tenant): Promise<void> {
  */
 export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
   const { timeline, checks, settings } = root.cluster;
-  const { model } = checks.stateMachine;
+  const { model } = checks.stateMachineChecker;
   const server = root.pickServer();
   const [{ node }, beganUs] = [server, timeline.nowUs];
   const limit = model
     .statesFrom(node?.appliedIndex ?? 0)[0]
     .limits.find((each) => each.scope === "prefix" && each.readBytesPerSecond && !each.isDryRun);
   if (limit === undefined) return;
-  const list = operationRequest(plainRangeOperation(keysWithPrefix("r/")));
+  const list = operationRequest(plainRangeOperation(prefixKeyRange("r/")));
   const [first, second] = [await root.call(list, {}, server), await root.call(list, {}, server)];
   if (
     !(first instanceof ProtoFields && second instanceof ProtoFields) ||
@@ -179,7 +179,7 @@ export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
   )
     return;
   const seconds =
-    ((timeline.nowUs - beganUs) / 1e6 + TOKEN_REFUND_SLACK_SECONDS) * (1 + settings.clockDrift) +
+    ((timeline.nowUs - beganUs) / 1e6 + RATE_CHECK_TOLERANCE_SECONDS) * (1 + settings.clockDrift) +
     BURST_ALLOWANCE_SECONDS;
   check(
     "Limits",

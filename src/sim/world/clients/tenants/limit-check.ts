@@ -1,11 +1,11 @@
 /** Checks that a limit refuses only the calls that it covers, and that no write exceeds a quota (rules Q1, Q2). */
-import { keysWithPrefix } from "../../../../engine/kv/key-range.ts";
-import { QUOTAS, type Limit, type Quota } from "../../../../engine/kv/limits.ts";
+import { prefixKeyRange } from "../../../../engine/kv/key-range.ts";
+import { QUOTA_MEASURES, type Limit, type QuotaMeasure } from "../../../../engine/kv/limits.ts";
 import type { LogIndex, Term } from "../../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
 import { flattenTxnOperations } from "../../../model/evaluation.ts";
-import { contains } from "../../../model/key-history.ts";
+import { rangeContains } from "../../../model/key-history.ts";
 import type { ModelEntry, ModelSnapshot, StoreModel } from "../../../model/store-model.ts";
 import type { SimCluster } from "../../cluster.ts";
 import type { SimEtcdRequest } from "../etcd-messages.ts";
@@ -26,27 +26,27 @@ const LIMIT_FIELD_BY_UNIT = {
 export function quotaUsageAt(
   { history }: StoreModel,
   prefix: string,
-  quota: Quota,
+  quota: QuotaMeasure,
   revision: number,
 ): number {
-  const pairs = history.rangeAt(keysWithPrefix(prefix), revision);
+  const pairs = history.rangeAt(prefixKeyRange(prefix), revision);
   return quota === "keys"
     ? pairs.length
     : pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
 }
 
-export class LimitCheck {
+export class LimitChecker {
   readonly #cluster: SimCluster;
   readonly #model: StoreModel;
   /**
    * The log position after which each limit must be enforced. It is the end of the leader's log when the leader was
    * first seen to have applied the limit. Earlier entries may have been proposed without a quota check.
    */
-  readonly #enforcedSince = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
+  readonly #enforcementStartByLimit = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
-    this.#model = cluster.checks.stateMachine.model;
+    this.#model = cluster.checks.stateMachineChecker.model;
   }
 
   /**
@@ -64,9 +64,9 @@ export class LimitCheck {
     const index = Math.min(model.currentState.index, ...leaders.map(({ appliedIndex }) => appliedIndex));
     const { currentTerm: term = 0, lastLogIndex = Infinity } = leaders[0]?.status() ?? {};
     const enforced = model.statesFrom(index)[0].limits.filter((limit) => {
-      if (this.#enforcedSince.get(limit)?.term !== term)
-        this.#enforcedSince.set(limit, { term, index: lastLogIndex });
-      return !limit.isDryRun && index >= (this.#enforcedSince.get(limit)?.index ?? Infinity);
+      if (this.#enforcementStartByLimit.get(limit)?.term !== term)
+        this.#enforcementStartByLimit.set(limit, { term, index: lastLogIndex });
+      return !limit.isDryRun && index >= (this.#enforcementStartByLimit.get(limit)?.index ?? Infinity);
     });
     return (answer, callEntries) => {
       const modelStates = model.statesFrom(index);
@@ -93,7 +93,7 @@ export class LimitCheck {
   /** Checks that an admitted write stays within the quota, or adds nothing to a prefix that already exceeded it. */
   #checkWithinQuota(limit: Limit, entry: ModelEntry, modelStates: readonly ModelSnapshot[]): void {
     if (this.#dependsOnUncheckedPut(entry, modelStates[0]?.index ?? 0)) return;
-    for (const quota of QUOTAS) {
+    for (const quota of QUOTA_MEASURES) {
       const used = ({ revision }: ModelSnapshot): number =>
         quotaUsageAt(this.#model, limit.name, quota, revision);
       const after = used(entry);
@@ -114,13 +114,13 @@ export class LimitCheck {
    */
   #dependsOnUncheckedPut(entry: ModelEntry, after: LogIndex): boolean {
     const { comparedRanges } = effectOfAllBranches(entry.command);
-    return this.#model.entries.some(
+    return this.#model.appliedEntries.some(
       ({ index, command }) =>
         after < index &&
         index < entry.index &&
         command.kind === "put" &&
         command.author === undefined &&
-        comparedRanges.some((range) => contains(range, command.key)),
+        comparedRanges.some((range) => rangeContains(range, command.key)),
     );
   }
 
@@ -162,7 +162,7 @@ function isRateRefusalJustified(
   const isCovered =
     scope === "user"
       ? name === session?.user
-      : ranges.some((range) => range.start.startsWith(name) || contains(range, name));
+      : ranges.some((range) => range.start.startsWith(name) || rangeContains(range, name));
   return (
     isCovered &&
     limits.some((limit) => limit.name === name && limit[rate] === Number(most) && !limit.isDryRun)

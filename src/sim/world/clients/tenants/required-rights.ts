@@ -1,5 +1,5 @@
 /** The permissions that each request needs. This duplicates the table in net/methods.ts on purpose, to catch mistakes in it. */
-import { intersection, keysWithPrefix } from "../../../../engine/kv/key-range.ts";
+import { intersection, prefixKeyRange } from "../../../../engine/kv/key-range.ts";
 import { HISTORY_CHANGES_RPC } from "../../../../net/wire/history-codec.ts";
 import { CHILD_SIZES_RPC } from "../../../../net/wire/sizes-codec.ts";
 import { isSerializable } from "../../../model/evaluation.ts";
@@ -31,13 +31,13 @@ const PERMISSIONS_BY_METHOD: Readonly<Record<string, (request: ProtoFields) => r
     Resign: (request) => lockPermissions(request.messages(1)[0]?.bytes(2) ?? ""),
     Get: (request) => [permissionForKey("read", request.bytes(1))],
     Unlock: (request) => [permissionForKey("write", request.bytes(1))],
-    Leader: (request) => [{ kind: "read", range: keysWithPrefix(`${request.bytes(1)}/`) }],
+    Leader: (request) => [{ kind: "read", range: prefixKeyRange(`${request.bytes(1)}/`) }],
     Changes: ({ encoded }) => [
       { kind: "readPart", range: HISTORY_CHANGES_RPC.requestDeserialize(encoded).range },
     ],
     Children: ({ encoded }) => {
       const { prefix, range } = CHILD_SIZES_RPC.requestDeserialize(encoded);
-      return [{ kind: "readPart", range: intersection(keysWithPrefix(prefix), range) }];
+      return [{ kind: "readPart", range: intersection(prefixKeyRange(prefix), range) }];
     },
   };
 

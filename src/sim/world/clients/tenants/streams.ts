@@ -1,9 +1,9 @@
-import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
+import { isEmptyRange, prefixKeyRange, type KeyRange } from "../../../../engine/kv/key-range.ts";
 import { check } from "../../../checks/violation.ts";
 import { expectedAuthVerdict } from "../../../model/rights.ts";
 import type { ModelSnapshot } from "../../../model/store-model.ts";
 import { EtcdCall } from "../etcd-call.ts";
-import { parseResponseHeader, request, type ProtoFields } from "../etcd-messages.ts";
+import { parseResponseHeader, etcdRequest, type ProtoFields } from "../etcd-messages.ts";
 import { watchCreateMessage, parseWatchMessage } from "../watch-messages.ts";
 import { authVerdictFromError, type Tenant } from "./tenant.ts";
 import { TenantCall } from "./tenant-call.ts";
@@ -23,24 +23,31 @@ const WATCH_OPTIONS = {
  */
 export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | null): void {
   const { cluster, model, session } = tenant;
-  const range = watched ?? keysWithPrefix("queue/");
+  const range = watched ?? prefixKeyRange("queue/");
   if (isEmptyRange(range)) return;
   const asked =
     watched === null
-      ? request("v3electionpb.Election/Observe", [1, "queue"])
+      ? etcdRequest("v3electionpb.Election/Observe", [1, "queue"])
       : { method: "Watch/Watch", body: watchCreateMessage(0, { ...WATCH_OPTIONS, range }, 0) };
   const [caller, rights] = [new TenantCall(tenant), [{ kind: "read", range }] as const];
   let isOpen = false;
   // An open stream survives the expiry of its token, but not a change of its user's password.
   const mayGoOn = (point: ModelSnapshot): boolean =>
-    expectedAuthVerdict(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
-    "allowed";
+    expectedAuthVerdict(
+      point,
+      model.history,
+      session && { ...session, tokenEpoch: point.authState.tokenEpoch },
+      rights,
+    ) === "allowed";
   const judge = (error: string, revision: number): void => {
     const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndexOnArrival)];
     tenant.recordTraceEvent(`${asked.method}: ${found}`, { user: session?.user, range, revision });
     // A denial is correct if the user lacked permission at some point. It is also correct if authentication was
     // disabled at some point, because a stream opened at that time has no user.
-    if (found === "permission denied" && points.some((point) => !point.users.isEnabled || !mayGoOn(point)))
+    if (
+      found === "permission denied" &&
+      points.some((point) => !point.authState.isEnabled || !mayGoOn(point))
+    )
       return;
     if (!isOpen) caller.checkAuthorization(asked.method, found, points, rights);
     isOpen = true;
@@ -56,7 +63,7 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
   };
   const receive = (response: ProtoFields): void => {
     if (watched === null) judge("", parseResponseHeader(response).revision);
-    else judge(response.bytes(6), parseWatchMessage(response).events.at(-1)?.pair.modRevision ?? 0);
+    else judge(response.bytes(6), parseWatchMessage(response).events.at(-1)?.keyValue.modRevision ?? 0);
   };
   const call = new EtcdCall(cluster, tenant.pickServer(), asked, {
     caller,

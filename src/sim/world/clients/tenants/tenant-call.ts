@@ -66,9 +66,14 @@ export class TenantCall implements TokenCaller {
       !session || (this.#sentAtUs - session.loginAnsweredAtUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
     const mayBeExpired =
       session && (timeline.nowUs - session.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
-    const logins = [...(mayBeValid ? [session] : []), ...(mayBeExpired ? [{ ...session, epoch: -1 }] : [])];
+    const logins = [
+      ...(mayBeValid ? [session] : []),
+      ...(mayBeExpired ? [{ ...session, tokenEpoch: -1 }] : []),
+    ];
     const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
-      logins.map((login) => expectedAuthVerdict(point, checks.stateMachine.model.history, login, rights));
+      logins.map((login) =>
+        expectedAuthVerdict(point, checks.stateMachineChecker.model.history, login, rights),
+      );
     check(
       "Rights",
       modelStates.some((point) => verdictsAt(point).includes(found)),

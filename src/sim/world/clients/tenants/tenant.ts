@@ -9,8 +9,8 @@ import type { StoreModel } from "../../../model/store-model.ts";
 import type { SimServer } from "../../server.ts";
 import { DirectClient } from "../direct-client.ts";
 import { predictableErrorMessage } from "../etcd-call.ts";
-import { ProtoFields, request, type SimEtcdRequest } from "../etcd-messages.ts";
-import { LimitCheck } from "./limit-check.ts";
+import { ProtoFields, etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
+import { LimitChecker } from "./limit-check.ts";
 import { isAuthorizedLocally, requiredRights } from "./required-rights.ts";
 import { type TenantSession, TenantCall } from "./tenant-call.ts";
 
@@ -25,16 +25,16 @@ export class Tenant extends DirectClient {
   session: TenantSession | null = null;
   /** Whether the client must log in, because it has no token yet or a server has rejected its token. */
   needsLogin = true;
-  readonly model: StoreModel = this.cluster.checks.stateMachine.model;
-  readonly #limitCheck = new LimitCheck(this.cluster);
+  readonly model: StoreModel = this.cluster.checks.stateMachineChecker.model;
+  readonly #limitChecker = new LimitChecker(this.cluster);
 
   async logIn(user: string, password: string): Promise<void> {
     const { timeline } = this.cluster;
     const [sentUs, { index }] = [timeline.nowUs, this.model.currentState];
-    const asked = request("Auth/Authenticate", [1, user], [2, password]);
+    const asked = etcdRequest("Auth/Authenticate", [1, user], [2, password]);
     const answer = await super.call(asked, { user, password }, this.pickServer(), new TenantCall(this));
     const found = answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && "a token";
-    const states = this.model.statesFrom(index).map(({ users }) => users);
+    const states = this.model.statesFrom(index).map(({ authState }) => authState);
     const possible = states.map(({ isEnabled, passwords }): string => {
       if (!isEnabled) return "authentication is not enabled";
       return passwords.get(user) === password
@@ -44,13 +44,16 @@ export class Tenant extends DirectClient {
     check("Rights", found === null || possible.includes(found), () => `the login of ${user} gets ${found}`);
     // Discard the token if authentication was disabled or re-enabled during the call, because it is then unknown which
     // key signed it.
-    const { epoch } = this.model.currentState.users;
-    if (!(answer instanceof ProtoFields) || states.some((each) => !each.isEnabled || each.epoch !== epoch))
+    const { tokenEpoch } = this.model.currentState.authState;
+    if (
+      !(answer instanceof ProtoFields) ||
+      states.some((each) => !each.isEnabled || each.tokenEpoch !== tokenEpoch)
+    )
       return;
     this.session = {
       user,
       password,
-      epoch,
+      tokenEpoch,
       token: answer.bytes(2),
       loginSentAtUs: sentUs,
       loginAnsweredAtUs: timeline.nowUs,
@@ -68,7 +71,7 @@ export class Tenant extends DirectClient {
     server: SimServer = this.pickServer(),
   ): Promise<ProtoFields | GrpcError | null> {
     const [call, { index }, { method }] = [new TenantCall(this), this.model.currentState, asked];
-    const checkLimits = this.#limitCheck.beginCall(asked, call);
+    const checkLimits = this.#limitChecker.beginCall(asked, call);
     const answer = await super.call(asked, { user: call.session?.user, ...detail }, server, call);
     const [, ...entries] = this.model.statesFrom(index);
     const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.address);
@@ -99,7 +102,7 @@ export class Tenant extends DirectClient {
       const isNamed =
         command.kind === "auth" ||
         user === call.session?.user ||
-        (user === undefined && points.some(({ users }) => !users.isEnabled));
+        (user === undefined && points.some(({ authState }) => !authState.isEnabled));
       check("Rights", found === "allowed", () => `${method} is refused, and is in the log`);
       check("Stamps", isNamed, () => `${method} by ${call.session?.user} has the author ${command.author}`);
     }

@@ -4,29 +4,34 @@
  */
 import type { AuthChange } from "../../../../engine/kv/auth/auth-change.ts";
 import { ACCESS_TYPES } from "../../../../engine/kv/auth/permission.ts";
-import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
+import { isEmptyRange, prefixKeyRange, type KeyRange } from "../../../../engine/kv/key-range.ts";
 import { range, type SimCluster } from "../../cluster.ts";
 import { checkAuthQuery } from "../administrator.ts";
 import { queryElectionLeader, runLockContender } from "../contender.ts";
 import { DirectClient } from "../direct-client.ts";
-import { request, type SimEtcdRequest } from "../etcd-messages.ts";
+import { etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { queryHistoryOrSizes } from "../history-calls.ts";
-import { checkedOperation, checkedWrite } from "../checked-calls.ts";
-import { grantWithAutoId, listLeases, checkedLeaseRenewal, checkedLeaseTimeToLive } from "../leaseholder.ts";
+import { sendAndCheckOperation, sendAndCheckWrite } from "../checked-calls.ts";
+import { grantWithAutoId, listLeases, renewLeaseAndCheck, queryLeaseTtlAndCheck } from "../leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
 import { sendRandomRead, sendRandomWrite } from "../range-client.ts";
-import { sendBurst, changeLimit, listLimits, checkReadBytesLimit } from "./limit-calls.ts";
+import {
+  checkBurstIsRateLimited,
+  changeRandomLimit,
+  listLimits,
+  checkReadBytesLimit,
+} from "./limit-calls.ts";
 import { checkStreamAuthorization } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
 import type { SimServer } from "../../server.ts";
 
 /** The factor by which root's pauses are longer than a tenant's. */
-const ROOT_PAUSE_FACTOR = 2;
+const ROOT_THINK_TIME_FACTOR = 2;
 const USERS = ["ann", "bob"] as const;
 /** Each user begins with the role of the same name. */
 const ROLES = [...USERS, "reader"] as const;
 const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
-  keysWithPrefix("r/"),
+  prefixKeyRange("r/"),
   { start: "\0", end: null },
   { start: "queue/", end: "r/b" },
 ];
@@ -34,11 +39,11 @@ const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
 const UNKNOWN_MEMBER = 999;
 /** Requests that have no effect on the data. They are sent only to check the server's authorization decision. */
 const AUTH_CHECK_REQUESTS: readonly [SimEtcdRequest, ...SimEtcdRequest[]] = [
-  request("Cluster/MemberList"),
-  request("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
-  request("Maintenance/Alarm", [1, 2], [2, UNKNOWN_MEMBER], [3, 1]),
-  ...["Remove", "Promote", "Update"].map((name) => request(`Cluster/Member${name}`, [1, UNKNOWN_MEMBER])),
-  ...["Alarm", "Status", "Hash", "HashKV", "Defragment"].map((name) => request(`Maintenance/${name}`)),
+  etcdRequest("Cluster/MemberList"),
+  etcdRequest("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
+  etcdRequest("Maintenance/Alarm", [1, 2], [2, UNKNOWN_MEMBER], [3, 1]),
+  ...["Remove", "Promote", "Update"].map((name) => etcdRequest(`Cluster/Member${name}`, [1, UNKNOWN_MEMBER])),
+  ...["Alarm", "Status", "Hash", "HashKV", "Defragment"].map((name) => etcdRequest(`Maintenance/${name}`)),
 ];
 
 export function startTenants(
@@ -49,7 +54,7 @@ export function startTenants(
   const { settings, fail } = cluster;
   if (settings.tenants === 0) return [];
   const root = new DirectClient("root", cluster, servers);
-  runRootUser(root, ROOT_PAUSE_FACTOR * maxPauseUs).catch(fail);
+  runRootUser(root, ROOT_THINK_TIME_FACTOR * maxPauseUs).catch(fail);
   const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster, servers));
   for (const tenant of tenants) {
     runTenant(tenant, maxPauseUs).catch(fail);
@@ -63,11 +68,11 @@ async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void
   const { random, fail } = cluster;
   while (await root.sleep(random.int(1, maxPauseUs))) {
     for (const change of remainingAuthSetup(cluster))
-      checkedWrite(root, { kind: "auth", change }).catch(fail);
+      sendAndCheckWrite(root, { kind: "auth", change }).catch(fail);
     if (random.chance(0.6))
-      checkedWrite(root, { kind: "auth", change: randomAuthChange(cluster) }).catch(fail);
+      sendAndCheckWrite(root, { kind: "auth", change: randomAuthChange(cluster) }).catch(fail);
     (random.chance(0.4)
-      ? changeLimit(root, random.pick(USERS))
+      ? changeRandomLimit(root, random.pick(USERS))
       : random.pick([listLimits, listLimits, checkReadBytesLimit])(root)
     ).catch(fail);
   }
@@ -78,24 +83,26 @@ async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void
  * authentication.
  */
 function* remainingAuthSetup({ random, checks }: SimCluster): Generator<AuthChange> {
-  const { isEnabled, users, roles } = checks.stateMachine.model.currentState.users;
+  const { isEnabled, rolesByUser, permissionsByRole } =
+    checks.stateMachineChecker.model.currentState.authState;
   for (const user of ["root", ...USERS]) {
-    if (!users.has(user)) yield { kind: "addUser", user, passwordHash: `${random.int(1, 2 ** 30)}` };
-    else if (!users.get(user)?.has(user)) yield { kind: "grantRole", user, role: user };
+    if (!rolesByUser.has(user)) yield { kind: "addUser", user, passwordHash: `${random.int(1, 2 ** 30)}` };
+    else if (!rolesByUser.get(user)?.has(user)) yield { kind: "grantRole", user, role: user };
   }
   for (const role of USERS) {
-    if (!roles.has(role)) yield { kind: "addRole", role };
-    if (roles.get(role)?.size === 0)
+    if (!permissionsByRole.has(role)) yield { kind: "addRole", role };
+    if (permissionsByRole.get(role)?.size === 0)
       yield { kind: "grantPermission", role, range: random.pick(WIDE_RANGES), access: "readWrite" };
   }
-  if (!isEnabled && users.has("root")) yield { kind: "enable", tokenKey: "" };
+  if (!isEnabled && rolesByUser.has("root")) yield { kind: "enable", tokenKey: "" };
 }
 
 function randomAuthChange(cluster: SimCluster): AuthChange {
   const { random, checks } = cluster;
   const [user, role] = [random.pick(USERS), random.pick(USERS)];
-  const held = checks.stateMachine.model.currentState.users.roles.get(role)?.values() ?? [];
-  const keys = random.pick([new RandomOperations(cluster).anyRange(), ...held.map((each) => each.range)]);
+  const held =
+    checks.stateMachineChecker.model.currentState.authState.permissionsByRole.get(role)?.values() ?? [];
+  const keys = random.pick([new RandomOperations(cluster).anyKeyRange(), ...held.map((each) => each.range)]);
   if (random.chance(0.7) && !isEmptyRange(keys)) {
     return random.chance(0.3)
       ? { kind: "revokePermission", role, range: keys }
@@ -119,17 +126,17 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
   const rare = (): Promise<unknown> =>
     random.pick<() => Promise<unknown>>([
       () => grantWithAutoId(tenant, 3 * settings.leaseSpeed),
-      () => checkedLeaseRenewal(tenant, anyLease()),
-      () => checkedLeaseTimeToLive(tenant, anyLease()),
+      () => renewLeaseAndCheck(tenant, anyLease()),
+      () => queryLeaseTtlAndCheck(tenant, anyLease()),
       () => listLeases(tenant),
-      () => checkedWrite(tenant, { kind: "revokeLease", lease: anyLease() }),
-      () => checkedWrite(tenant, { kind: "compact", revision: operations.revision() }),
-      () => checkedWrite(tenant, { kind: "auth", change: randomAuthChange(cluster) }),
+      () => sendAndCheckWrite(tenant, { kind: "revokeLease", lease: anyLease() }),
+      () => sendAndCheckWrite(tenant, { kind: "compact", revision: operations.revision() }),
+      () => sendAndCheckWrite(tenant, { kind: "auth", change: randomAuthChange(cluster) }),
       () => checkAuthQuery(tenant, random.pick(USERS)),
-      () => changeLimit(tenant, random.pick(USERS)),
+      () => changeRandomLimit(tenant, random.pick(USERS)),
       () => listLimits(tenant),
       () => queryElectionLeader(tenant),
-      () => tenant.call(request("raft.KeyValueStore/Get", [1, random.pick(["k1", "r/a", "r/b"])]), {}),
+      () => tenant.call(etcdRequest("raft.KeyValueStore/Get", [1, random.pick(["k1", "r/a", "r/b"])]), {}),
     ])();
   const calls = [
     rare,
@@ -137,18 +144,18 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
     rare,
     () => sendRandomRead(tenant, operations),
     () => sendRandomWrite(tenant, operations),
-    () => checkedOperation(tenant, operations.put()),
+    () => sendAndCheckOperation(tenant, operations.put()),
     () => queryHistoryOrSizes(tenant, () => tenant.session?.user ?? ""),
     () => tenant.call(random.pick(AUTH_CHECK_REQUESTS), {}),
     async () =>
       random.chance(0.5)
-        ? sendBurst(tenant)
-        : checkStreamAuthorization(tenant, random.chance(0.2) ? null : operations.anyRange()),
+        ? checkBurstIsRateLimited(tenant)
+        : checkStreamAuthorization(tenant, random.chance(0.2) ? null : operations.anyKeyRange()),
   ] as const;
   // Do not await the calls, so that a lost message does not stall the tenant until its timeout.
   while (await tenant.sleep(random.int(1, maxPauseUs))) {
     const logsIn = random.chance(tenant.needsLogin ? 0.6 : 0.04);
-    (logsIn ? changeLogin(tenant) : random.pick(calls)()).catch(cluster.fail);
+    (logsIn ? changeCredentialsRandomly(tenant) : random.pick(calls)()).catch(cluster.fail);
   }
 }
 
@@ -156,13 +163,16 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
  * Changes the client's credentials at random. Usually it logs in with the correct password. Sometimes it tries an old
  * password, discards its token, or corrupts the token's signature.
  */
-async function changeLogin(tenant: Tenant): Promise<void> {
+async function changeCredentialsRandomly(tenant: Tenant): Promise<void> {
   const { model, session } = tenant;
   const { random } = tenant.cluster;
   const user = random.pick([...USERS, ...USERS, ...USERS, "root"]);
   const { passwords } = random.chance(0.9)
-    ? model.currentState.users
-    : random.pick([model.currentState.users, ...model.authStateHistory]);
+    ? model.currentState.authState
+    : random.pick([model.currentState.authState, ...model.authStateHistory]);
   if (session === null || random.chance(0.85)) return tenant.logIn(user, passwords.get(user) ?? "wrong");
-  tenant.session = random.pick([null, { ...session, epoch: -1, token: `${session.token.slice(0, -1)}!` }]);
+  tenant.session = random.pick([
+    null,
+    { ...session, tokenEpoch: -1, token: `${session.token.slice(0, -1)}!` },
+  ]);
 }
