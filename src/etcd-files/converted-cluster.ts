@@ -17,8 +17,8 @@ import { NO_LINEAGE } from "../engine/kv/state/lineage.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 
 /**
- * The log position of a converted cluster. It restarts at 1, because etcd members with equal data can stop at different
- * indexes.
+ * The log position at which all members of a converted cluster start. etcd's index cannot be used, because etcd members
+ * with equal data can stop at different indexes.
  */
 export const CONVERTED_LOG_POSITION = { index: 1, term: 1 } as const;
 
@@ -61,8 +61,8 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
     throw notConvertedError(etcd.path, `two members have the peer address ${shared}`, how);
   }
   // An etcd voter without a name is assumed never to have started, so it becomes a non-voter until it has caught up.
-  // That is safe only if every majority includes a named voter, because the named voters then have every committed
-  // write. So the unnamed voters keep their votes if they are a majority.
+  // That is safe while the unnamed voters are not a majority, because every committed write is then on a named voter.
+  // If they are a majority, they stay voters.
   const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
@@ -86,8 +86,9 @@ export function convertedCluster(
   imported: KvState,
   onHashStep: () => void = () => {},
 ): ConvertedCluster {
-  // Give each lease its full TTL again. The remaining TTL in etcd's database may predate a renewal that this member
-  // missed. The members would not notice such a difference, because their state hash omits remaining TTLs.
+  // Give each lease its full TTL again, because the remaining TTL in etcd's database may predate a renewal that this
+  // member missed. Otherwise the members could start with different remaining TTLs and not notice, because the state
+  // hash omits them.
   const { leases } = imported.store;
   for (const { id } of leases.all()) leases.setRemainingSeconds(id, null);
   const state = {

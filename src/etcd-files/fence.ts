@@ -1,11 +1,11 @@
 /**
- * A fence blocks writes to etcd: it is a CORRUPT alarm for a member id that never existed. etcd rejects changes of keys
- * and leases only when it applies them, so its WAL keeps growing.
+ * A fence blocks writes to etcd: it is a CORRUPT alarm for a member id that never existed. A fenced etcd still appends
+ * changes of keys and leases to its WAL, and rejects them only when it applies them.
  *
  * Example: entry 100 raises the fence, and entries 101 to 105 are puts. A database at index 100 is complete, because
  * etcd rejects those five puts.
  *
- * Functions that take a BoltReader pass on its errors.
+ * Functions that take a BoltReader also throw the reader's errors.
  */
 import { CORRUPT_ALARM } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
@@ -40,8 +40,8 @@ export function possiblyUnappliedChanges(
 ): WalChanges {
   const raisedAt = fences.flatMap((fence) => fenceActivationIndex(changes, appliedIndex, fence) ?? []);
   if (raisedAt.length < fences.length) return changes.filter(({ index }) => index > appliedIndex);
-  // If the database contains a fence alarm, etcd has applied every entry before the one that raised it, even if the
-  // consistent index of etcd 3.4 is lower.
+  // If the database contains a fence alarm, etcd has applied every entry before the one that raised it. That holds even
+  // if `appliedIndex` is lower, because etcd 3.4 does not advance its consistent index for every entry.
   const reachedIndex = Math.max(appliedIndex, ...raisedAt);
   // Keep membership changes even if the database has them, because membership is rebuilt from the WAL.
   return withoutFencedWrites(changes, fences).filter(

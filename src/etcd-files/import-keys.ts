@@ -188,7 +188,7 @@ class ImportedSegment implements SpoolFile {
   readInto(target: Buffer, at: number, length: number, offset: number): void {
     const [offsets, ends, end] = [this.#valueFileOffsets, this.#valueEndOffsets, offset + length];
     const startOf = (record: number): number => (record === 0 ? 0 : (ends[record - 1] as number));
-    /** `from` and `to` return the offsets, in etcd's file, of the part of a record's value that this read covers. */
+    /** This read may cover only part of a record's value. `from` and `to` return where that part lies in etcd's file. */
     const from = (record: number): number =>
       (offsets[record] as number) + Math.max(0, offset - startOf(record));
     const to = (record: number): number =>

@@ -73,8 +73,9 @@ function findMemberNameAndUrls(
 }
 
 /**
- * Returns whether etcd accepted a MemberAdd from its WAL. etcd may have refused a second learner because of its learner
- * limit, which the files do not record. Such a learner counts only if the database has it.
+ * Returns whether etcd accepted a MemberAdd that is in its WAL. The files do not record etcd's limit on learners, which
+ * may have made it refuse a second learner. A second learner therefore counts as accepted only if the database lists
+ * it.
  */
 function wasMemberAddAccepted(
   bolt: BoltReader,

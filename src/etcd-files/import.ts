@@ -53,8 +53,8 @@ export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgre
 /** Imports an etcd database. The file must stay open, because the store reads its values from it. Throws RaftKvError. */
 export function importDatabase(bolt: BoltReader, progress: ImportProgressCallback): SnapshotContent {
   checkSchema(bolt);
-  // The index and the term are at least 1. A new etcd member has stored no index, and a restore by etcd 3.4 stores no
-  // term.
+  // Use 1 if the index or the term is missing. A new etcd member has stored no index, and a restore by etcd 3.4 stores
+  // no term.
   const position = {
     index: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, META_KEYS.index)),
     term: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, META_KEYS.term)),

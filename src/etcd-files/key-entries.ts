@@ -43,8 +43,9 @@ export function* keyBucketEntries(store: FrozenStore, base: Uint32Array): Genera
     yield nextEntry(base[at] as VersionId);
   }
   for (const id of store.changeIds()) yield nextEntry(id);
-  // etcdutl takes the current revision from the bucket's last entry. After a restore has bumped the revision, no change
-  // has that revision. In that case, add a tombstone for the empty key, which no client can read or watch.
+  // etcdutl takes the current revision from the bucket's last entry. After a restore with a revision bump, the store's
+  // revision is higher than that of its last change. To preserve it, add a tombstone at the store's revision. The
+  // tombstone is for the empty key, which no client can read or watch.
   if (store.revision > Math.max(1, revision)) yield deletionEntry("", store.revision, 0);
 }
 

@@ -29,8 +29,8 @@ export function* computeEtcdHashKv(
   const { store } = machine;
   const frozen = machine.freezeStore();
   try {
-    // Yield right after freezing the store, because the caller may start this generator in the middle of applying a
-    // compaction.
+    // Freeze the store at once, but leave the hashing to later steps. The caller may run this first step in the middle
+    // of applying a compaction.
     yield;
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countKeysAt(FULL_KEY_RANGE, revision, pace)) > 0;

@@ -5,7 +5,7 @@ import type { LeaseId, Revision } from "../engine/kv/key-version.ts";
 import { findProtoField, protoIdField, protoIntegerField, type EtcdId } from "./items.ts";
 import { isPromotion, parseMember } from "./member-json.ts";
 
-/** In the order of raftpb.ConfChangeType. */
+/** The types of membership change, indexed by their values in raftpb.ConfChangeType. */
 const CONF_CHANGE_TYPES = ["add", "remove", "update", "addLearner"] as const;
 
 export interface LoggedMemberChange {
@@ -86,8 +86,8 @@ function classifyRaftRequest(data: Buffer): LoggedChange | null {
     const request = cursor.readBytes();
     switch (field) {
       case REQUEST_FIELD_NUMBERS.v2:
-        // A v2 request is either nested in field 2, or is the entry itself. In the latter case, field 2 is its method
-        // and field 3 its path.
+        // A v2 request is either nested in field 2 of an InternalRaftRequest, or is the entry's whole data. Field 3
+        // tells them apart: an unwrapped v2 request has its method in field 2 and its path in field 3.
         return classifyV2Request(findProtoField(data, bytesTag(3)) === null ? request : data);
       case REQUEST_FIELD_NUMBERS.put:
       case REQUEST_FIELD_NUMBERS.deleteRange:

@@ -9,13 +9,13 @@
  *
  * Actions at startup, by what the directory contains:
  *   raftkv-id, but no placeholder         set the data files aside, which leaves the directory empty or with etcd's files
- *   the placeholder of files set aside    set the current files aside, and move those back
- *   the placeholder of unknown files      refuse: it is a copy of "member", which holds no data
- *   neither                               nothing: release 0.1 refuses "member", so cluster version 1 has none
+ *   the placeholder of files set aside    set the current files aside, and restore the files with the placeholder's id
+ *   the placeholder of unknown files      refuse: "member" was copied here without the data files
+ *   neither                               nothing: cluster version 1 has no placeholder, as release 0.1 refuses "member"
  *
  * Example: with id 42, after "mv member old" the next start moves the data to raftkv-set-aside-42/.
  *
- * raftkv-id is moved out last and back first, so the next start finishes an interrupted move.
+ * raftkv-id is the last file to be set aside and the first to be restored, so the next start can finish an interrupted move.
  */
 import { dirname } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../engine/storage/fs/durable-files.ts";
@@ -68,11 +68,12 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
 }
 
 /**
- * Writes a placeholder file with `newId` at the path of etcd's database, unless the data files already have an id. The
- * caller must hold the server's lock.
+ * Writes a placeholder file with `newId` at member/snap/db, the path of etcd's database, unless the data files already
+ * have an id. The caller must hold the server's lock.
  *
- * Does not create "member" in a data directory of RaftKV 0.1. That release refuses to start if "member" exists, so
- * after a downgrade its error would blame "member" instead of the newer data format.
+ * Does not add the directory "member" to a data directory from RaftKV 0.1, because that release refuses to start if
+ * "member" exists. After a downgrade, its error message would name "member" and hide the real problem, which is the
+ * newer data format.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
@@ -95,7 +96,7 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
 }
 
 /**
- * Makes RaftKV's data files follow the directory "member", which holds a placeholder for etcd's database.
+ * Moves RaftKV's data files to match what the operator did to the placeholder for etcd's database (member/snap/db).
  *
  * If the operator has removed the placeholder, sets the data files aside. With `needsData`, rejects instead. If the
  * operator has put an earlier placeholder back, restores the files that belong to it. `newId` names the set-aside

@@ -89,9 +89,9 @@ export async function mergeRaftkvBucket(
   const written = Number(bolt.get(RAFTKV_BUCKET, STORE_REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
-  // The bucket is stale if etcd has applied writes since the export. `readRaftkvBucket` can miss that, because it looks
-  // for etcd's cluster version, and etcd can apply writes before it saves one. A revision bump by etcdutl is not a
-  // write.
+  // The bucket is stale if etcd has applied writes since the export. `readRaftkvBucket` checks only whether etcd has
+  // saved a cluster version, but etcd can apply writes before it does so. Look for changes in the history instead of
+  // comparing store revisions, because etcdutl can bump the revision without a write.
   const hasChanges = store.history.firstChangeSince(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
   importStamps(bolt, store.stamps);

@@ -31,7 +31,10 @@ export interface EtcdLog {
   readonly latestSnapshotRecord: Buffer;
   /** The highest log index that is known to be committed. */
   readonly commitIndex: number;
-  /** The changes after the database's consistent index, plus all earlier changes of members, their names, and alarms. */
+  /**
+   * The changes after the database's consistent index. Membership changes, published names and alarms are included at
+   * any index.
+   */
   readonly changes: readonly (LoggedChange & { readonly index: number })[];
   /** Whether a client has written a key through etcd's v2 API. Such keys are not stored in the bbolt database. */
   readonly hasV2Keys: boolean;
@@ -152,7 +155,10 @@ class EtcdWalReader {
     }
   }
 
-  /** Keeps the snapshot with the highest index: a local snapshot can be logged after a newer one from the leader. */
+  /**
+   * Keeps the snapshot record with the highest index. That is not always the last record in the WAL, because etcd can
+   * log a local snapshot after a newer one from the leader.
+   */
   #keepSnapshotIfLatest(snapshot: Buffer): void {
     if (
       this.latestSnapshotRecord === null ||

@@ -38,8 +38,8 @@ export class DelayedCalls {
     this.#requestBytesByCall.set(caller, bytes);
     this.#totalRequestBytes += bytes;
 
-    // Members of release 0.3 ignore BACKLOG_FULL_HEADER and keep delaying calls. To bound memory, calls far beyond the
-    // limits keep their memory reservation.
+    // Stop releasing memory once the delayed calls are far beyond the limits, so that memory use stays bounded. That
+    // can happen because members of release 0.3 ignore BACKLOG_FULL_HEADER and keep delaying calls.
     if (
       this.#requestBytesByCall.size > 1.5 * this.#maxCalls ||
       this.#totalRequestBytes > 1.5 * this.#maxBytes

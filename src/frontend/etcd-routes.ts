@@ -189,6 +189,7 @@ function unservedCallError({ code }: FrontendReply, kind: ForwardedCallKind, cal
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");
   if (code !== "UNKNOWN_OUTCOME") return NOT_PROPOSED_ERROR;
-  // A client that sends retry ids gets a timeout, because it can safely retry to learn the outcome.
+  // The write's outcome is unknown. Report that as a timeout only if the client sent retry ids, which make a retry
+  // safe.
   return call.header(RETRY_IDS_HEADER) === null ? ANSWER_LOST_ERROR : etcdError("request timed out");
 }

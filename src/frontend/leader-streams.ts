@@ -16,7 +16,7 @@ import type { ServerClient } from "../leader-proxy/server-clients.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { UpstreamStream } from "./upstream.ts";
 
-/** How long a stream waits for a leader. After that, a client that sent "hasleader" gets a "no leader" error. */
+/** How long a stream waits for a leader. After that, a call with etcd's "hasleader" metadata fails with "no leader". */
 const LEADER_WAIT_MS = 5000;
 /** How long to wait for a leader before falling back to another member, for calls that any member can serve. */
 const LEADER_WAIT_BEFORE_FALLBACK_MS = 1000;
@@ -54,7 +54,7 @@ export type RelayAttempt = (upstream: ClientStream) => Promise<void>;
 
 /**
  * Relays long-lived calls, such as watches and locks, to the leader. Any member could serve them, but a follower may
- * lag. A watch that begins there after a put has returned could still report that put.
+ * lag. A new watch on such a follower could report a put that had completed before the watch was created.
  *
  * These calls use separate connections, so that watches cannot use up the HTTP/2 streams that puts need.
  */

@@ -44,7 +44,7 @@ async function sendPages(read: RangeRequestSender, stream: ServerStream, request
   let first: Page | null = null;
   for (;;) {
     // Wait until the previous chunk is sent before reserving memory for the next. Sending a chunk releases the call's
-    // memory reservation, even one that is not granted yet.
+    // memory reservation, so it would also cancel a pending reservation for the next chunk.
     await stream.waitUntilDrained();
     await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
     // These fields are appended to the request. They override it, because protobuf uses a field's last occurrence.

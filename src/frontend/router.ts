@@ -65,7 +65,7 @@ export function isWrite(kind: ForwardedCallKind): boolean {
   return kind === "write" || kind === "writeWithoutIds";
 }
 
-/** The timeout of a login without a deadline, which may queue behind hundreds of password checks. */
+/** The timeout of a login that has no deadline. It is long because a login may queue behind hundreds of password checks. */
 const LOGIN_TIMEOUT_MS = 60_000;
 
 /** The outcome when the client has cancelled. It counts as answered, so that the frontend does not assume a failed leader. */

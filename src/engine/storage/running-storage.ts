@@ -367,8 +367,8 @@ export class RunningStorage implements Storage {
     );
     const raisedAt = withVersionRaise(clusterVersion, snapshot.index);
     this.#incomingSnapshot = null;
-    // The snapshot may end before the conflicting log that it replaces. Move the recorded end of the log back first, so
-    // that a restart does not report lost entries.
+    // The snapshot replaces a conflicting log, which may extend beyond it. In that case, first move the log's recorded
+    // end back to the snapshot, so that a restart does not report the discarded entries as lost.
     if (isLessUpToDate(snapshot, { index: log.lastIndex, term: log.lastTerm }))
       await this.#dependencies.endMark.moveBackTo(snapshot);
     const received = { ...snapshotOf(content, segmentNumbers), path, release: releaseSegments };
@@ -414,9 +414,9 @@ export class RunningStorage implements Storage {
   }
 
   /**
-   * Throws if a file that a restart needs was deleted or moved. A check takes 1.7 µs, so only every sixteenth call
-   * checks a file, in rotation. The open log file is also checked when it is synced, so writes stop being acknowledged
-   * within 5 ms of an `rm -rf raft_state`.
+   * Throws if a file needed for a restart was deleted or moved. Each check costs 1.7 µs, so only every sixteenth call
+   * checks one file, and the files take turns. The open log file is also checked when it is synced. As a result, the
+   * server stops acknowledging writes within 5 ms of an `rm -rf raft_state`.
    */
   #spotCheckFilesExist(): void {
     this.#persistCount += 1;

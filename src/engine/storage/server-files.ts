@@ -131,12 +131,12 @@ export function isSegmentFile(name: string): boolean {
   return SEGMENT_FILE_PATTERN.test(name);
 }
 
-/** Returns the name of a snapshot while the server writes it. */
+/** Returns the temporary file name of a snapshot that the server is still writing. */
 export function draftSnapshotName(index: LogIndex): string {
   return temporaryPath(snapshotName(index));
 }
 
-/** Returns the name of a snapshot while a leader sends it. */
+/** Returns the temporary file name of a snapshot that is still being received from a leader. */
 export function incomingSnapshotName(index: LogIndex): string {
   return `${snapshotName(index)}.part`;
 }

@@ -128,7 +128,7 @@ export interface InitialServerState {
 }
 
 export interface OpenOptions extends LogOptions {
-  /** Called when the disk is full. Without it, a write fails with that error. */
+  /** Called when the disk is full. Without this handler, a write to a full disk fails. */
   readonly whenFull?: DiskFullHandler;
   /** Reserved disk space, which writes use up before they fail or wait on a full disk. */
   readonly reserve?: DiskReserve;
@@ -300,8 +300,8 @@ async function truncateSegmentFiles(
   segments: readonly OpenSegment[],
 ): Promise<void> {
   for (const { fileNumber, segment, valuesFile } of segments) {
-    // This also skips a segment in which only the keys file has grown, because only deletions were appended. Those few
-    // extra bytes stay until the segment is garbage-collected.
+    // Only the values file is checked. If only deletions were appended, just the keys file has grown, and its few extra
+    // bytes stay until the segment is garbage-collected.
     if (valuesFile.file.size <= segment.values.size) continue;
     // Do not cut a damaged segment: its file may not be the one that the checkpoint describes.
     if (segment.damage !== null) continue;

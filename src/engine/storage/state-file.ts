@@ -218,8 +218,8 @@ function parseStateFileJson(path: string, bytes: Uint8Array): StateFileFields {
 }
 
 /**
- * Returns whether the checksum would match with a supported number in `format`. If so, that field is damaged, and the
- * file is not from another release.
+ * Returns whether the checksum matches once the field `format` is replaced with one of the supported formats. If so,
+ * the file's unsupported format number comes from damage, not from another release.
  */
 function isOnlyFormatFieldDamaged(fields: object, checksum: string): boolean {
   for (let format = CLUSTER_V1_FILE_FORMAT; format <= NEWEST_FILE_FORMAT; format++)

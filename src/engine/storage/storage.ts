@@ -95,13 +95,14 @@ export interface Storage {
   /** The files that a checkpoint has replaced, and that are not deleted yet. Absent if the storage keeps no such files. */
   readonly replacedFiles?: ReplacedFiles | undefined;
   /**
-   * Writes buffered segment data and closes unused files, without a sync. Call it when `segments.hasPendingIo`. Rejects
-   * like `SnapshotWriter`.
+   * Writes buffered segment data and closes unused files, without a sync. Call it when `segments.hasPendingIo` is true.
+   * Rejects with the same errors as the methods of `SnapshotWriter`.
    */
   spill(segments: SegmentSet): Promise<void>;
   /**
-   * Syncs the segment files that have at least `minBytes` (above 0) of unsynced data. Otherwise the next checkpoint
-   * would flush it all at once, and delay the log's fsyncs. Rejects like `persist`.
+   * Syncs each segment file that has at least `minBytes` of unsynced data. `minBytes` must be positive. Without these
+   * early syncs, the next checkpoint would flush all the data at once, and delay the log's fsyncs. Rejects like
+   * `persist`.
    */
   writeBack(minBytes: number): Promise<void>;
   /** Looks for a copy of a damaged value in the log and the set-aside files. Returns "unknown" while the search runs. */
@@ -111,15 +112,22 @@ export interface Storage {
   /** Whether any segment of the store or of the current checkpoint is damaged. */
   readonly hasDamagedValues: boolean;
   /**
-   * Verifies the next chunk of segment data that this process has not read back yet. Resolves to the current
-   * checkpoint's index once all its data is verified, and to null before. Rejects with RaftKvError.
+   * Reads back and verifies the next chunk of segment data that this process has not verified yet. Resolves to the
+   * current checkpoint's log index if all of the checkpoint's data is now verified, and otherwise to null. Rejects with
+   * RaftKvError.
    */
   verifyNextWrittenChunk(): Promise<LogIndex | null>;
   /** Scrubs the files other than segments. Absent if the storage has no files. */
   readonly fileScrubber?: FileScrubber | undefined;
-  /** Begins a snapshot of this server's own state, one at a time. It takes effect when `persist` gets a "compact" write. */
+  /**
+   * Begins a snapshot of this server's own state. Only one may be in progress. It takes effect when `persist` gets a
+   * "compact" write.
+   */
   prepareSnapshot(position: LogPosition, configuration: Configuration): Promise<SnapshotWriter>;
-  /** Begins to receive a leader's snapshot, one at a time. It takes effect when `persist` gets an "install" write. */
+  /**
+   * Begins to receive a leader's snapshot. Only one may be in progress. It takes effect when `persist` gets an
+   * "install" write.
+   */
   receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot>;
   /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
   openSnapshot(): Promise<SnapshotSource | null>;

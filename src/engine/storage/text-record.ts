@@ -29,7 +29,7 @@ function writeChecksum(line: Buffer, json: Buffer): void {
     line[at] = HEX_DIGITS.charCodeAt(checksum & 15);
 }
 
-/** A record that is encoded again and again in the same buffer. Its JSON is ASCII, and padded with spaces. */
+/** Encodes text records of a fixed length into one reused buffer. The JSON must be ASCII, and is padded with spaces. */
 export class FixedLengthRecordEncoder {
   readonly #line: Buffer;
   readonly #json: Buffer;

@@ -4,7 +4,7 @@
  *
  *   - StartRaft creates the next cluster with them.
  *   - While no server runs, the frontend uses them to check who may start servers.
- *   - A server that was restarted does not know yet which entries of its log are committed.
+ *   - A restarted server uses them while it does not know which entries of its log are committed.
  *
  * A file is one text record, with the sections of auth-sections.ts:
  *
@@ -62,9 +62,9 @@ export async function loadSavedUsers(
 }
 
 /**
- * Returns the newest users and roles that any server in the directory has saved. If `clusterId` is given, ignores the
- * files of other clusters. Auth revisions are comparable across clusters, because a new cluster continues the numbering
- * of the previous one. Rejects with RaftKvError "corruption" for a damaged file.
+ * Returns the users and roles with the highest auth revision that any server in the directory has saved. Auth revisions
+ * are comparable across clusters, because a new cluster continues the numbering of the previous one. If `clusterId` is
+ * given, ignores the files of other clusters. Rejects with RaftKvError "corruption" for a damaged file.
  */
 export async function loadLatestUsers(
   fs: FileSystem,

@@ -8,7 +8,7 @@ import type { ChangeNumber, StoreReader, VersionId } from "../kv/store/store-rea
  */
 export class ChangeList {
   readonly store: StoreReader;
-  /** Changes up to this revision have no previous version (`prev_kv`), because it is compacted. */
+  /** Changes up to this revision are reported without `prev_kv`, because the key's previous version is compacted. */
   readonly #compactedRevision: Revision;
   /** Pairs of a start and an exclusive end, one for each range of consecutive changes. */
   readonly #changeRanges: ChangeNumber[] = [];

@@ -66,7 +66,7 @@ export class RangeWatch implements HubWatch {
     return this.#state === "inStep" && this.#nextRevision <= revision + 1;
   }
 
-  /** Restarts the watch at `revision`, after the receiver has dropped the changes from there on. */
+  /** Restarts the watch at `revision`. Call it when the receiver has dropped the changes at and after that revision. */
   rewind(revision: Revision): void {
     this.#nextRevision = revision;
     this.#unpin();
@@ -95,7 +95,10 @@ export class RangeWatch implements HubWatch {
     this.#catchUp();
   }
 
-  /** Returns whether the next changes are compacted. Releases a pin that has expired, or whose store was replaced. */
+  /**
+   * Returns whether the changes that the watch needs next are compacted. Also releases the watch's pin if it has
+   * expired or its store was replaced.
+   */
   #isCompacted(): boolean {
     const { store } = this.#hub;
     if (this.#pin?.isHeld === true && this.#pin.store === store) return false;

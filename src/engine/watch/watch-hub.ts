@@ -32,7 +32,7 @@ export interface HubWatch {
    * changes.
    */
   onChanges(changes: ChangeList, revision: Revision): void;
-  /** Called when changes may be missing: the watch is no longer synced, and must read the history. */
+  /** Called when the watch may have missed changes. It is no longer synced, and must catch up from the history. */
   onFellBehind(): void;
 }
 

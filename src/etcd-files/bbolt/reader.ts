@@ -23,8 +23,8 @@ import {
 
 const MIN_PAGE_BYTES = 512;
 /**
- * The size limit of a tree node. bbolt splits a leaf only when it has more than four values, so this limit allows four
- * values of 128 MiB.
+ * The size limit of a tree node. bbolt never splits a leaf with up to four values, however large they are. This limit
+ * allows for four values of 128 MiB.
  */
 const MAX_NODE_BYTES = 512 * 1024 * 1024;
 const MAX_DEPTH = 64;

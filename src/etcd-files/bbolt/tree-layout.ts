@@ -2,8 +2,8 @@
  * Distributes sorted entries over the pages of a B+ tree. It reads no value, and holds one unfinished node for each
  * level.
  *
- * Example: 121 leaves get two branches, with 119 and 2 children, under one root. 120 leaves get a single branch,
- * because a branch must not be left with one child.
+ * Example: a full branch normally has 119 children. So 121 leaves get two branches, with 119 and 2 children, under one
+ * root. 120 leaves get a single branch, because a second branch would have only one child.
  */
 import type { WorkBudget } from "../../engine/kv/steps.ts";
 import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
@@ -18,8 +18,8 @@ export const PAGE_BYTES = 4096;
 const MAX_UNUSED_LEAF_FRACTION = 1 / 32;
 
 /**
- * The number of children per branch node. One page has room for this many of etcd's encoded revisions, which are the
- * keys of its largest tree.
+ * The number of children per branch node. This many fit into one page if their keys are encoded revisions, as in etcd's
+ * largest bucket.
  */
 const BRANCH_FANOUT = 119;
 /** bbolt panics when it deletes from the only child of a branch. */
@@ -47,7 +47,7 @@ export type TreeNode = { readonly page: number; readonly pages: number } & (
   | { readonly kind: "branch"; readonly children: readonly BranchChild[] }
 );
 
-/** Yields nodes in page order, and null wherever the work may yield to the event loop. */
+/** Yields nodes in page order. A null marks a point at which the caller may return to the event loop. */
 export type TreeNodeStream<R> = Generator<TreeNode | null, R, void>;
 
 /** Assigns consecutive page ids to the nodes of one or more trees. Children come before their parent. */

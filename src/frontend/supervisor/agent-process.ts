@@ -46,7 +46,7 @@ export class BackupAgentProcess {
   /** Resolves when the agent has archived the last writes, or has given up. */
   async stop(): Promise<void> {
     this.#isStopping = true;
-    // A restart is pending, so start the agent now to let it archive the last writes.
+    // If the agent has exited and is waiting for its restart, start it now, so that it can archive the last writes.
     if (this.#restartTimer !== null) this.#start();
     if (this.#restartTimer !== null) clearTimeout(this.#restartTimer);
     await this.#stopChild();
@@ -57,8 +57,8 @@ export class BackupAgentProcess {
     this.#restartTimer = null;
     const startMs = performance.now();
     try {
-      // Detach the agent, so that Ctrl-C does not stop it before the last write. It exits when its stdin closes, even
-      // if this process is killed.
+      // Detach the agent, so that Ctrl-C does not stop it before it has archived the last write. The agent exits when
+      // its stdin closes, which also happens if the frontend is killed.
       const child = Bun.spawn([...this.#command, "--address", this.#memberAddressesFlagValue], {
         stdio: ["pipe", "ignore", "inherit"],
         detached: true,

@@ -110,8 +110,8 @@ async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise
 }
 
 /**
- * Returns the identities in the servers' state files. Skips files that are damaged or in format 1, because
- * --force-new-cluster leaves the surviving server with an intact file in a newer format.
+ * Returns the identities in the servers' state files. Skips files that are damaged or in format 1. Those cannot be the
+ * survivor's, because --force-new-cluster leaves it an intact state file in a newer format.
  */
 async function readIntactIdentities({
   fs,

@@ -74,7 +74,8 @@ export async function replaceCluster(
     await commitRecord();
   } catch (error) {
     await restartStoppedServers(local, running);
-    // Restore the old cluster.json. The new file may already have replaced it, if only the directory sync failed.
+    // Write the old cluster.json again. `commitRecord` may have replaced the file and then failed to sync the
+    // directory.
     if (oldCluster !== null) {
       await local.saveClusterRecord(oldCluster).catch((reason: unknown) => {
         logger.error("the old cluster was not recorded again", { error: reason });

@@ -4,8 +4,8 @@
  * several consumers need counts once.
  *
  * Example: the budget is 48 MiB, and there are four old log files of 16 MiB, A to D. An archive needs C and D, and gets
- * them. A follower needs all four, which do not fit. B is of no use to the follower without A, so its request is
- * dropped. A running rsync needs D. So A and B are deleted.
+ * them. A follower needs all four, which do not fit. B is of no use to the follower without A, so nothing is kept for
+ * the follower. A running rsync needs D. So A and B are deleted.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 
@@ -15,15 +15,15 @@ export interface ReplacedFile {
   readonly bytes: number;
   /** When the file was replaced; -Infinity if that was before this process started. */
   readonly replacedAtMs: number;
-  /** The last entry of a log file; 0 for other files. */
+  /** The index of the last entry in a log file; 0 for other kinds of files. */
   readonly lastIndex: LogIndex;
 }
 
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
 export interface RetentionRequest {
   /**
-   * The name to show in a warning if files are deleted that this consumer needs. Null suppresses the warning. It is
-   * used for a consumer that may not exist, such as an rsync that might be copying the directory.
+   * The consumer's name, for the warning that files which it needs were deleted. Use null to suppress the warning if
+   * the consumer may not exist, such as an rsync that might be copying the directory.
    */
   readonly consumerName: string | null;
   readonly fileKinds: readonly ReplacedFile["kind"][];

@@ -73,7 +73,7 @@ export async function loadSegments(
  * RaftKvError "corruption" or "io".
  *
  * - `verifiedBytes` limits how much of the newest values is verified.
- * - With `repairsValues`, a damaged values file marks its segment for repair. An I/O error on opening it still rejects.
+ * - With `repairsValues`, a segment with a damaged values file is marked for repair. An I/O error on opening the file still rejects.
  * - With `mayBlock`, reading and sorting block the event loop, which is faster for a process that is not serving yet.
  */
 export async function loadCheckpoint(

@@ -61,7 +61,10 @@ export async function openDirectoryBackup(
   });
 }
 
-/** Takes the server's lock, unless the lock file is missing or read-only, as in a copy. No server runs in such a directory. */
+/**
+ * Takes the server's lock. Proceeds without it if the lock file is missing or read-only, as in a copy of the directory,
+ * because no server can be running there.
+ */
 async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): Promise<FileLock> {
   const files = serverPaths(stateDir, id);
   const none: FileLock = { release: async () => {} };
@@ -82,7 +85,7 @@ async function* encodeBackupChunks(
   const header = encodeSnapshotHeader({
     clusterId,
     position: server.lastPosition,
-    // The fallback membership is arbitrary, because a restore replaces it.
+    // If the server has no configuration, any member list will do, because a restore replaces it.
     configuration: server.configurations[0] ?? [{ id, address: "", voter: true }],
     version: state.clusterInfo.version,
   });

@@ -32,7 +32,7 @@ export interface SnapshotHeader {
   readonly clusterId: string;
   /** The last entry that the snapshot covers. */
   readonly position: LogPosition;
-  /** The members at that position. */
+  /** The cluster's members at `position`. */
   readonly configuration: Configuration;
   /** The state's cluster version, used only when writing. Default: the first version. */
   readonly version?: number;

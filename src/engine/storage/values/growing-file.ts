@@ -3,7 +3,10 @@ import { VanishedFileError, type AppendData, type AppendFile } from "../fs/file-
 /** A segment file that is open for appending. Syncs may overlap appends, but only one sync runs at a time. */
 export class GrowingFile {
   readonly #file: AppendFile;
-  /** The latest sync. It stays rejected after a failure, because the kernel reports a lost write only once. */
+  /**
+   * The promise of the latest sync. After one failure, all later syncs reject too. A later fsync could falsely succeed,
+   * because the kernel reports a lost write only once.
+   */
   #syncQueueTail: Promise<void> = Promise.resolve();
   #sizeAtLastSync = 0;
   #isClosed = false;
@@ -31,8 +34,8 @@ export class GrowingFile {
   }
 
   /**
-   * Flushes early, to shorten the next `sync`. A deleted file is not an error here, because the segment may still be
-   * repaired before that `sync`.
+   * Syncs the data written so far, so that the next `sync` is faster. Unlike `sync`, it does not fail if the file has
+   * been deleted, because the segment may still be repaired before the next `sync`.
    */
   writeBack(): Promise<void> {
     return this.#enqueueSync(() => this.#file.sync().catch(ignoreVanishedFileError));

@@ -22,8 +22,8 @@ export interface FilePart {
 }
 
 /**
- * Opens a file for reading, and passes `staysOnDisk` to `openRead`. Rejects with RaftKvError "corruption" if the file
- * is missing or shorter than `size`.
+ * Opens a file for reading. With `staysOnDisk`, the caller promises not to move or remove the file (see `openRead`).
+ * Rejects with RaftKvError "corruption" if the file is missing or shorter than `size`.
  */
 export async function openFilePart(
   fs: FileSystem,

@@ -72,7 +72,10 @@ export class ValueFiles {
   /** The tail of the queue that serializes file operations. It never rejects. */
   #queueTail: Promise<unknown> = Promise.resolve();
 
-  /** `named` must list every segment in the directory. `setAside` is null for a store that never garbage-collects segments. */
+  /**
+   * `named` holds the segments that the state file lists. The directory must contain no other segments. `setAside` may
+   * be null if the store never garbage-collects segments.
+   */
   constructor(
     fs: FileSystem,
     directory: string,
@@ -336,8 +339,8 @@ export class ValueFiles {
 }
 
 /**
- * Resolves to whether a values file matches its checksum. If it does, any lost value was damaged before it was moved to
- * this segment, so this file cannot help to recover it.
+ * Resolves to whether a values file matches its checksum. An intact file can still hold a value that was already
+ * damaged when it was copied here. Such a file cannot help to recover the value, so it need not be set aside.
  */
 async function isValuesFileIntact({ values }: ValueSegment, part: FilePart): Promise<boolean> {
   return (await tryRead(() => verifyPart(part, values))).kind === "intact";
