@@ -56,7 +56,7 @@ interface PeerClients {
 /** Receives traffic counts and slow-link reports for each peer. */
 export interface LinkObserver {
   trafficOf(id: MemberId): Traffic;
-  /** Called again and again while large requests to the server are slow. */
+  /** Called repeatedly with the measured throughput, as long as the link to member `id` is slow. */
   onSlowLink(id: MemberId, bytesPerSecond: number): void;
 }
 
@@ -74,9 +74,11 @@ export class PeerTransport implements Transport {
   #reconnectTimer: Timer | null = null;
 
   /**
-   * `addressOf` returns a member's "host:port". `electionTimeoutMs`, the maximum election timeout, is the timeout of
-   * RequestVote. It is also the minimum timeout of AppendEntries and ReadIndex, because operators raise it for slow
-   * disks and networks.
+   * `addressOf` returns a member's "host:port".
+   *
+   * `electionTimeoutMs` is the maximum election timeout. RequestVote times out after this time, and AppendEntries and
+   * ReadIndex wait at least as long. So an operator who raises the election timeout for slow disks or networks also
+   * gives these calls more time.
    */
   constructor(
     clusterId: string,

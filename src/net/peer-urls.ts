@@ -28,8 +28,8 @@ export interface UrlChoice {
 }
 
 /**
- * If a peer cannot dial a member, the member opens this many connections to the peer, which sends its calls back over
- * them. A peer never needs more connections at once.
+ * If member A cannot dial member B, then B opens this many connections to A, over which A calls B. A never needs more
+ * connections at once.
  */
 export const MAX_REVERSE_CONNECTIONS = 8;
 

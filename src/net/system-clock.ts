@@ -5,8 +5,8 @@ import { flushAfterImmediates } from "./grpc/http2/outbox.ts";
 export const systemClock: Clock = {
   nowMs: () => performance.now(),
   setTimer(delayMs, action) {
-    // The event loop ignores fractions of a millisecond. Without rounding up, a tick's timer would fire a little early, and
-    // be set and fire again.
+    // Round up, because the event loop drops fractions of a millisecond. Otherwise the timer for a Raft tick would fire
+    // just before the tick is due, and would have to be set a second time.
     const timer = setTimeout(action, Math.min(Math.max(0, Math.ceil(delayMs)), MAX_TIMER_MS));
     return { cancel: () => clearTimeout(timer) };
   },

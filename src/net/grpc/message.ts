@@ -80,7 +80,7 @@ export class MessageReader extends RecordReader {
   /** The pooled buffer of the last message, to be returned by `releaseBuffer`. */
   #pooledBuffer: Buffer | null = null;
 
-  /** With `borrows`, messages use pooled buffers and are valid only until `releaseBuffer`. */
+  /** If `borrows` is set, messages are read into pooled buffers, and are valid only until `releaseBuffer` is called. */
   constructor(stream: Stream, maxMessageBytes: number, receiver: MessageReceiver, borrows = false) {
     super(LENGTH_PREFIX_BYTES);
     this.#usesBufferPool = borrows;
@@ -114,7 +114,7 @@ export class MessageReader extends RecordReader {
   }
 
   protected override allocate(byteLength: number): Buffer {
-    // A pooled buffer can be twice the requested size, so a large one is used only if memory is reserved.
+    // A pooled buffer can be twice the requested size. So a large message gets one only if memory is reserved for it.
     const isBorrowed =
       this.#usesBufferPool && (this.hasReservedMemory || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
     return isBorrowed ? (this.#pooledBuffer = borrowBuffer(byteLength)) : super.allocate(byteLength);

@@ -7,7 +7,7 @@ import { HeaderField } from "./http2/hpack/header-table.ts";
 
 export type MetadataValue = string | Uint8Array;
 
-/** Names are in lower case, and may repeat. */
+/** The metadata of a gRPC call. Names are in lower case, and may repeat. */
 export type Metadata = readonly (readonly [name: string, value: MetadataValue])[];
 
 /** Headers that belong to the protocol, not to the caller. */

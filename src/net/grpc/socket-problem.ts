@@ -23,7 +23,7 @@ export function describeSocketError({ message }: Error): string {
   return TLS_ERROR_EXPLANATIONS[problem] ?? problem;
 }
 
-/** A connection has failed in TLS, or because of a certificate. */
+/** The error of a connection that failed because of the TLS protocol or a certificate. */
 export class TlsError extends Error {}
 
 /**
@@ -52,7 +52,7 @@ const CONNECTION_REFUSED_CODES: ReadonlySet<unknown> = new Set([
   "ENOENT",
 ]);
 
-/** Returns whether the other machine has reported that no process serves a connection. */
+/** Returns whether a connection failed because no process serves its address. */
 export function isConnectionRefusedError(error: Error): boolean {
   return "code" in error && CONNECTION_REFUSED_CODES.has(error.code);
 }

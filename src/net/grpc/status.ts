@@ -60,8 +60,8 @@ export function isDataLoss(error: GrpcError): boolean {
 }
 
 /**
- * Converts an exception from a handler to the call's gRPC error, or returns null if it is a bug. A corruption error
- * needs no further action here, because it has already stopped the server.
+ * Converts an exception from a handler to the call's gRPC error. Returns null for an unexpected exception, which
+ * indicates a bug. A corruption error is only converted, because the server was already stopped when it occurred.
  */
 export function toGrpcErrorOrNull(error: unknown): GrpcError | null {
   if (isCorruptionError(error)) return CORRUPT_MEMBER_ERROR;

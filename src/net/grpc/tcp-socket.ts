@@ -25,9 +25,9 @@ export interface ByteStream extends EventEmitter {
   readonly isInternal?: boolean;
   /** Writes the bytes. Returns false if some had to be buffered, in which case "drain" is emitted once they are sent. */
   write(bytes: Uint8Array): boolean;
-  /** Writes the first `byteLength` bytes, and copies any that must wait, so the caller may reuse the buffer. */
+  /** Writes the first `byteLength` bytes. Bytes that cannot be sent at once are copied, so the caller may reuse the buffer. */
   writeCopy?(bytes: Uint8Array, byteLength: number): boolean;
-  /** Stops "data" events until `resume`, which applies backpressure to the peer. */
+  /** Applies backpressure to the peer by stopping "data" events until `resume` is called. */
   pause?(): void;
   resume?(): void;
   /** Half-closes the connection once all buffered bytes are sent. The peer can still send. */
@@ -172,7 +172,7 @@ const BASE_SOCKET_HANDLER: SocketHandler<TcpSocket> = {
   error: (_, error) => void setImmediate(() => throwError(error)),
 };
 
-/** The TLS settings for `connectTcp`. `handler` must call `TcpSocket.connected` once it has verified the server. */
+/** The TLS settings for `connectTcp`. `handler` must call `TcpSocket.onReady` once it has verified the server. */
 export interface TlsConnectOptions {
   readonly options: TLSOptions;
   readonly handler: SocketHandler<TcpSocket>;

@@ -10,7 +10,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
   n: 1e-6,
 };
 
-/** Returns milliseconds, at most `MAX_TIMER_MS`, or null if the text is not a timeout. */
+/** Parses a grpc-timeout header to milliseconds, capped at `MAX_TIMER_MS`. Returns null if the text is malformed. */
 export function parseTimeout(text: string): number | null {
   const digits = text.length - 1;
   const unitMs = UNIT_MS[text.charAt(digits)];

@@ -113,7 +113,10 @@ function lockOrCampaignKeyAccess({ name, lease, value }: LockOrCampaignRequest):
   return { name, operation, ...(lease === NO_LEASE && { within: waiterKeyRange(name) }) };
 }
 
-/** Describes a put that also needs read permission, because lock and election handlers compare the key first. */
+/**
+ * Describes the put of a lock or election call for the permission check. These calls compare the key before they write
+ * it, so `wantsFormer` is set to require read permission too.
+ */
 function putNeedingReadAccess(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
   return { ...plainPutOperation(key, value), lease, wantsFormer: true };
 }

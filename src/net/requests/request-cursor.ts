@@ -6,12 +6,15 @@ import { RaftKvError } from "../../base/errors.ts";
 import { argumentError } from "../wire/etcd-errors.ts";
 
 /**
- * The decoding budget in varints (tags, lengths, numbers) per allowed transaction operation. Without it, a request with
- * millions of tiny fields would stall a leader for a second.
+ * A request may contain this many varints (tags, lengths and numbers) for each operation that a transaction may have.
+ * Without this limit, decoding a request with millions of tiny fields would stall a leader for a second.
  */
 const MAX_VARINTS_PER_OPERATION = 25;
 
-/** Returns a cursor at the start of a request. This function and the cursor throw RaftKvError "invalidArgument". */
+/**
+ * Returns a cursor at the start of a request. Throws RaftKvError "invalidArgument" if the request is too large. The
+ * cursor throws the same error if the request is malformed or has too many fields.
+ */
 export function requestCursor(
   request: Buffer,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,

@@ -18,7 +18,10 @@ export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
   maxBytes: MAX_ETCD_REQUEST_BYTES,
 };
 
-/** Returns the limit on operations in a transaction including all nested ones. The default allows one full level of nesting. */
+/**
+ * Returns the limit on the total number of operations in a transaction and its nested transactions. The default of
+ * 4,096 allows one full level of nesting: 64 transactions with 64 operations each.
+ */
 export function maxOperationsWithNesting({ maxOperations }: RequestLimits): number {
   return 32 * Math.max(maxOperations, DEFAULT_MAX_TXN_OPS);
 }

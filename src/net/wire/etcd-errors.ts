@@ -9,7 +9,10 @@ import { GrpcError, STATUS } from "../grpc/status.ts";
  * not change.
  */
 export type ErrorReason =
-  /** The state machine rejected the command. It deduplicates retries, so earlier attempts had no effect either. */
+  /**
+   * The state machine rejected the command. Earlier attempts had no effect either, because the state machine would
+   * otherwise have recognised this one as a retry.
+   */
   | "verdict"
   | "answerLost"
   /** The write never reached a leader, so it had no effect. */
@@ -22,7 +25,7 @@ export type ErrorReason =
   | "noSpace"
   /** The write failed because the disks are full, not because of a quota. */
   | "diskFull"
-  /** Any other answer of a member or a frontend, as opposed to an error of the connection. */
+  /** Any other error that a member or a frontend has returned, as opposed to a failure of the connection. */
   | "other";
 
 export const STANDBY_ERROR_TEXT =

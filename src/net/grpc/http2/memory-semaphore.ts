@@ -1,6 +1,6 @@
 import { remove } from "../../../base/remove.ts";
 
-/** A client whose reservations total at most this is "light", and bypasses the queue of waiting clients. */
+/** A client bypasses the queue of waiting clients as long as its reservations total at most this many bytes. */
 const QUEUE_BYPASS_MAX_BYTES = 64 * 1024;
 
 /**
@@ -10,13 +10,13 @@ const QUEUE_BYPASS_MAX_BYTES = 64 * 1024;
 const OVERCOMMIT_FACTOR = 1.5;
 
 export interface SemaphoreLimits {
-  /** The soft limit for all clients together. Below it, one more reservation of any size is granted. */
+  /** The soft limit for all clients together. While the total is below it, the next reservation is granted whatever its size. */
   readonly totalBytes: number;
   /** The soft limit for each client. */
   readonly perClientBytes: number;
   /**
-   * Limits how long a slow client can block other clients. After one to two times this timeout, a reservation stops
-   * counting against `totalBytes`, and counts only against its own client's limit.
+   * Limits how long a slow client can block other clients. Reservations are checked at this interval. One that is still
+   * held at its second check stops counting against `totalBytes`, and counts only against its own client's limit.
    */
   readonly reservationTimeoutMs?: number;
 }
@@ -78,7 +78,7 @@ export class MemorySemaphore {
 /** One client's share of a MemorySemaphore. Its reservations are granted in FIFO order. */
 export class ClientMemoryQuota {
   readonly semaphore: MemorySemaphore;
-  /** The bytes granted to this client. Only its reservations update this. */
+  /** The bytes granted to this client. Only MemoryReservation updates this field. */
   reservedBytes = 0;
   readonly #waitingReservations: MemoryReservation[] = [];
   #isQueuedForGrant = false;

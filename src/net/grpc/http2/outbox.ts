@@ -19,7 +19,7 @@ import type { OutgoingData, Stream } from "./stream.ts";
 /** The limit on data per socket write. More would only wait in memory, and delay other connections. */
 const MAX_WRITE_BYTES = 256 * 1024;
 
-/** The data per write that a connection may send without waiting for the fair scheduler. */
+/** The bytes of data that a connection may put into one socket write without waiting for the fair scheduler. */
 const SCHEDULER_BYPASS_BYTES = 16 * 1024;
 
 /** The memory reserved for a response chunk whose size is not known yet. */
@@ -47,7 +47,7 @@ const PING_PAYLOAD = Buffer.alloc(8);
  */
 const MAX_FRAME_BACKLOG_BYTES = 256 * 1024;
 
-/** The minimum of buffered bytes for which `trySendData` flushes a connection before the turn ends. */
+/** `trySendData` flushes a connection before the end of the turn only if at least this many bytes are buffered. */
 const EARLY_FLUSH_BYTES = 1024;
 
 /** Flushes the last connection that buffered a response. Called when a different connection buffers a response. */
@@ -112,7 +112,7 @@ export class Outbox implements Task {
   #isFlushDue = false;
   /** The payload of the peer's PING whose ack is being delayed, or null. */
   #peerPingToAck: Buffer | null = null;
-  /** The data bytes sent since the unacknowledged PING arrived. */
+  /** The data bytes sent since the peer's PING in `#peerPingToAck` arrived. */
   #bytesSincePing = 0;
   /** One callback for each PING that the peer has not acknowledged, oldest first. */
   readonly #pingCallbacks: (() => void)[] = [];
@@ -241,7 +241,8 @@ export class Outbox implements Task {
       if (stream === undefined) break;
       stream.isQueuedForSend = false;
       if (!this.#sendQuantum(stream)) continue;
-      // Paced streams stay at the front, because a follower rejects log entries that overtake earlier ones.
+      // With pacing, finish this stream before the next, because a follower rejects log entries that arrive out of
+      // order.
       if (this.pacer === null) this.#addReady(stream);
       else this.#addReadyAtFront(stream);
     }

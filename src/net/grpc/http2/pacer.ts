@@ -41,8 +41,8 @@ const WINDOW_RESET_AFTER_IDLE_MS = 1000;
 const RTT_PROBE_INTERVAL_MS = 2000;
 
 /**
- * A PING ack counts as late if it takes this much longer than 1.25 round trips. A smaller margin would pause data for
- * needless round-trip measurements.
+ * A PING ack counts as late if it takes at least 1.25 round trips plus this margin. Late acks trigger round-trip
+ * measurements, which pause the data, so a smaller margin would cause needless pauses.
  */
 const LATE_ACK_MARGIN_MS = 0.75 * TARGET_BURST_MS;
 
@@ -299,8 +299,8 @@ export class Pacer {
   }
 
   /**
-   * Sends a PING that tracks how much the peer has read, and a second PING to get its ack promptly. RaftKV delays an
-   * ack unless another PING follows (outbox.ts).
+   * Sends two PINGs. The ack of the first shows how much the peer has read. The second only makes that ack come
+   * promptly, because a RaftKV peer delays an ack unless another PING follows (outbox.ts).
    */
   #sendProgressPingPair(onAnswer: (nowMs: number) => void): void {
     this.#sendProgressPing(onAnswer);
@@ -319,7 +319,8 @@ export class Pacer {
     if (gain >= 1) {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {
-      // Shrink only to the larger of the last two estimates: a single late ack may be just a busy event loop.
+      // Shrink only to the larger of the last two estimates, because a single late ack may be caused by a busy event
+      // loop rather than by a slow link.
       const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#lastWindowEstimateBytes);
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
       if (this.#rttProbeState === "none" && this.#nowMs() - this.#lastRttProbe.atMs > RTT_PROBE_INTERVAL_MS)

@@ -45,7 +45,10 @@ const MIN_RESERVATION_BYTES = 16 * 1024;
 export class ReceiveWindow {
   /** The current initial window of a stream. */
   streamWindowBytes: number;
-  /** How far the peer may exceed a window, because it may not have seen the SETTINGS frame that shrank it. */
+  /**
+   * The bytes by which the peer may exceed a window that has shrunk. The peer may have sent them before it saw the
+   * SETTINGS frame with the smaller size.
+   */
   allowedOverrunBytes = 0;
   readonly deadlockBreaker: UploadDeadlockBreaker;
   readonly #outbox: Outbox;

@@ -31,8 +31,9 @@ const MAX_CHECKS_WITHOUT_PING_ACK = 100;
 const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
 
 /**
- * A deadlocked connection gets extra memory only while all other connections together hold less than this fraction of
- * the budget as extra memory. Otherwise many connections could each get a part, and none enough to finish its uploads.
+ * A deadlocked connection may exceed its normal memory limit only while the excess of all other connections totals less
+ * than this fraction of the budget. Otherwise the budget could be spread over so many connections that none had enough
+ * to finish its uploads.
  */
 const OTHER_CLIENTS_MAX_BUDGET_FRACTION = 1 / 4;
 

@@ -46,7 +46,7 @@ export class StreamTable {
     return this.#openStreams.slice().values();
   }
 
-  /** Returns the id for a new stream of a client. */
+  /** Returns the id for a new stream that this side opens. Only clients open streams. */
   allocateLocalStreamId(): number {
     const id = this.#nextLocalStreamId;
     this.#nextLocalStreamId += 2;

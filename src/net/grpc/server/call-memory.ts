@@ -73,8 +73,9 @@ export class CallMemory {
    * Reserves `bytes` for a proxied response until the call closes. Returns false if the caller must wait with
    * `waitForResponseMemory`.
    *
-   * Also resizes the handler's reservation to the call's overhead plus `keptBytes`. That reservation then counts only
-   * against this client's limit, so that a client that reads slowly does not block other clients.
+   * Also resizes the handler's reservation to the call's overhead plus `keptBytes`, the data that the handler still
+   * holds, such as the request. That reservation then counts only against this client's limit, so that a client that
+   * reads slowly does not block other clients.
    */
   reserveProxiedResponse(bytes: number, keptBytes: number): boolean {
     if (this.#hasCallEnded) return false;

@@ -96,8 +96,7 @@ export class RequestDecompressor implements Handler {
     if (this.#isClosed) return;
     try {
       if (outcome instanceof GrpcError) throw outcome;
-      // A unary call keeps the memory of its decompressed request reserved until it ends, because the request may wait
-      // in a queue.
+      // A unary request may still have to wait in a queue, so its decompressed size stays reserved until the call ends.
       if (this.#stream.keepsInboundMemory) this.#reservation?.resize(outcome.length);
       else this.#reservation?.release();
       this.#deliverOldestMessage(outcome);

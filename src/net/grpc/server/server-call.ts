@@ -41,7 +41,7 @@ import { CallRecord } from "./call-record.ts";
  */
 export type Method = (call: ServerCall) => CallHandler;
 
-/** Receives a call's events. `message` and `ended` may throw GrpcError, which ends the call with its status. */
+/** Receives a call's events. `onMessage` and `onClientFinished` may throw GrpcError, which ends the call with that error. */
 export interface CallHandler extends MessageReceiver {
   /** Whether the call is unary. A draining server waits longer for unary calls than for streams, which may never end. */
   readonly isUnary?: boolean;
@@ -90,13 +90,16 @@ export class ServerCall implements StreamListener {
   /** Called once when the call ends, with its gRPC status. */
   onEnded: ((status: number) => void) | null = null;
 
-  /** Set by a unary method that keeps no view of its request after `end`, so that the buffer can be reused. */
+  /** A unary method sets this to allow the request's buffer to be reused. It must then keep no view of the buffer after `end`. */
   canReuseRequestBuffer = false;
   readonly record: CallRecord = new CallRecord();
   readonly memory: CallMemory;
   readonly connection: ByteStream;
   readonly #requestHeaders: readonly HeaderField[];
-  /** A bitmask of the lengths of the header names. It rules out most lookups of absent headers without a search. */
+  /**
+   * Bit N is set if a request header has a name of length N, modulo 32. If the bit for a name's length is clear,
+   * `header` knows without a search that the header is absent.
+   */
   #headerNameLengthMask = 0;
   readonly #stream: Stream;
   /** The call's deadline as a `performance.now()` time, or null if it has none. */

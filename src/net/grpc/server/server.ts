@@ -39,8 +39,8 @@ export interface GrpcServerOptions {
   readonly maxBodyBytes?: number;
   /**
    * Until this promise resolves, the server withholds its HTTP/2 SETTINGS from clients that have not sent a request.
-   * gRPC clients wait for SETTINGS before they send one, so they see the port as not ready. HTTP health checks are
-   * still served.
+   * gRPC clients wait for SETTINGS before their first request, so they see the port as not ready. HTTP health checks
+   * are still served.
    */
   readonly speaksLastUntil?: Promise<void>;
   /** The limit on concurrent calls per connection. Clients queue further calls. Default: 256. */
@@ -52,8 +52,8 @@ export interface GrpcServerOptions {
   /** The limit on open connections. By default, all ports of the process share one. */
   readonly connectionLimit?: ConnectionLimit;
   /**
-   * Classifies a method's caller as a member, a health check or a client. Beyond the connection limit, only the first
-   * two are served. By default every caller is a client.
+   * Classifies the caller as a member, a health check or a client, by the method that it calls. Connections beyond the
+   * connection limit serve only members and health checks. By default every caller is a client.
    */
   readonly classifyCaller?: (path: string) => CallerClass;
   /**

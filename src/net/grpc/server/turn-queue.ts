@@ -8,8 +8,9 @@ const MAX_TURNS_PAUSED_AFTER_BULK = 3;
 const MAX_PAUSE_AFTER_BULK_MS = 1;
 
 /**
- * Queued tasks are paused after bulk work only if they have run this many times as long as the event loop's other work.
- * Otherwise a busy event loop could starve them.
+ * `pauseAfterBulkWork` takes effect only if the current time slice has lasted this many times as long as the gap
+ * between slices, in which the event loop does its other work. Otherwise the pauses could starve the queued tasks when
+ * the event loop is busy.
  */
 const MIN_TASK_TO_LOOP_TIME_RATIO = 2;
 /** How many recent gaps between runs of tasks are kept. The shortest gap estimates the time of the event loop's other work. */
@@ -41,7 +42,7 @@ interface OwnerQueue {
   readonly tasks: Task[];
   /**
    * How long the owner's tasks have run. When an idle owner becomes active, this value is raised to the level of the
-   * active owners, so that it cannot monopolize the scheduler.
+   * active owners. Otherwise that owner would monopolize the scheduler until it had caught up with them.
    */
   virtualRuntimeMs: number;
 }
@@ -71,7 +72,10 @@ export class TurnQueue {
   #pauseTurnsLeft = 0;
   /** When tasks ran last. */
   #lastRunAtMs = 0;
-  /** The recent gaps between runs of tasks. Only the shortest is used, because on a busy machine most include preemption. */
+  /**
+   * The recent gaps between runs of tasks. The shortest one estimates how long the event loop's other work takes. On a
+   * busy machine, most other gaps also include time in which this process was preempted.
+   */
   readonly #recentSliceGapsMs: number[] = Array.from({ length: SLICE_GAP_SAMPLE_COUNT }, () => 0);
   readonly #runNextTurn = (): void => {
     const pauseMs = this.clock.nowMs() - this.#lastRunAtMs;
@@ -109,9 +113,11 @@ export class TurnQueue {
   }
 
   /**
-   * Pauses queued tasks for a few turns of the event loop, or until other work has taken MAX_PAUSE_AFTER_BULK_MS. A small write
-   * needs two or three turns at each server. Without the pause, bulk work would delay the write in every one of those
-   * turns.
+   * Called after a large send, to give small requests priority. Runs no queued tasks for the next few turns of the
+   * event loop, or until MAX_PAUSE_AFTER_BULK_MS has passed.
+   *
+   * A small Put needs two or three turns at each server. Without the pause, it would wait for another large send in
+   * every one of those turns.
    */
   pauseAfterBulkWork(): void {
     const startMs = this.#ensureSliceDeadlineMs() - TIME_SLICE_MS;
@@ -141,8 +147,8 @@ export class TurnQueue {
   }
 
   /**
-   * Returns when the current time slice ends. If none has begun, starts one and schedules the next, which runs any
-   * remaining tasks.
+   * Returns the time at which the current time slice ends. If no slice has begun, starts one now, and schedules any
+   * remaining tasks for the next turn of the event loop.
    */
   #ensureSliceDeadlineMs(): number {
     if (this.#sliceEndsAtMs === null) {
@@ -172,8 +178,8 @@ export class TurnQueue {
 let turnWaitersTail = Promise.resolve();
 
 /**
- * Lets one waiting caller continue per turn of the event loop. This throttles asynchronous work, which a TurnQueue
- * cannot time.
+ * Resolves for one caller per turn of the event loop, in the order of the calls. Use it to throttle asynchronous work,
+ * whose running time a TurnQueue cannot measure.
  */
 export function waitForOwnEventLoopTurn(): Promise<void> {
   turnWaitersTail = turnWaitersTail.then(() => new Promise((resolve) => setImmediate(resolve)));

@@ -15,7 +15,10 @@ export type ResponseSizeEstimator = (request: Buffer) => number;
 
 /**
  * Returns a unary method. With a `queue`, each request waits for memory and is scheduled fairly; without one, it is
- * served at once. A method that waits for other calls to the same server must use `streaming` instead.
+ * served at once.
+ *
+ * A method that waits for other calls to the same server must use `streaming` instead. Otherwise it could hold the
+ * memory that those calls need in order to start.
  */
 export function unary(
   serve: ServeUnary,

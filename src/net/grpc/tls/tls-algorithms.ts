@@ -1,4 +1,4 @@
-/** The keys and signatures that Go 1.26, and so etcd 3.7, accepts in certificates. Bun's TLS library accepts more. */
+/** The keys and signatures that Go 1.26, and so etcd 3.7, accepts in certificates. Bun's TLS library also accepts others. */
 import type { X509Certificate } from "node:crypto";
 import { parseDerChildren, parseCertificateFields, type DerElement } from "./tls-der.ts";
 
@@ -14,7 +14,8 @@ export const HANDSHAKE_SIGNATURE_ALGORITHMS: string = [
 const ALLOWED_SIGNATURE_OID_PATTERNS: readonly RegExp[] = [
   // ECDSA and RSA with SHA-256, SHA-384 or SHA-512, and Ed25519.
   /^(?:06082a8648ce3d04030[234]|06092a864886f70d01010[bcd]|06032b6570$)/,
-  // RSA-PSS with one of these hashes, the same hash in the mask, and a salt of the hash's length.
+  // RSA-PSS with SHA-256, SHA-384 or SHA-512. The mask generation function must use the same hash, and the salt must be
+  // as long as the hash.
   ...[1, 2, 3].map((n) => {
     const hash = `30..060960864801650304020${n}(?:0500)?`;
     return new RegExp(
@@ -39,7 +40,7 @@ const REFUSED_ALGORITHMS: Readonly<Record<string, RegExp>> = {
 };
 
 const MIN_RSA_BITS = 1024;
-/** Larger keys make a handshake expensive. The limit does not apply to trusted CAs. */
+/** The largest accepted RSA key, because larger keys make a handshake expensive. The keys of trusted CAs are exempt. */
 const MAX_RSA_BITS = 8192;
 const MAX_EXPONENT_BITS = 31;
 const UNCOMPRESSED_POINT_PREFIX = 4;

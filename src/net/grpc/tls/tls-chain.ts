@@ -33,8 +33,8 @@ export interface ChainPolicy {
   readonly trustedCas: Chain;
   /**
    * The intermediate CAs from this process's own certificate file. They are not trust anchors, but may complete the
-   * peer's chain. That is needed if the peer sends both an expired CA and its renewal, because the TLS library exposes
-   * only the first.
+   * peer's chain. For example, a peer may send both an expired CA and its renewal. The TLS library exposes only the
+   * first of the two, so the renewal may have to come from this list.
    */
   readonly intermediates?: Chain;
   /**
@@ -56,7 +56,7 @@ const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION_OI
  * marked critical.
  */
 const POLICY_EXTENSION_OIDS: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
-/** What the TLS library reports when it has taken the wrong one of two CAs with the same name. */
+/** The errors that the TLS library may report when two CAs have the same name and it picks the wrong one. */
 const WRONG_CA_ERROR_CODES: ReadonlySet<string> = new Set([
   "CERT_SIGNATURE_FAILURE",
   "CERT_HAS_EXPIRED",
@@ -64,7 +64,7 @@ const WRONG_CA_ERROR_CODES: ReadonlySet<string> = new Set([
   "SELF_SIGNED_CERT_IN_CHAIN",
   "UNABLE_TO_GET_ISSUER_CERT_LOCALLY",
 ]);
-/** This error means that the chain is valid and only the host name differs, which callers check themselves. */
+/** The TLS library's error for a valid chain with the wrong host name. Callers check the host name themselves. */
 const HOST_MISMATCH_CODE = "ERR_TLS_CERT_ALTNAME_INVALID";
 
 const ALLOW_WEAK_HINT = "until it is replaced, give the refusing process --allow-weak-certificates";
@@ -112,8 +112,8 @@ export function verifiedChain(
       : unionOf(presented.slice(0, MAX_PEER_CERTIFICATES), intermediates);
     const { chains, deadEnd } = buildCandidateChains(considered, trustedCas);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
-    // The TLS library does not reveal which chain it verified. Its result is therefore trusted only if no candidate
-    // chain uses a weak algorithm. Otherwise a strong chain must pass the checks below.
+    // The TLS library does not reveal which of the candidate chains it verified. Its acceptance is therefore enough
+    // only if none of them uses a weak algorithm. Otherwise at least one chain must pass all the checks below.
     if (isAccepted && chains.length > 0 && weakness === undefined) {
       if (strong.size === MAX_CACHED_CHAINS) strong.clear();
       strong.add(fingerprints);
@@ -170,7 +170,7 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
   try {
     return certificate.verify(issuer.publicKey);
   } catch {
-    // The library does not know the kind of key.
+    // `node:crypto` throws if it does not support the issuer's key type.
     return false;
   }
 }

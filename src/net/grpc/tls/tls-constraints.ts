@@ -1,6 +1,6 @@
 /**
- * Checks a CA's name constraints (RFC 5280 §4.2.1.10) for host names and IP addresses. A constraint of another type
- * rejects all names of that type.
+ * Checks a CA's name constraints (RFC 5280 §4.2.1.10) for host names and IP addresses. Other types of name, such as
+ * email addresses, cannot be checked. If a CA constrains such a type, all names of that type are rejected.
  */
 import { parseDerChildren, EXTENSION_OID, type CertificateFields, type DerElement } from "./tls-der.ts";
 

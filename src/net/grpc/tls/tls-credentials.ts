@@ -137,13 +137,14 @@ export class TlsCredentials implements ChainPolicy {
       this.#reloadFailures = 0;
     } catch (error) {
       this.#reloadFailures += 1;
-      // Report only the second failure in a row: one is normal if the certificate is replaced just before its key.
+      // Report only the second failure in a row. A single failure is normal during a renewal, if the certificate file
+      // has been replaced but the key file not yet.
       if (this.#reloadFailures === 2) this.#onReloadFailed(describeError(error));
     }
   }
 }
 
-/** Returns the texts of ca, cert and key. */
+/** Returns the contents of the CA, certificate and key files, in that order, with "" for a file that is not configured. */
 function readPemFiles({ ca, cert, key }: TlsFiles): readonly string[] {
   return [ca, cert, key].map((path) => (path === null ? "" : wrapTlsFileErrors(path, () => readPem(path))));
 }
@@ -166,7 +167,8 @@ function buildSecureContext(
   if (!certificate.checkPrivateKey(privateKey)) {
     throw new RaftKvError("failedPrecondition", `${files.key} is not the key of ${files.cert}`);
   }
-  // Reject early: without the digitalSignature usage, the TLS library can serve only with an RSA key.
+  // Unless the key is RSA, the TLS library cannot serve a certificate that lacks the digitalSignature usage. Report
+  // that now, rather than at a handshake.
   if (
     privateKey.asymmetricKeyType !== "rsa" &&
     wrapTlsFileErrors(files.cert, () => lacksDigitalSignatureUsage(certificate))

@@ -75,7 +75,7 @@ export function parseCertificateFields({ raw }: X509Certificate): CertificateFie
   };
 }
 
-/** Returns whether a certificate has a key usage, and `digitalSignature` is not part of it. */
+/** Returns whether a certificate has a key usage extension that does not include `digitalSignature`. */
 export function lacksDigitalSignatureUsage(certificate: X509Certificate): boolean {
   const bits = parseCertificateFields(certificate).extensions.get(EXTENSION_OID.keyUsage)?.value;
   return bits !== undefined && ((bits.content[1] ?? 0) & DIGITAL_SIGNATURE_BIT) === 0;

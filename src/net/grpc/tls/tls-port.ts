@@ -57,7 +57,7 @@ const MAX_REJECTED_CLIENT_BYTES = 4096;
 
 const rejectedClientInputQueue = new TurnQueue();
 
-/** How many bytes refused connections have sent. */
+/** How many bytes each rejected client has sent. */
 const byteCountByRejectedClient = new WeakMap<TcpSocket, number>();
 
 /** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
@@ -111,7 +111,7 @@ function emitReceivedBytes(connection: TcpSocket, bytes: Buffer): void {
   });
 }
 
-/** Collects the first bytes of a connection, and calls `start` with them when it is the connection's turn. */
+/** Buffers the first bytes of a connection while it waits in `handshakeQueue`, and then calls `start` with them. */
 function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buffer) => void): void {
   const earlier = pendingClientHellos.get(connection);
   const hello = earlier === undefined ? bytes : Buffer.concat([earlier, bytes]);
@@ -130,7 +130,8 @@ function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buf
 /**
  * Upgrades a connection to TLS. Each connection is upgraded separately, so that it uses the newest certificates.
  *
- * Bun's native TLS adds about 1 µs of CPU time per call with 64 callers, whereas `node:tls` adds 2 to 4 µs.
+ * Bun's native TLS is used because it is cheaper. With 64 callers, it adds about 1 µs of CPU time per call, whereas
+ * `node:tls` adds 2 to 4 µs.
  */
 function startTls(
   socket: Socket<TcpSocket>,
@@ -147,8 +148,8 @@ function startTls(
     // would just close the connection.
     rejectUnauthorized: false,
   };
-  // `secureContext`, `isServer` and `initialData` are missing from Bun's types, but its `node:tls` passes them the same
-  // way.
+  // Bun's types omit `secureContext`, `isServer` and `initialData`, but Bun's own `node:tls` module passes these
+  // options too.
   const options = { tls: tls as TLSOptions, isServer: true, initialData: firstBytes, data: connection };
   const upgrade: TLSUpgradeOptions<TcpSocket> = { ...options, socket: handler };
   const [encrypted, decrypted] = socket.upgradeTLS(upgrade);

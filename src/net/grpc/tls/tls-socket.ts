@@ -21,7 +21,7 @@ interface SocketWithPeerChain {
 
 /** Returns the certificate of the other side, with its issuers. */
 export function peerCertificate(socket: Socket<unknown>): DetailedPeerCertificate | undefined {
-  // This parameter is missing from Bun's types, but its `node:tls` passes it the same way.
+  // Bun's types omit this parameter, but Bun's own `node:tls` module passes it too.
   return (socket as unknown as SocketWithPeerChain).getPeerCertificate(false);
 }
 
