@@ -41,8 +41,8 @@ export interface RequestFormat<Request> {
 }
 
 /**
- * A placeholder for the type of a request that is decoded by its protobuf schema. `service` in declaration.ts replaces
- * it with the generated type.
+ * A placeholder for the type of a request that is decoded by its protobuf schema. `declareService` in declaration.ts
+ * replaces it with the generated type.
  */
 export type SchemaDecodedRequest = "bySchema";
 
