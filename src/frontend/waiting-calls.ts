@@ -46,7 +46,7 @@ export function relayLockOrCampaign(
 
 /**
  * Relays a blocking call, and repeats its request at each new leader. `prepare` can modify the request once, before the
- * first attempt. Passing it also marks the call as a write.
+ * first attempt. A call with `prepare` is treated as a write, whose outcome can be unknown after a retry.
  */
 export function relayBlockingCall(
   leaders: LeaderStreamRelay,

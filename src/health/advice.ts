@@ -53,8 +53,8 @@ export function votersAboveQuorum(members: readonly MemberStatus[]): number {
 }
 
 /**
- * Describes a member that returned no status, as text to follow its name. The text allows for a member that is still
- * running, but is paused or behind a firewall.
+ * Describes a member that returned no status, as text to follow its name. The text does not assume that the member has
+ * stopped, because it may only be paused or behind a firewall.
  */
 export function unreachableMemberText(situation: AdviceContext, member: MemberStatus): string {
   const { id, address, supervised, waitsFor, otherServer } = member;

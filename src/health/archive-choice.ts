@@ -65,8 +65,8 @@ function archiveVersusSurvivorText(
   if (index === 0 || isAgentSilent(archive))
     return `ends at an unknown entry, and may have more: ${steps.statusCommand} shows its last index. ${restore}`;
   if (index <= commitIndex) return `reaches entry ${index}, so a force keeps all that it has.`;
-  // The survivor's log is long enough, but its tail is not known to be committed. A later leader may have committed
-  // other entries at those indexes.
+  // The survivor's log reaches at least as far as the archive, but its last entries are not known to be committed. A
+  // later leader may have committed different entries at those indexes, and the archive may hold them.
   return (
     `reaches entry ${index}, but ${memberLabel} knows only the entries up to ${commitIndex} to be committed. ` +
     `If the cluster went on without ${memberLabel}, a restore keeps more; otherwise a force keeps all. ${restore}`

@@ -28,8 +28,8 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
   // When an operator accepts a data loss, the cluster records that as a specially named archive. Release 0.4 reports
   // such records like real archives, so they are filtered out.
   const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_DATA_LOSS_PREFIX));
-  // An outdated backup agent is reported only once all members are upgraded. Agents are upgraded last, and `raftkv
-  // check` must pass during a rolling upgrade.
+  // Report an outdated backup agent only once all members are upgraded. Agents are upgraded last, so an earlier report
+  // would make `raftkv check` fail during a rolling upgrade.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= MIN_VERSION_FOR_LINEAGE);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
     const withAgent = matchingOrAll(all, (each) => !isAgentSilent(each));
@@ -89,8 +89,8 @@ export function archiveWarnings(
       "clusterEmptied",
       `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedClusterAdvice(name, archive.lostHistory, flags)}`,
     ]);
-  // `choice` is set if the archive holds backups of several clusters, and its text advises moving the old backups away.
-  // That is safe only after the current cluster's backup has passed a test restore.
+  // If the archive holds backups of several clusters, `choice` has a text that advises moving the old backups away.
+  // Show it only after the current cluster's backup has passed a test restore, because the advice is unsafe until then.
   else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
     warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
   return warnings;

@@ -26,7 +26,7 @@ const FUTURE_LOG_INDEX_OFFSETS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048
 
 export interface MemberHash {
   readonly hash: number;
-  /** The compacted revision or log index that the hash depends on. Only hashes with the same basis are comparable. */
+  /** The compacted revision or log index that the hash depends on. Two hashes are comparable only if this field is equal. */
   readonly baseRevisionOrIndex: number;
 }
 
@@ -38,7 +38,10 @@ export interface ComparisonRpcs {
   /** The calls for comparing state other than keys. Absent if a member runs release 0.3 or earlier. */
   readonly rest?: {
     appliedIndex(id: number): Promise<number>;
-    /** Hashes the non-key state at `index`. The result's basis is the index actually used, which may differ. */
+    /**
+     * Hashes the non-key state at log index `index`. The member may use another index, so the result's
+     * `baseRevisionOrIndex` holds the one actually used.
+     */
     hashKeysAt(id: number, index: number): Promise<MemberHash>;
   };
 }

@@ -87,8 +87,8 @@ async function readLinearizableRevision(client: MemberClient): Promise<number> {
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
     client.capTimeoutMs(READ_TIMEOUT_MS),
   );
-  // FAILED_PRECONDITION also counts as success: a member of a standby refuses the read, but only after it has caught up
-  // with its leader.
+  // FAILED_PRECONDITION also counts as success. A member of a standby cluster refuses the read with that code, but it
+  // first catches up with its leader, which is all that the read is for.
   if (code !== "OK" && code !== "FAILED_PRECONDITION") throw new RaftKvError("unavailable", error);
   return Number((await fetchStatus(client)).header?.revision ?? 0);
 }

@@ -20,8 +20,8 @@ type Warning = readonly [kind: ResourceWarningKind, text: string];
 /** The fraction of a limit at which a warning is raised. The alert rules use the same threshold. */
 const USAGE_WARNING_RATIO = 0.9;
 /**
- * The key index has a higher warning threshold. History is compacted at 90% of the index's memory limit, so a healthy
- * member can stay at that level.
+ * The warning threshold for the key index's memory. It is above USAGE_WARNING_RATIO because a healthy member can stay
+ * at 90% of the limit, the level at which its history is compacted.
  */
 const KEY_INDEX_WARNING_RATIO = 0.95;
 

@@ -44,9 +44,9 @@ export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome
 }
 
 /**
- * Classifies the reply to a forwarded etcd call. A reply that carries an error still gets the code OK if the call is a
- * read or the error comes from the state machine. OK tells the caller that the error is final, even if the outcome of
- * an earlier attempt is unknown.
+ * Classifies the reply to a forwarded etcd call. An error that is not retried goes into `reply.status`. `reply.code` is
+ * then OK if the error is the call's definite result, even after an earlier attempt with an unknown outcome. That is
+ * true for reads, and for errors from the state machine.
  */
 export function forwardedCallOutcome(
   answer: Buffer | null,

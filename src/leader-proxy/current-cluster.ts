@@ -74,7 +74,7 @@ export class CurrentCluster {
       : { code: "NO_CLUSTER", error: NO_CLUSTER_MESSAGE };
   }
 
-  /** The reply to a call for which `waitForConnection` resolved to null after `budgetMs`. */
+  /** Returns the error reply for a call that found no cluster to route to within `budgetMs` (see `waitForConnection`). */
   noClusterReply(budgetMs: number): FrontendReply {
     const { code, error } = this.noClusterError;
     if (code === "NO_CLUSTER") return failedReply(code, error);

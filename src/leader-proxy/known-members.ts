@@ -48,8 +48,8 @@ export class KnownMembers {
       term > this.#reportingLeaderTerm ||
       (term === this.#reportingLeaderTerm && configurationIndex >= this.#configurationIndex);
     if (role === "leader" && isLatest) return this.#adoptLeaderView(members, term, configurationIndex);
-    // A lower configuration index alone does not make a report stale, because the leader of a later term may have
-    // truncated a membership change. So compare the term too.
+    // Ignore the report if neither its term nor its configuration index is newer. A report with a later term counts
+    // even with a lower index, because a new leader may have truncated a membership change.
     if (term <= this.#reportingLeaderTerm && configurationIndex <= this.#configurationIndex) return "nothing";
     const known = new Set(this.serversToPoll.map(memberKey));
     const candidates = members

@@ -89,12 +89,18 @@ export function unservedReply({ mayHaveTakenEffect, reason }: UnservedCall): Fro
     : failedReply("UNAVAILABLE", `${reason}: nothing was done; see "raftkv status"`);
 }
 
-/** Strips a trailing "nothing was written" or similar from an error, because that holds only for the last attempt. */
+/**
+ * Strips a trailing "nothing was written" or similar from the last attempt's error, because an earlier attempt may have
+ * taken effect.
+ */
 function stripNoEffectSuffix(refusal: string): string {
   return refusal.replace(/[:;] nothing was (?:written|changed|done)\b.*$/, "");
 }
 
-/** Sends the call once. Ends with an answer, a broken connection, the deadline, or the election of another leader. */
+/**
+ * Sends the call once. Resolves when the leader answers, the connection breaks, the deadline passes, or another leader
+ * is elected.
+ */
 function sendToLeaderOnce(
   cluster: ClusterConnection,
   leader: TermLeader,

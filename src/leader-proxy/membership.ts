@@ -17,7 +17,7 @@ import type { CurrentCluster } from "./current-cluster.ts";
 import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 import { callLeader, unservedReply, type SendAttempt } from "./leader-call.ts";
 
-/** The timeout of a call without a deadline. A new member may have much to catch up with. */
+/** The timeout of a call that has no deadline. It is long because a new member may have much data to catch up on. */
 const DEFAULT_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 500;
 /** The longest wait, after a membership change or transfer, for this process to learn the new members and leader. */
@@ -25,8 +25,8 @@ const MEMBER_REFRESH_TIMEOUT_MS = 1000;
 /** The pause between two attempts of `ensureVoter`. */
 const RETRY_DELAY_MS = 100;
 /**
- * The most attempts that `ensureVoter` makes to add a server while the leader refuses. A refusal can be temporary,
- * because another membership change may be in progress.
+ * How many refusals by the leader make `ensureVoter` give up adding a server. A refusal can be temporary, because
+ * another membership change may be in progress.
  */
 const MAX_REFUSED_ADD_ATTEMPTS = 3;
 
@@ -171,7 +171,10 @@ async function changeMembers(
   return result.reply;
 }
 
-/** Classifies a reply like classifyPutReply, but treats the leader's UNKNOWN_OUTCOME as final, to keep its explanation. */
+/**
+ * Classifies a reply like `classifyPutReply`, but treats UNKNOWN_OUTCOME from the leader as a final answer, so that the
+ * caller gets the leader's error message.
+ */
 function classifyMembershipReply(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError || result.code !== "UNKNOWN_OUTCOME") return classifyPutReply(result);
   return { kind: "answered", reply: failedReply(result.code, result.error) };

@@ -36,7 +36,7 @@ type PermissionCheckTiming =
 /** Optional properties of a method. By default, a method is authorized, rate-limited and counted. */
 interface MethodTraits {
   readonly check?: Exclude<PermissionCheckTiming, "atStart">;
-  /** Exempt from rate limits although it accesses keys, because it releases a lock or only waits. */
+  /** Exempts a method that accesses keys from the rate limits. Set it on methods that release a lock or only wait. */
   readonly unrated?: true;
   /**
    * Excluded from the per-client load statistics. A member passes this call on to its peers, which would otherwise

@@ -10,8 +10,8 @@ import type { PeerUrls, UrlChoice } from "./peer-urls.ts";
 import type { IdleConnectionEnd } from "./grpc/client/client-hold.ts";
 
 /**
- * A peer URL is marked as failed after this long without a response. The next dial then tries another URL, even if the
- * current dial is cancelled before it times out.
+ * A peer URL is marked as failed after this long without a response, so that the next dial tries another URL. This
+ * timer is separate from the dial's own timeout, and keeps running if the dial is cancelled.
  */
 const URL_FAILOVER_TIMEOUT_MS = 900;
 
@@ -52,8 +52,9 @@ export class Dialer {
   }
 
   /**
-   * Returns the IP address of the member at `address` without a DNS lookup. `called` is the "host:port" that is
-   * actually dialed. Returns null for a host name at which the member has never answered.
+   * Returns a member's IP address without a DNS lookup. `address` identifies the member, and `called` is the
+   * "host:port" that is dialed to reach it. Returns null if `called` has a host name for which no working IP address is
+   * known.
    */
   lastKnownIp(address: string, called: string = address): string | null {
     const { host } = splitAddress(called);
@@ -154,8 +155,8 @@ export class Dialer {
   }
 
   /**
-   * Builds the route for a URL. Without TLS settings, an https URL is dialed in plaintext, and the peer's error
-   * explains the mismatch.
+   * Builds the route for a URL. If this dialer has no TLS settings, even an https URL is dialed in plaintext. The peer
+   * then responds with an error that explains the mismatch.
    */
   #routeForUrl({ address, isTls, reverseConnection }: UrlChoice): DialRoute {
     return { address, tls: isTls ? this.tls : null, reverseConnection };

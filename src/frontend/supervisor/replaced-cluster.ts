@@ -1,11 +1,11 @@
 /**
  * NewCluster keeps the files of the cluster that it replaces. `<state directory>/cluster.replaced-<time>` is a complete state
- * directory, on which a frontend starts the old cluster again:
+ * directory, from which a frontend can start the old cluster again:
  *
  *   cluster.json, secret, users_<i>.jsonl         copies, because the new cluster changes or needs the originals
  *   server_<i>.json, server_<i>/, server_<i>.log  moved, which takes no time and no disk space
  *
- * After a crash during the move there is no cluster, and the next NewCluster moves the rest to a second directory.
+ * After a crash during the move there is no cluster, and the next NewCluster moves the remaining files to a second directory.
  */
 import { basename } from "node:path";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
@@ -19,7 +19,7 @@ import { moveFile } from "../../engine/storage/fs/removal.ts";
 
 /**
  * Creates the directory that will keep the replaced cluster, and copies cluster.json, the secret and the users files
- * into it. No server may be running. Resolves to its path, or to null if no server has data.
+ * into it. No server may be running. Resolves to the new directory's path, or to null if no server has data.
  */
 export async function createOldClusterDirectory(
   fs: FileSystem,

@@ -159,8 +159,9 @@ export class Dial {
   }
 
   /**
-   * Returns an open connection to a process that reported no member identity, as a last resort. A member without data
-   * has no identity, but must still receive its cluster's calls, or it could bootstrap a second cluster.
+   * Returns an open connection to a process that reported no member identity, as a last resort. That process may be the
+   * expected member, which has no identity while it has no data. It must still receive its cluster's calls, or it could
+   * bootstrap a second cluster.
    */
   #unverifiedConnection(): DialSuccess | undefined {
     return this.#outcomeByIp

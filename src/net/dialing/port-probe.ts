@@ -7,7 +7,7 @@ import { OS_NETWORK } from "./os-network.ts";
 /** "refused" means that nothing listens on the port. "unknown" means that the machine did not respond. */
 export type PortState = "open" | "refused" | "unknown";
 
-/** The probe timeout. It is shorter than ARP's 3 s, because an ARP failure looks like a refused connection. */
+/** The probe timeout. It must expire before ARP gives up after 3 s, because an ARP failure looks like a refused connection. */
 const PROBE_TIMEOUT_MS = 1000;
 
 export async function probePort(address: string): Promise<PortState> {
@@ -22,7 +22,8 @@ export async function probePort(address: string): Promise<PortState> {
     }),
   );
   if (states.includes("open")) return "open";
-  // "noRoute" is ignored, because a name may also resolve to an address family that this machine lacks.
+  // Ignore addresses with the state "noRoute". The name may resolve to both IPv4 and IPv6 addresses, while this machine
+  // supports only one of the two.
   return states.includes("refused") && !states.includes("unknown") ? "refused" : "unknown";
 }
 

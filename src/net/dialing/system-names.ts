@@ -78,8 +78,7 @@ export class SystemNameResolver implements NameSource {
 
 /**
  * Queries the name servers with staggered starts, and resolves to the first answer with records. "No such name" is
- * accepted at once only if all servers listed earlier have failed. Otherwise those servers get another half of
- * LOOKUP_TIMEOUT_MS to answer.
+ * accepted at once only if all servers listed earlier have failed. Otherwise those servers get a further LOOKUP_TIMEOUT_MS / 2 to answer.
  */
 async function queryNameServers(
   { servers }: ResolverConfig,
@@ -98,8 +97,8 @@ async function queryNameServers(
       client.setServers([server]);
       const records = await ask(client);
       if (records.length > 0) return resolve(records);
-      // Wait for the earlier name servers before accepting "no such name". This one may be public, and not know private
-      // names.
+      // Before accepting "no such name", wait for the name servers that are listed before this one. This server may be
+      // a public one that does not know private names.
       const isFinal = servers.slice(0, at).every((earlier) => errors.has(earlier));
       after(isFinal ? 0 : LOOKUP_TIMEOUT_MS / 2, () => resolve(NO_SUCH_NAME_MESSAGE));
     } catch (error) {

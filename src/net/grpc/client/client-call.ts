@@ -49,7 +49,10 @@ export interface ResponseHandler extends MessageReceiver {
   onDrained(): void;
   /** Called when the response headers arrive. */
   began?(headers: readonly HeaderField[]): void;
-  /** If defined, replaces `message`: receives the raw bytes as they arrive, including length prefixes, and may keep them. */
+  /**
+   * If defined, is called instead of `onMessage` with the raw bytes as they arrive, including length prefixes. The
+   * handler may keep the buffer.
+   */
   bytes?(bytes: Buffer): void;
 }
 
@@ -68,8 +71,8 @@ export class ClientCall implements StreamListener {
    */
   #pacer: Pacer | null = null;
   /**
-   * The pacer's count of sent bytes after this request left the queue. Once that many bytes are acknowledged, the
-   * server has read the whole request.
+   * The total number of bytes that the pacer had sent when the last of this request left the send queue. Once that many
+   * bytes are acknowledged, the server has read the whole request.
    */
   #pacerOffsetAtRequestEnd = Infinity;
   #stream: Stream | null = null;
@@ -82,7 +85,7 @@ export class ClientCall implements StreamListener {
   #unsentMessages: { readonly content: OutgoingContent; readonly isLast: boolean }[] = [];
   #isOver = false;
 
-  /** `onTimeout` is called when the deadline passes, just before `handler.ended`. */
+  /** `onTimeout` is called when the deadline passes, just before `handler.onCallEnded`. */
   constructor(
     handler: ResponseHandler,
     options: GrpcCallOptions,
@@ -280,7 +283,7 @@ export class ClientCall implements StreamListener {
 const NO_CONTENT = Buffer.alloc(0);
 const TRUNCATED_RESPONSE = new GrpcError(STATUS.internal, "the answer ended within a message");
 
-/** Returns null if the trailers report success. */
+/** Returns the error that the trailers report, or null if they report success. */
 function errorFromTrailers(trailers: readonly HeaderField[]): GrpcError | null {
   const status = headerValue(trailers, "grpc-status");
   if (status === "0") return null;
@@ -325,7 +328,8 @@ function errorFromHttpStatus(httpStatus: string): GrpcError {
 function statusOfReset(code: number, isLate: boolean): number {
   switch (code) {
     case ERROR.cancel:
-      // Servers cancel calls whose deadline has passed, and may be quicker than our timer.
+      // A cancellation after the deadline counts as a timeout: the server may cancel an expired call before the
+      // client's timer fires.
       return isLate ? STATUS.deadlineExceeded : STATUS.cancelled;
     case ERROR.refusedStream:
       return STATUS.unavailable;

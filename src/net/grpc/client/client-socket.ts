@@ -93,8 +93,8 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   };
   return {
     handshake(socket, isAccepted, error) {
-      // `isAccepted` is also false after a completed handshake with a host name mismatch. So give up here only if the
-      // connection was lost.
+      // Give up here only if the connection was lost. `isAccepted` alone does not show that: it is also false if the
+      // handshake completed but the host name did not match, which is checked below.
       if (!isAccepted && (error === null || isConnectionReset(error))) return socket.data.destroy();
       if (error !== null && isTlsProtocolError(error)) return fail(socket.data, error);
       const refusal = serverCertificateError(
@@ -131,9 +131,9 @@ export function serverCertificateError(
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return `the certificate does not match ${host}: ${describeValidHosts(leaf)}`;
-  // If `error` is set, only `verifiedChain` has accepted the chain, and it does not check the common name against name
-  // constraints. `checkServerIdentity` may have matched the common name, so also require a matching subject alternative
-  // name.
+  // `error` is set if the TLS library rejected the certificate, so that only `verifiedChain` has accepted it. The
+  // common name cannot be trusted then, because `verifiedChain` does not check it against the CAs' name constraints.
+  // `checkServerIdentity` may have matched just the common name, so also require a matching subject alternative name.
   if (error !== null && !isForHost(leaf, host))
     return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
   return allowedNamesViolation(leaf, tls.allowedNames) ?? tls.revoked?.revocationError(chain) ?? null;

@@ -35,7 +35,7 @@ export interface ClientConnection {
   readonly isClosed: boolean;
   /** When bytes last arrived. */
   readonly lastReceivedAtMs: number;
-  /** Whether a call has started since bytes were last received. */
+  /** Whether the server has sent nothing since the last call started. */
   readonly isSilentSinceLastCall: boolean;
   /** Whether a request in flight is so large that a PING may wait behind it for seconds. */
   readonly hasLargeRequest: boolean;

@@ -64,8 +64,8 @@ export class Multiplexer implements ResponseHandler {
   }
 
   /**
-   * Whether the server accepted this stream and the stream has since ended, for example by a proxy's timeout. A stream
-   * that the server refused is never reopened.
+   * Whether a new shared stream should be opened, because this one has ended, for example by a proxy's timeout. Always
+   * false if the server never accepted this stream.
    */
   get needsReplacement(): boolean {
     return this.#wasAcceptedByServer && this.#state === "ended";

@@ -35,10 +35,7 @@ export interface GrpcConnectionSettings {
 }
 
 const STREAM_WINDOW_BYTES = 1024 * 1024;
-/**
- * A request above this size can delay a PING that is queued behind it. Sending this many bytes takes half a second at
- * 250 kbit/s.
- */
+/** A request above this size can delay a PING that is queued behind it. At 250 kbit/s, 16 KiB take half a second to send. */
 const LARGE_REQUEST_BYTES = 16 * 1024;
 
 /** Clients need no memory budget, because they control how much they request. */

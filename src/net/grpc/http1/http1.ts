@@ -40,7 +40,10 @@ export type HttpHandler = (request: HttpRequest) => Response | Promise<Response>
 /** The timeout for receiving a request, and for the client to close the connection after the last response. */
 const REQUEST_TIMEOUT_MS = 10_000;
 
-/** The keep-alive timeout. It exceeds that of clients, so that the server's close never races with a new request. */
+/**
+ * The keep-alive timeout. It is longer than the clients' idle timeouts, so that the server does not close a connection
+ * just as a client sends a new request on it.
+ */
 const IDLE_TIMEOUT_MS = 10 * 60_000;
 
 /** The limit on buffered pipelined requests. Above it, the socket is paused. */
@@ -219,8 +222,8 @@ export class Http1Connection {
       head.isHttp10 ? this.#write(chunk) : this.#writeChunk(chunk),
     );
     exchange.isStreaming = false;
-    // Tell the client whether the body is complete. In HTTP/1.1, omitting the terminating chunk signals a failure.
-    // HTTP/1.0 has no chunks, so the connection is reset instead, which can drop the last bytes.
+    // Let the client tell a complete body from a failed one. In HTTP/1.1, only a complete body gets the terminating
+    // chunk. HTTP/1.0 has no chunks, so a failure resets the connection, although that can drop the last bytes sent.
     if (!isComplete && head.isHttp10) this.#socket.destroy();
     else if (isComplete && !head.isHttp10) this.#writeChunk(Buffer.alloc(0));
     return keepsAlive && isComplete;
@@ -278,7 +281,7 @@ function encodeResponseHead({ status, headers }: Response, more: readonly string
   return Buffer.from(`${lines.join("\r\n")}\r\n\r\n`, "latin1");
 }
 
-/** Only the few HTTP reason phrases that users' scripts look for. node:http has the full list, but is slow to load. */
+/** The few HTTP reason phrases that users' scripts look for. node:http has the full list, but is slow to load. */
 const REASON_PHRASES: Readonly<Record<number, string>> = {
   200: "OK",
   400: "Bad Request",

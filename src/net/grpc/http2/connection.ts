@@ -75,7 +75,8 @@ export class Http2Connection implements StreamOwner {
     this.#socket = socket;
     this.#options = options;
     this.#streams = new StreamTable(isClient);
-    // Not ENHANCE_YOUR_CALM: clients would assume that none of their calls had been processed.
+    // A connection that uses too much memory is closed with NO_ERROR. With ENHANCE_YOUR_CALM, clients would wrongly
+    // assume that none of their calls had been processed.
     this.memory = options.memory.openAccount((reason) => this.#drop(ERROR.none, reason));
     this.outbox = new Outbox(socket, this.#peerSettings, this.memory, options.turns ?? null, {
       onStreamEndSent: (stream) => this.#onLocalEnd(stream),

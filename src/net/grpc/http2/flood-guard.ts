@@ -50,8 +50,8 @@ export class FloodGuard {
   }
 
   /**
-   * Charges the flood limit for a frame that updates this many streams, as SETTINGS can. Throws ConnectionError above
-   * the limit.
+   * Counts the work of updating `streams` streams towards the flood limit. One SETTINGS frame can update every open
+   * stream. Throws ConnectionError if the limit is exceeded.
    */
   chargeStreamUpdates(streams: number): void {
     this.chargeUselessFrames(streams / STREAM_UPDATES_PER_USELESS_FRAME);

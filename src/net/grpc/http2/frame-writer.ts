@@ -3,7 +3,7 @@ import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 
-/** The smallest write buffer, enough for a few small responses. Larger ones take measurably longer to allocate. */
+/** The smallest write buffer, enough for a few small responses. Larger buffers take measurably longer to allocate. */
 const MIN_CAPACITY_BYTES = 256;
 
 /** The shared buffer of idle connections, so that they hold no memory. */

@@ -57,8 +57,8 @@ export class HeaderDecoder {
       const field = this.#readField(first);
       byteLength += field.byteLength;
       isValid &&= field.isValid;
-      // Guard against HPACK bombs: one byte can expand to 4 KB. Fields over the limit update the table, but are
-      // dropped.
+      // Guard against HPACK bombs, in which one byte expands to 4 KB. Fields beyond the size limit are left out of the
+      // result, but still update the HPACK table.
       if (byteLength <= this.#maxListBytes) fields.push(field);
     }
     // Drop the reference, so that an idle connection does not keep the read buffer alive.

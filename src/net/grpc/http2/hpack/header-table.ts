@@ -130,7 +130,10 @@ export class HeaderTable {
     return field ?? null;
   }
 
-  /** Returns the index of an identical field (`isSame`), or else of a field with the same name, or else 0. */
+  /**
+   * Returns the index of a field with the same name and value, with `isSame` set. If there is none, returns the index
+   * of a field with the same name, or 0 if there is none either.
+   */
   find({ name, value }: HeaderField): { readonly index: number; readonly isSame: boolean } {
     let sameName = 0;
     for (let index = 1; index <= STATIC_TABLE.length + this.#dynamicFields.length; index++) {

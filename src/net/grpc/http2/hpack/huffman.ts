@@ -14,7 +14,7 @@ const CODE_LENGTHS =
   "qqkjmnmpqqqrrqopjlqrrqrollqqsrrrkoklmllnmmppooqnqrqqrrrrrsrrrrrq" +
   "u";
 
-/** The Huffman decoding tree. `TREE[2 * node + bit]` is the next node. A negative entry is a leaf, and holds `~symbol`. */
+/** The Huffman decoding tree. `DECODING_TREE[2 * node + bit]` is the next node. A negative entry is a leaf, and holds `~symbol`. */
 const DECODING_TREE = buildTree();
 
 function buildTree(): Int16Array {
@@ -45,12 +45,12 @@ const SCRATCH = Buffer.alloc(1024);
 
 /** Decodes the Huffman-coded string in `bytes[start..end)`. Throws ConnectionError if the encoding is invalid. */
 export function decodeHuffman(bytes: Buffer, start: number, end: number): string {
-  // The shortest code has 5 bits.
+  // Each decoded byte takes at least 5 bits of input, the length of the shortest Huffman code.
   const maxLength = Math.ceil(((end - start) * 8) / 5);
   const text = maxLength <= SCRATCH.length ? SCRATCH : Buffer.allocUnsafe(maxLength);
   let length = 0;
   let node = 0;
-  /** Bits since the last complete symbol, and whether all of them were 1. */
+  /** The number of bits read since the last complete symbol, and whether all of them were 1. */
   let pendingBits = 0;
   let onlyOnes = true;
   for (let at = start; at < end; at++) {
