@@ -34,7 +34,10 @@ export type LeaderRefusal =
 
 interface LeaderReplyBase {
   readonly refusal: LeaderRefusal | null;
-  /** The log index of the last possible permission change. The leader refuses requests authorized at an earlier index. */
+  /**
+   * The index of the last log entry that may have changed permissions. The leader refuses requests that were authorized
+   * at an earlier index.
+   */
   readonly rightsIndex: LogIndex;
   /** A committed log position, from which the sender can advance its commit index without waiting for a heartbeat. */
   readonly committedPosition: LogPosition | null;
@@ -90,7 +93,7 @@ export type NoReplyCause =
   | "unseen"
   /** The message may have arrived. */
   | "lost"
-  /** The receiver does not serve the message, and has done nothing. */
+  /** The receiver does not implement this request, so it had no effect. */
   | "unimplemented";
 
 /**

@@ -242,8 +242,8 @@ export class WriteRouting {
       if (refusal === "behind") this.#awaitedAuthChangeIndex = reply.rightsIndex;
       else if (refusal !== null) this.#isPausedUntilRetry = true;
       if (refusal === "diskFull") {
-        // The leader did not examine the commands after the first one that it refused. Fail that command and all that
-        // need disk space. The others, such as deletions, are resent.
+        // The leader stopped at the first command that it refused, and did not examine the later ones. Fail that
+        // command, and every later one that needs disk space. The others, such as deletions, are resent.
         for (const write of refused.filter(({ bytes }, at) => at === 0 || mayAddData(decodeCommand(bytes))))
           this.#pendingWrites.failWrite(write, { kind: refusal, isOfLeader: true });
       }

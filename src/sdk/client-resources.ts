@@ -151,9 +151,11 @@ export class ClientResources {
   /** Releases all locks and leases, and closes the connection. Repeated calls keep the first deadline. Never rejects. */
   close(deadline: number): Promise<void> {
     this.#closeDeadlineMs ??= deadline;
-    // A `withLock` callback that awaits `close` without a deadline would deadlock, because `close` waits for the
-    // callback. So limit that wait to the default timeout. The wait cannot be skipped: `close` may have been called by
-    // a signal handler that the callback installed, while the callback is still working.
+    // `close` waits for running `withLock` callbacks. If such a callback awaits `close` itself and there is no
+    // deadline, they would deadlock. So wait for that callback only up to the default timeout.
+    //
+    // Not waiting at all would be unsafe. A signal handler that the callback has installed also counts as being inside
+    // the callback, and may call `close` while the callback is still working.
     if (this.#closeDeadlineMs === Infinity)
       for (const { unblockCloseController } of this.#enclosingLockCallbacks())
         void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: unblockCloseController.signal }).then(() =>

@@ -64,7 +64,8 @@ export function newClient(connection: FailoverConnection): Client {
     return resources.trackManuallyHeldLock(await waitForLock(name, value, options));
   };
 
-  // `close` accepts unknown options, because as an event listener it gets arguments such as "SIGTERM".
+  // `close` does not reject unknown options, because it may be used as an event listener, and then gets an argument
+  // such as "SIGTERM".
   const close = async (options?: CloseOptions): Promise<void> =>
     resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
 

@@ -80,7 +80,7 @@ export class HeldLease implements Lease {
     return timeLeftMs({ deadline: this.#lastRenewalSentAtMs + this.#ttlMs });
   }
 
-  /** Aborted after `revoke` has succeeded, and after disposal has finished, whether or not it could revoke the lease. */
+  /** Aborted when `revoke` succeeds. Also aborted when disposal finishes, even if it failed to revoke the lease. */
   get disposedSignal(): AbortSignal {
     return this.#disposeController.signal;
   }

@@ -48,7 +48,10 @@ export class HeldRegistration implements Registration {
     });
   }
 
-  /** Replaces the key if it exists: a restarted process must not wait for the lease of its predecessor. Rejects with KvError. */
+  /**
+   * Registers the key, or rejects with KvError. An existing key is overwritten, so that a restarted process need not
+   * wait for its predecessor's lease to expire.
+   */
   static async register(registrant: RegistrationParams, budget: TimeBudget): Promise<HeldRegistration> {
     const { connection, key, value, newLease } = registrant;
     for (;;) {

@@ -9,9 +9,11 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { withinBudget, type TimeBudget } from "../client-core/budget.ts";
 
 /**
- * How long the callback of an update may block other updates of the same keys that use a different view (`kv`,
- * `kv.bytes` or `kv.json()`). Without this limit, a callback that awaits one of the blocked updates would deadlock. The
- * limit is short enough to leave time for a retry.
+ * How long a slow update callback may hold up updates from other views. `kv`, `kv.bytes` and `kv.json()` are separate
+ * views, but their updates of one key normally wait for each other.
+ *
+ * Without this limit, a callback that awaits one of the waiting updates would deadlock. The limit is short enough to
+ * leave time for a retry.
  */
 const MAX_CALLBACK_BLOCKING_MS = 2500;
 
@@ -78,8 +80,8 @@ export class UpdateQueues {
     let resolveLeft: (() => void) | undefined;
     const left = new Promise<void>((resolve) => (resolveLeft = resolve));
     for (const queue of queues) {
-      // The new tail also waits for the old tail. If this update times out in the queue, the next one must still wait
-      // for the earlier ones.
+      // The next update must wait for the earlier updates as well as for this one, because this one may time out and
+      // leave the queue while they are still running.
       const end: Promise<unknown> = Promise.all([this.#queueTails.get(queue), left]).then(
         () => this.#queueTails.get(queue) === end && this.#queueTails.delete(queue),
       );

@@ -24,7 +24,7 @@ import { decodeKeyValue, type Codec } from "./values.ts";
 
 const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
 /**
- * An update normally checks that both the mod revisions and the values are unchanged. It skips the value check if the
+ * An update normally checks that the keys' mod revisions and values are unchanged. It skips the value check if the
  * old and new values together exceed this size, because the request might become too large.
  */
 const MAX_BYTES_FOR_VALUE_COMPARE = 256 * 1024;

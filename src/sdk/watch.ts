@@ -26,7 +26,10 @@ import type { ChangesOptions } from "./types.ts";
  */
 const MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 const EVENT_OVERHEAD_BYTES = 400;
-/** The interval of progress requests. Without them, an idle watch would fall behind a compaction, and could not resume. */
+/**
+ * How often a watch requests a progress notification. Without these, an idle watch would stay at an old revision, and
+ * could not resume once that revision was compacted.
+ */
 const PROGRESS_REQUEST_INTERVAL_MS = 5000;
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
 /** If the server cancels a watch with one of these errors, the client logs in again and resumes the watch. */
@@ -48,7 +51,7 @@ export interface RevisionEvents {
 
 interface WatchOptions extends ChangesOptions {
   readonly previous?: boolean | undefined;
-  /** Instead of `fromRevision`: continues after a revision that the caller has read from the store. */
+  /** An alternative to `fromRevision`: the watch starts right after this revision, which the caller has read from the store. */
   readonly after?: number;
   /** Whether to find the start revision with a serializable read, which needs no leader. */
   readonly startsLocally?: boolean;

@@ -93,7 +93,7 @@ export class ClientGate {
     const applies = ({ portKind }: ClientRefusal): boolean => portKind === "all" || portKind === kind;
     return {
       check: (call, path) => {
-        // After this error, clients know that nothing was done, and try another member.
+        // Use "no leader", because it tells clients that the call had no effect, so they try another member.
         if (this.isClosed && CLIENT_RPC_PATHS.has(path) && this.#activeRefusals.values().some(applies))
           throw etcdError("no leader");
         guard.check(call, path);

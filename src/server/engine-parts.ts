@@ -150,7 +150,7 @@ function logEvent(log: Logger, event: NodeEvent): void {
   const { kind, ...fields } = event;
   switch (kind) {
     case "repaired":
-      // The `RepairTracker` metrics have already logged this event.
+      // `RepairTracker.record` has already logged this event.
       return;
     case "statesDiffer":
       return log.error(

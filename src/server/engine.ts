@@ -30,7 +30,7 @@ export interface Engine {
   readonly routing: Routing;
   /** Calls `listener` whenever the state machine has changed, after the listeners that were added before it. */
   readonly addAppliedListener: (listener: () => void) => void;
-  /** Starts the timers, which stop with the node. Until then the node only replays its log and answers requests. */
+  /** Starts the timers, which run until the node stops. Before this call, the node only replays its log and answers requests. */
   readonly start: () => void;
 }
 

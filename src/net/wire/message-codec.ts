@@ -33,7 +33,7 @@ const INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"
 type IntegerKind = (typeof INTEGER_KINDS)[number];
 
 export interface CodecOptions {
-  /** The kind for each scalar type of protobuf, and for "enum". */
+  /** How each scalar protobuf type, and "enum", is represented in a decoded message. */
   readonly representationByType: Readonly<Record<string, FieldRepresentation>>;
   /** The decoder refuses a message with more fields. Each element of a repeated field counts. */
   readonly maxFields: number;
@@ -142,7 +142,10 @@ export class MessageCodec<M extends object = object> {
     return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : (usual as M);
   }
 
-  /** Decodes the message at a cursor, which may limit the work. If a field occurs twice, the last value counts. */
+  /**
+   * Decodes the message at `cursor`, which may enforce its own limit on the decoding work. If a field that is not
+   * repeated occurs twice, the last value counts.
+   */
   read(cursor: MessageCursor): M {
     const message: Message = { ...this.#defaults };
     for (let fields = 0; cursor.offset < cursor.end; fields++) {

@@ -312,8 +312,8 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * keep seeing the last fully valid revision.
    */
   #publish({ replica, revision }: StagedReplica<Value>): void {
-    // Never go back to an older revision. The watch can lag behind the mirror, because `#advanceIfScanUnchanged` skips
-    // the events of keys that were created and then deleted.
+    // Never go back to an older revision. `#advanceIfScanUnchanged` can move the mirror ahead of the watch, which may
+    // then still deliver older events for keys that were created and deleted again.
     if (this.#clusterSessionController.signal.aborted || revision < this.#revisionInCurrentCluster) return;
     this.#setError(
       this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined,

@@ -122,7 +122,10 @@ export class StepRunner {
     };
   }
 
-  /** Deletes a received backup if its recovery order was withdrawn, or if it was sent to an earlier process. */
+  /**
+   * Deletes a backup that was uploaded for a recovery order, if the order was withdrawn or the upload was made before
+   * this process started.
+   */
   async dropObsoleteBackup(facts: Facts): Promise<void> {
     if (facts.survey?.platformState)
       await this.#backupReceiver.discardBackupUnlessFor(recoveryOrderText(facts));
@@ -196,7 +199,8 @@ export class StepRunner {
     const { backupPath, revisionBump } = intent.origin;
     const found = (origin: ClusterOrigin): Promise<void> => {
       const id = bootstrapMemberId(intent);
-      // `#createMemberFiles` is a callback, so that the current files are set aside only after the backup has been opened.
+      // Pass `#createMemberFiles` as a callback, because it sets the current files aside. That must not happen until
+      // `bootstrapAlone` has opened the backup.
       return bootstrapAlone(this.#member.stepDependencies(id), intent.self, order, origin, (create) =>
         this.#createMemberFiles(id, create),
       );
@@ -254,7 +258,7 @@ export class StepRunner {
     const own = requireOwnFiles(facts);
     const server = this.#member.stepDependencies();
     const { backupPath, archive, revisionBump } = asAutomaticIntent(facts.intent).origin;
-    // These files are still in use, so check that the backup is readable before they are set aside for a restore.
+    // If a restore is about to replace files that are still in use, first check that the backup is readable.
     if (isActiveMembership(own) && backupPath !== null) {
       await this.#attemptRecoveryOrder(recoveryOrderText(facts), async () => {
         const backup = await openBackup(server, archive ?? backupPath, revisionBump, this.#options.stop);
@@ -278,7 +282,8 @@ export class StepRunner {
     const { fs } = server;
     this.#member.stopReportingState();
     if (intent.kind === "automatic") {
-      // Set aside what an interrupted creation has left, because the new files may get another member id.
+      // Set aside any files from an interrupted attempt to create this member, because this attempt may use another
+      // member id.
       const local = await readLocalState(server, intent);
       if ((await listServers(fs, stateDirectory)).length > 0)
         await setMemberFilesAside(server, local.kind === "files" ? local : null);

@@ -279,8 +279,8 @@ class MemberLoop {
 
   /**
    * Resolves to whether an empty member should retry its failed start. A retry helps if a running cluster lists the
-   * member, and may accept it later. Such a cluster may only just have become reachable, so this may survey the peers
-   * again.
+   * member, because that cluster may accept it later. If the failed step was neither a join nor a rejoin, the peers may
+   * be surveyed again, in case such a cluster has just become reachable.
    */
   async #mayRejoinLater(intent: ManualIntent, error: RaftKvError, failed: Decision | null): Promise<boolean> {
     if (

@@ -55,8 +55,9 @@ export class IncomingClusterCalls {
    * Returns the id of a cluster that has sent Raft messages here but no member list (Claim RPC) yet, or null. This
    * server may belong to that cluster, so it must not bootstrap a new one.
    *
-   * The block normally expires, because stale DNS may have misdirected the messages. It never expires for a restore
-   * into a single-member cluster: once restored, that cluster would keep serving even if the existing one called again.
+   * The messages may have been misdirected by stale DNS, so they normally count only for MEMBERSHIP_NOTICE_TIMEOUT_MS.
+   * They count indefinitely if this server is about to restore a backup as a one-member cluster. The restored cluster
+   * would keep serving even if the existing cluster called again.
    */
   clusterBlockingBootstrap(intent: Intent): string | null {
     const call = this.#lastRaftMessage;

@@ -66,8 +66,8 @@ export class ForcedStartMarker {
   }
 
   /**
-   * Marks --force-new-cluster as used although there is no data yet, so that it does not act at the next restart.
-   * Rejects if it was refused at an earlier start.
+   * Ignores --force-new-cluster on a member that has no data yet. The marker is still written, so that the flag is also
+   * ignored at the next restart, when there is data. Rejects if the flag was refused at an earlier start.
    */
   async ignoreFlagAtFirstStart(log: Logger): Promise<void> {
     await this.throwIfRefusedBefore();
@@ -82,7 +82,10 @@ export class ForcedStartMarker {
     await this.#fs.syncDirectory(dirname(this.path));
   }
 
-  /** Deletes the marker file. The caller must hold the member's lock, so that a second process which fails to start cannot clear it. */
+  /**
+   * Deletes the marker file. The caller must hold the member's lock. Otherwise a second process could delete the marker
+   * even though its own start fails.
+   */
   async clear(): Promise<void> {
     if (!this.#fs.exists(this.path)) return;
     await removeFile(this.#fs, this.path, "noData");

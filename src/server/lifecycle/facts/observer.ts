@@ -94,8 +94,8 @@ export class FactCollector {
       startupWaitedMs: nowMs - (this.#startupWaitBeganAtMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
-    // A Claim RPC, in which another cluster lists this address as its member, counts for one decision only. That
-    // cluster sends the RPC again as long as it lists the address.
+    // A serving member forgets a Claim RPC after one decision. If the other cluster still lists this address as its
+    // member, it will send the RPC again.
     if (local.kind === "files" && local.phase === "serving")
       this.#rememberedFacts = { ...this.#rememberedFacts, ownAddressInOtherCluster: null };
     return { step: decide(facts), facts };
@@ -127,7 +127,7 @@ export class FactCollector {
     }
   }
 
-  /** Surveys the peers. `changes` overrides the default query, which suits a member that is not serving yet. */
+  /** Surveys the peers. The default query suits a member that is not serving yet. `changes` overrides fields of that query. */
   async survey(
     local: NoFiles | OwnFiles,
     wanted: DesiredMembersLookup,
@@ -139,8 +139,8 @@ export class FactCollector {
       ...changes,
     });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isOwnRemovalConfirmed: false };
-    // On a platform, an empty peer always reports `waitingAt`. If that field is missing, the peer only looks empty
-    // because it is still converting etcd's files.
+    // On a platform, a peer that is really empty always reports `waitingAt`. A peer that looks empty but lacks that
+    // field is still converting etcd's files.
     const peers = answers.map((answer): SurveyedPeer => {
       const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
       return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;

@@ -138,7 +138,8 @@ export async function readLogSummary(
     lastLogTerm: lastPosition.term,
     abstains: hardState.abstainsUntil !== null,
     members: configurations[0] ?? [],
-    // The configuration's real index is at most the last log index. This estimate is enough until the files are open.
+    // The index of the configuration entry is not known here, so use its upper bound, the last log index. That is
+    // accurate enough until the files are open.
     configurationIndex: lastPosition.index,
   });
   const rank = rankCriteriaFromFiles(stopped);

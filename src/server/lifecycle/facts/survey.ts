@@ -25,8 +25,8 @@ import { askStatus } from "../../../net/probe.ts";
 import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaState } from "../model/facts.ts";
 
 /**
- * A call that fails within this time counts as a refused connection. The value is just below the connect timeout of one
- * second.
+ * A call that fails within this time counts as refused rather than timed out, because the connect timeout of one second
+ * cannot have expired yet.
  */
 const COUNTS_AS_REFUSED_WITHIN_MS = 900;
 
@@ -58,8 +58,8 @@ export interface SurveyQuery {
   readonly ownId: MemberId | null;
   readonly ownAddress?: string;
   /**
-   * Other addresses of the surveying member. The survey ignores a cluster whose member list has no known address, and
-   * these addresses count as known.
+   * Other addresses of the surveying member. The survey ignores a cluster as unrelated if it recognises none of the
+   * addresses in that cluster's member list. It recognises these aliases too.
    */
   readonly aliases?: readonly string[];
   readonly timeoutMs: number;
@@ -129,8 +129,9 @@ async function surveyPeer(
   known: readonly string[],
 ): Promise<SurveyAnswer> {
   using remote = remoteFileSource(authenticator.privilegedDialer, address, query.clusterId, query.timeoutMs);
-  // Read the state file before the status. In the opposite order, the peer could catch up between the two reads, and
-  // would then appear as a voting member with its old, incomplete log.
+  // Read the state file, which says whether the peer may vote, before the status, which gives the end of its log. In
+  // the opposite order, the peer could catch up between the two reads, and would then appear as a voting member with
+  // its old, incomplete log.
   const state = query.detailLevel === "votes" ? await readLatestState(remote.source) : null;
   if (query.detailLevel === "votes" && state === null) return { kind: "silent", address, status: null };
   const reply = await statusOrFailure(authenticator.dialer, query, address);
@@ -139,8 +140,9 @@ async function surveyPeer(
     typeof reply === "string"
       ? await peerStateFromFiles(remote.source, query, reply)
       : await peerStateFromStatus(authenticator, remote.source, query, address, reply);
-  // Ignore a peer whose membership has no address that this member knows. Stale DNS may lead to an unrelated cluster,
-  // and the addresses in copied files lead to the original cluster.
+  // Ignore a peer if its member list contains no address that this member knows. Such a peer may belong to an unrelated
+  // cluster that was reached through stale DNS. Or, if this member's files are a copy, it may belong to the cluster
+  // from which they were copied.
   const mustListKnown =
     query.ownAddress !== undefined || (found.kind === "holder" && found.clusterId !== query.clusterId);
   const isUnrelated = found.kind === "holder" && mustListKnown && hasNoMemberAt(found, known);

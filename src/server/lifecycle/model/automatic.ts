@@ -151,14 +151,16 @@ function decideWithPendingCluster(context: DecisionContext, local: OwnFiles): St
   if (hasLostSwap || context.clusters.some(({ leaderAddress }) => leaderAddress !== null))
     return { kind: "putAway" };
   if (!local.replaces) {
-    // Check again that all members are empty: an old volume may have returned since the files were created.
+    // Check again that all members are empty. A peer may have come back with an old volume since this member created
+    // the new cluster's files.
     const obstacle = reasonToDelayBootstrap(context);
     return obstacle === null ? { kind: "record" } : waitStep(obstacle);
   }
   if (!isDesiredMember(context, context.self)) return waitStep("notWanted");
   if (local.forcedAt !== undefined) return decideWithoutLeader(context);
-  // Release 0.5 does not store which recovery order created the new cluster. These files may be the only copy of the
-  // data, so register the cluster unless the current order has been invalidated.
+  // Release 0.5 does not store which recovery order created the new cluster, so that order cannot be checked again.
+  // This member's files may be the only copy of the data. So write the new cluster's id to the platform's cluster
+  // record, unless the current order has been invalidated.
   if (local.order === undefined)
     return { kind: context.invalidOrderReason === INVALIDATED_ORDER_REASON ? "putAway" : "record" };
   const objection = context.order && reasonToRefuseRecovery(context.order, context);
@@ -214,7 +216,10 @@ function decideWithLeader(context: DecisionContext, local: OwnFiles, self: Repli
   return serveUnlessSplitBrain(context, local, advice);
 }
 
-/** Returns the next step of an active member whose cluster has no leader, when it has no recovery order to carry out now. */
+/**
+ * Returns the next step when this member's files are in use, its cluster has no leader, and there is no recovery order
+ * that this member can carry out now.
+ */
 function decideWithoutRecoveryStep(context: DecisionContext, local: OwnFiles): Step {
   const { intent, order, recoveryOrderText, self, members } = context;
   const objection = order && reasonToRefuseRecovery(order, context);
@@ -259,8 +264,8 @@ function hasSurvivorCancelledRecovery(
   { members, clusters, targetClusterId, recoveryOrderText }: DecisionContext,
   order: ForceRecoveryOrder,
 ): boolean {
-  // A member that the order declares lost refuses the order only after the survivor has cancelled it. So one such
-  // refusal proves the cancellation.
+  // The members that the order declares lost invalidate it only after the survivor has cancelled it. So if one of them
+  // has invalidated the order, the survivor must have cancelled it.
   if (
     peersWithData(members).some(
       ({ name, refusedOrder }) => refusedOrder === recoveryOrderText && order.lostMembers.includes(name),
@@ -290,7 +295,7 @@ function decideWithoutLeader(context: DecisionContext): Step {
  * Returns the step that carries out the recovery order; null unless the order may take effect and is this member's job.
  *
  *   order            with a platform                     without one
- *   force            the survivor forces its files       the same
+ *   force            the survivor forces a cluster       the same
  *   restore, empty   the first member bootstraps alone   all set their files aside, and bootstrap together
  *
  * On a platform, a later "record" step registers the new cluster, provided that the order is still valid.
@@ -326,8 +331,8 @@ function reasonToAbandonFiles(
  * Returns whether the files are an old copy from when this member was the only voter. With such files, it would wrongly
  * elect itself.
  *
- * A peer that reports two voters does not prove this. A leader replicates an entry before it syncs its own disk, so
- * even current files may lack the entry that added the second voter.
+ * A peer that reports only two voters does not prove that the files are old. A leader replicates an entry before it
+ * syncs its own disk, so even current files may lack the entry that added the second voter.
  */
 function isStaleSoleVoterCopy({ survey }: DecisionContext, local: OwnFiles): boolean {
   const log = ownReplicaState(local);

@@ -24,7 +24,7 @@ export type LocalState = { readonly kind: "etcd" } | NoFiles | OwnFiles;
 
 export interface NoFiles {
   readonly kind: "empty";
-  /** A cluster whose files were set aside here; null: there is none. */
+  /** The cluster whose files were set aside in this directory; null if there is none. */
   readonly previousCluster: KnownCluster | null;
   /** The last recovery order that this member has invalidated; "" if there is none. */
   readonly refusedOrder: string;
@@ -43,8 +43,9 @@ export interface OwnFiles extends MembershipRecord {
   readonly savedMemberAddresses: readonly string[];
   readonly formerClusters: readonly string[];
   /**
-   * Whether this member must stop if another cluster lists its address (Claim RPC). Set if it bootstrapped a one-member
-   * cluster without a backup, although it may belong to a cluster that was merely down at the time.
+   * Whether this member must stop if another cluster lists its address (Claim RPC). Set if the member bootstrapped an
+   * empty one-member cluster. That bootstrap may have been a mistake: the member may belong to an existing cluster that
+   * was merely down at the time.
    */
   readonly yieldsToClaims: boolean;
   /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
@@ -66,7 +67,7 @@ export type FilesCondition =
   | "retired"
   /** The files' history has diverged from that of the surviving cluster. */
   | "forked"
-  /** The files belong to a cluster of one, at an address that another cluster lists as a member. */
+  /** This member forms a one-member cluster, but another cluster lists its address as a member. */
   | "claimed";
 
 /** Whether a member's files still belong to a live cluster. Without --auto-join, the status is always "member". */
@@ -163,7 +164,7 @@ export interface RememberedFacts {
   readonly lastSeenCluster: KnownCluster | null;
   /** The address under which another cluster lists this member, according to its Claim RPC; null if none was received. */
   readonly ownAddressInOtherCluster: string | null;
-  /** The id of a cluster that has recently sent Raft messages here, but not yet its membership in a Claim RPC. */
+  /** The id of a cluster that has recently sent Raft messages here, but has not yet sent its member list (Claim RPC). */
   readonly raftSenderClusterId: string | null;
   /** The last answer of the platform. */
   readonly platformState: PlatformState | null;
@@ -190,7 +191,10 @@ export const EMPTY_SURVEY: PeerSurvey = {
   isOwnRemovalConfirmed: false,
 };
 
-/** Returns the state of a replica whose last log entry is all that is known. It counts as unable to vote. */
+/**
+ * Builds a `ReplicaState` for a member of which only the cluster and the last log entry are known. The member counts as
+ * unable to vote.
+ */
 export function minimalReplicaState(clusterId: string, last: LogEnd): ReplicaState {
   return {
     kind: "holder",

@@ -23,8 +23,8 @@ export interface ManualIntent {
 }
 
 /**
- * With --auto-join, members add themselves, and only a recovery order replaces their cluster. A member that cannot
- * start waits.
+ * The intent of a member with --auto-join. Members add themselves to the cluster, and only a recovery order can replace
+ * the cluster. A member that cannot start waits instead of exiting.
  */
 export interface AutomaticIntent extends AutoJoinSettings {
   readonly kind: "automatic";
@@ -78,7 +78,7 @@ export interface RejoinStep {
 export interface ClusterOrigin {
   /** A token that distinguishes clusters with the same addresses; null if there is none. */
   readonly token: string | null;
-  /** The backup whose data the cluster begins with; null: it is empty. */
+  /** The backup from which the cluster is restored; null if the cluster starts empty. */
   readonly backupPath: string | null;
   /** Set if `backupPath` is an archive. */
   readonly archive?: ArchiveSource | null;
@@ -110,7 +110,7 @@ export const EXISTING_FILES_ONLY_INTENT: ManualIntent = {
   forceNewCluster: null,
 };
 
-/** Returns whether a cluster that lists this member's address takes precedence over its flags. */
+/** Returns whether this member joins an existing cluster that lists its address, whatever else the member's flags ask for. */
 export function prefersExistingCluster(intent: Intent): boolean {
   return intent.kind === "automatic" || intent.rejoinsIfListed;
 }

@@ -60,7 +60,8 @@ export function ownPeerState(
   if (local.kind === "empty") return { kind: "empty" };
   const { logSummary, replaces, forcedAt, clusterId } = local;
   if (local.standing === "pending") {
-    // Until a forced cluster is registered on the platform, report its files as a replica of the former cluster.
+    // If this member has forced a new cluster that is not in the platform's cluster record yet, it still reports itself
+    // as a replica of the former cluster.
     return replaces && forcedAt
       ? minimalReplicaState(replaces, forcedAt)
       : { kind: "starting", hasFiles: true };
@@ -88,7 +89,7 @@ export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: Wa
   if (step?.waitReason === "otherCluster") return { kind: "stopped" };
   if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.platformState ?? null);
   // While waiting for an existing cluster to make contact, answer Status requests as an empty server. A cluster sends
-  // its member list (the Claim RPC) only to a server that answers them.
+  // its member list (the Claim RPC) only to a server that has answered a Status request.
   const awaitsClaim =
     step?.waitReason === "listening" ||
     step?.waitReason === "called" ||
