@@ -66,7 +66,7 @@ function acceptReverseConnection(
 }
 
 function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, stop: AbortSignal): void {
-  /** The connections offered to http peers and not yet used, with each peer's address. */
+  /** The unused reverse connections that this member has opened to http peers, each mapped to the peer's address. */
   const open = new Map<ByteStream, string>();
   /**
    * The addresses of the peers to which this member opens reverse connections. A peer whose listed URL changes to https

@@ -25,13 +25,13 @@ import type { System } from "./system.ts";
  */
 const CLIENT_PORT_MAX_QUEUE_MS = 30_000;
 /**
- * How long a client's call may be queued at the peer port while the member starts. The limit is short because the
- * client's connection has succeeded, so the client tries another member only after the call fails.
+ * How long a client's call may be queued at the peer port while the member starts. The limit is short, because a client
+ * that has connected successfully does not try another member until its call fails.
  */
 const PEER_PORT_MAX_QUEUE_MS = 2000;
 /**
- * While the member starts, a call is queued for at most this fraction of its timeout. An error, unlike a timeout, tells
- * the client that nothing was done.
+ * While the member starts, a call is queued for at most this fraction of its timeout, so that the client gets an error
+ * before it times out. The error tells the client that the call had no effect, which a timeout would not.
  */
 const MAX_TIMEOUT_FRACTION_IN_QUEUE = 0.8;
 

@@ -78,7 +78,7 @@ interface OptionsWithDefaults extends PortPolicy {
   readonly peerAddressOverrides: readonly PeerAddress[];
   /** The file with the cluster's shared secret. If null, the server uses the copy in its state directory (shared-secret.ts). */
   readonly secretPath: string | null;
-  /** This member's peer certificate. Its key usage decides which other certificates are accepted as a peer's. */
+  /** This member's peer certificate. Its key usage determines which certificates of callers count as peer certificates. */
   readonly ownCertificate: X509Certificate | null;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
@@ -162,18 +162,18 @@ export const DEFAULT_OPTIONS: OptionsWithDefaults = {
   watchProgressIntervalMs: undefined,
 };
 
-/** Where the peer port listens. A host that is not an address of this machine is skipped, but the first host is required. */
+/** Where the peer port listens. The first host must be an address of this machine. Any other host is skipped if it is not. */
 export interface PeerListenOptions {
   readonly hosts: readonly string[];
   readonly port: number;
   /** Whether the address comes from config.ini instead of --listen. */
   readonly isDefaultAddress: boolean;
   readonly tls: ServerTls | null;
-  /** Additional peer ports, with another number or scheme. */
+  /** Additional peer ports, which differ from the main one in their port number or scheme (http or https). */
   readonly further?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
 }
 
-/** A port that serves no calls between servers. */
+/** A port for clients or metrics. It does not serve peer RPCs. */
 export interface ClientPort extends Pick<PeerListenOptions, "hosts" | "port"> {
   readonly tls: ServerTls | null;
   /** What the port serves. "http" includes the JSON API, and "metrics" includes the health checks. */

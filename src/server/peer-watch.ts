@@ -15,8 +15,8 @@ const PEER_POLL_INTERVAL_MS = 500;
 const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_TIMEOUT_MS = 2000;
 /**
- * Before a member announces a new IP address, it checks that no duplicate of it runs at the old one. The timeout is
- * short, because the old address may never respond.
+ * The timeout for checking that no duplicate of this member runs at its old IP address, before it announces the new
+ * one. The timeout is short, because the old address may never respond.
  */
 const DUPLICATE_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
@@ -43,8 +43,8 @@ interface PeerObservation {
   /** When the DNS lookup of the peer last failed and was last retried. null unless a DNS failure is being reported. */
   dnsFailure: { failedAtMs: number; retriedAtMs: number } | null;
   /**
-   * The last connection to the peer for which this member has announced its IP address. A new connection triggers a new
-   * announcement.
+   * The connection to the peer that was open when this member last announced its own IP address. A new connection
+   * triggers a new announcement.
    */
   lastAnnouncedConnection: object | null;
 }
@@ -146,8 +146,8 @@ export class PeerWatch {
   }
 
   /**
-   * Tells a peer this member's IP address. Each member opens its own connections, so after an address change the peer
-   * could otherwise not call this member until its DNS is updated. Earlier releases do not implement the call.
+   * Tells a peer this member's IP address. The peer opens its own connections to this member, so after an address
+   * change it would otherwise have to wait for a DNS update. Earlier releases do not implement the Announce RPC.
    */
   async #announceOwnIp(address: string): Promise<void> {
     const { authenticator, addresses, processId } = this.#dependencies;

@@ -36,7 +36,7 @@ export async function publishMemberAttributes(
     await pause(membership.clock, PUBLISH_RETRY_DELAY_MS);
   if (stop.aborted) return;
   onReady();
-  // Programs that start etcd wait for these texts.
+  // Programs that start etcd wait for these exact log messages.
   membership.log.info("ready to serve client requests");
   membership.log.info("grpc service status changed", { service: "", status: "SERVING" });
 }
@@ -111,8 +111,8 @@ export async function waitUntilRemoved(membership: PublishingDependencies, stop:
   while (!stop.aborted && !(await isRemoved(membership)))
     await waitForNextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
-  // With etcd it is enough to delete the `member` subdirectory. The message asks for more, because a data directory
-  // from release 0.1 has no `member` subdirectory (placeholder-db.ts).
+  // The message asks the operator to empty the whole data directory. Deleting only the `member` subdirectory, as with
+  // etcd, is not always enough: a data directory from release 0.1 has none (placeholder-db.ts).
   membership.log.warn(
     "this member has been removed from the cluster. To add it again, empty its whole data directory",
     // Bitnami's entry script waits for this exact etcd message.
@@ -121,8 +121,8 @@ export async function waitUntilRemoved(membership: PublishingDependencies, stop:
 }
 
 /**
- * Asks the peers whether this server was removed, if it has no leader. The server cannot tell from its own log, because
- * the leader does not send it the entry that removes it.
+ * Resolves to whether this server was removed from its cluster. A server without a leader asks its peers, because its
+ * own log cannot tell: the entry that removes a server is not sent to that server.
  */
 async function isRemoved({
   node,
@@ -141,7 +141,7 @@ async function isRemoved({
   return statuses.some((status) => {
     if (status === null) return false;
     const { role, term, members, configurationIndex, commitIndex } = status;
-    // The leader of an earlier term may not know that this server was added.
+    // Ignore a leader whose term is older than this server's, because it may not know that this server was ever added.
     const isFinal =
       role === "leader" && term >= node.status().currentTerm && configurationIndex <= commitIndex;
     return isFinal && memberOf(members, id) === null;

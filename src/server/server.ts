@@ -336,7 +336,7 @@ async function watchForReplacedDirectory(
     try {
       fs.throwIfDirectoryReplaced();
     } catch (error) {
-      // Ignore a failed stat, which does not show that the directory was replaced.
+      // Ignore a failure of stat itself, because it is no evidence that the directory was replaced.
       if (classifyReadError(error).kind === "foreign") throw error;
     }
   }
@@ -375,9 +375,9 @@ function handleNodeFailure(
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverPaths(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
-        // An open file was deleted or replaced. Check for damage first, because closing the storage restores a deleted
-        // log file. If nothing is damaged, exit instead of restarting: the files may have been replaced by an older
-        // copy.
+        // An open file was deleted or replaced. Check for damage before closing the storage, because closing it
+        // restores a deleted log file. If nothing is damaged, exit instead of restarting: the files may have been
+        // replaced by an older copy.
         const damage = await findDamage(fs, files, options.id).finally(() => storage.close(true));
         if (damage === null || isAlone) return failure;
       }

@@ -34,7 +34,7 @@ import type { DirectoryNeedingReview } from "./recording/incidents.ts";
 import { readValueForRepair } from "../engine/kv/store/value-copy.ts";
 
 const CLEANUP_POLL_MS = 1000;
-/** The pause after finding no set-aside files, or after failing to verify their replacement. */
+/** The delay before the next scan if there are no set-aside files, or if the files that replaced them could not be verified. */
 const RESCAN_DELAY_MS = 10_000;
 const RETENTION_MS = 24 * 60 * 60 * 1000;
 const MAX_RETAINED_DIRECTORIES = 2;
@@ -47,7 +47,7 @@ const SET_ASIDE_DIRECTORY_PATTERN = /^(?:raftkv-(?:removed|replaced|set-aside)-|
 interface SetAsideDirectory extends DirectoryNeedingReview {
   /** Reads the lineage of each member's files in the directory, including nested set-aside directories. */
   readonly readHistories: () => Promise<readonly FormerHistory[]>;
-  /** The cached result of `read`; null until it has succeeded. */
+  /** The cached result of `readHistories`; null until that call has succeeded. */
   histories: readonly FormerHistory[] | null;
 }
 

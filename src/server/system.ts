@@ -28,7 +28,7 @@ interface DiskSize {
 export interface System {
   /** Returns the resident memory of this process. */
   residentBytes(): number;
-  /** Returns the resident memory that the kernel cannot reclaim, and that a memory limit must therefore allow. */
+  /** Returns the resident memory that the kernel cannot reclaim. This much must fit within the process's memory limit. */
   anonymousBytes(): number;
   /** Returns the CPU time that this process has used. */
   readonly cpuUs: () => number;

@@ -85,8 +85,8 @@ export class ServingLoop implements MemberSupervision {
   }
 
   /**
-   * Repeats the startup decision if the opened log shows that this member is the only voter, or was copied from another
-   * installation. This must precede the node's start, because a sole voter elects itself at once.
+   * Runs `decide` again if the opened log shows that this member is the only voter, or that its files were copied from
+   * another installation. Call it before the Raft node starts, because a sole voter elects itself at once.
    */
   async recheckBeforeNodeStart(): Promise<void> {
     const { options, system, log } = this.#server;

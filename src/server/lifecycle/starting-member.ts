@@ -34,7 +34,8 @@ export class StartingMember {
   unwatchCertificates: () => void = () => {};
   /**
    * Whether peers may read this member's files. Set while a recovery order declares this member lost. The member that
-   * forces the new cluster must compare the two logs, and release 0.5 can do so only by reading the files.
+   * forces the new cluster must compare its own log with this member's. If it runs release 0.5, it can do so only by
+   * reading the files.
    */
   servesFilesToPeers = false;
   #id: MemberId;
@@ -146,8 +147,8 @@ export class StartingMember {
   }
 
   /**
-   * Answers the Status RPC, but only if this member has no usable files. The answer has no cluster id, which peers take
-   * to mean that the member's data is lost.
+   * Answers the Status RPC if this member has no usable files, and otherwise throws "unavailable". The answer has no
+   * cluster id, so peers conclude that the member's data is lost.
    */
   #handleStatusRpc(): Partial<ServerStatus> {
     const kind = this.#reportedState?.kind;

@@ -53,7 +53,8 @@ export async function announceNewPeerUrl(
       hasWarned = true;
     }
     const others = members.filter((member) => member !== self);
-    // Earlier releases do not support this use of Publish. They refuse the request, because it has no member name.
+    // Earlier releases cannot learn a peer URL through Publish. They refuse this request, because it has no member
+    // name.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
       callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, RPC_TIMEOUT_MS),

@@ -101,8 +101,8 @@ async function ownerOfAddress(
 }
 
 /**
- * Reports that this process runs at another member's address. Throws for IP addresses, but only warns for host names,
- * because DNS may be stale.
+ * Reports that this process runs at another member's address. Throws if both members are listed by IP address. With a
+ * host name it only warns, because the cause may be stale DNS.
  */
 function reportSwappedAddresses(
   { addresses, authenticator, log }: AddressCheckContext,

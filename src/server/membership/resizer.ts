@@ -197,7 +197,7 @@ export class Resizer {
   }
 
   /**
-   * Records on the platform the log index at which the cluster had several voters. A member that later starts as the
+   * Records on the platform the log index of a configuration with several voters. A member that later starts as the
    * sole voter with an older configuration can then tell that its files are outdated. Resolves to whether the index is
    * recorded.
    *
@@ -266,8 +266,8 @@ export class Resizer {
     const view = await this.#readPlatform();
     const change = nextResize(members, id, this.#desiredSizeOf(view));
     // Before promoting the third voter, record on the platform that the cluster has grown. With three voters, writes
-    // can commit without the first one. Those writes would be lost if it later started alone from an old copy of its
-    // files.
+    // can commit without the first voter. The record keeps that voter from later starting alone from an old copy of its
+    // files, which would lose those writes.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#recordMultiVoterIndex(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;

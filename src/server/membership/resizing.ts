@@ -39,7 +39,7 @@ export function isBeyondDesiredSize(
   return size !== null && size > 0 && ordinal !== null && ordinal >= size;
 }
 
-/** Returns whether a member is to be removed. The first three voters stay at any size. */
+/** Returns whether a member should be removed. Voters with ordinals 0 to 2 are kept, however small the desired size is. */
 export function shouldBeRemoved(member: MemberPlacement, size: WantedSize): boolean {
   return (
     isBeyondDesiredSize(member, size) && (!member.voter || isBeyondDesiredSize(member, MIN_VOTERS_FOR_REJOIN))

@@ -57,7 +57,10 @@ export function refuseClientsUntilRootExists(
   });
 }
 
-/** Returns the next step in setting up root; null if that is done, or the cluster was already used without it. */
+/**
+ * Returns the next step in setting up the user root. Returns null if the setup is complete, or if the cluster was
+ * already in use before the setup.
+ */
 function nextRootSetupStep({
   auth,
   revision,

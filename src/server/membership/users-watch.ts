@@ -3,8 +3,8 @@
  * that was down or partitioned may have missed AuthEnable or a revoked permission, and catching up needs a leader and
  * can take minutes.
  *
- * The fetched users are never written to disk. If a majority's disks were rolled back, those users may come from
- * entries that are no longer in the cluster's log.
+ * The fetched users are never written to disk. The reason is that, after a rollback of a majority's disks, they may
+ * come from entries that are no longer in the cluster's log.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";

@@ -83,8 +83,8 @@ export class ConditionRecorder {
     const jumpMs = timeOfDayMs - this.#lastPollWallClockMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_CLOCK_JUMP_MS) {
       const text = `had its clock jump ${formatEventDuration(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
-      // Give the event the time before the jump. After a jump into the past, the new time could be outside the range
-      // that a query asks for.
+      // Timestamp the event as if the clock had not jumped. After a jump into the past, the new time could be outside
+      // the range that a journal query asks for.
       const [timeMs, lastMs] = [Math.round(timeOfDayMs - jumpMs), Math.round(timeOfDayMs)];
       journal.record({ kind: "clockJumped", timeMs, lastMs, text });
     }

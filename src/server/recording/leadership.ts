@@ -20,8 +20,8 @@ import { memberOf } from "../../engine/raft/configuration.ts";
  */
 const STARTUP_OUTAGE_GRACE_MS = 10_000;
 /**
- * A member that a new leader never reaches is assumed to have failed this long before the election, so that the journal
- * lists the failure first.
+ * If a new leader never reaches a member, that member's outage is dated this long before the election. The journal then
+ * lists the outage before the election.
  */
 const OUTAGE_BACKDATE_MS = 10;
 const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
@@ -85,8 +85,8 @@ export class LeadershipRecorder {
         return this.#onLeaderLost("gone");
       case "becamePreCandidate":
         return this.#onLeaderLost("silent");
-      // A member that becomes a candidate without a pre-vote is the target of a leadership transfer. After a pre-vote,
-      // the cause is already set, and this call changes nothing.
+      // A member that becomes a candidate without a pre-vote is the target of a leadership transfer. If there was a
+      // pre-vote, the case above has already recorded why the leader was lost, and this call changes nothing.
       case "becameCandidate":
         return this.#onLeaderLost("transfer");
       case "becameFollower":
@@ -110,7 +110,8 @@ export class LeadershipRecorder {
     const { role, leaderId, configuration } = node.status();
     if (role === "leader") return this.#pollFollowers();
     if (leaderId !== null || configuration.length === 0) return;
-    // Detect the loss here too: a member that cannot campaign forgets its leader without an event.
+    // Polling must detect a lost leader too, because a member that cannot campaign emits no event when it forgets its
+    // leader.
     this.#onLeaderLost("silent");
     if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.journalDueAtMs) return;
     this.#recordLeaderPortClosed();

@@ -143,8 +143,8 @@ export class JournalRecorder {
   /** Records the event for an applied command. It is not broadcast, because every member applies the same entry. */
   #recordCommandEvent(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
     const { journal } = this.#memberProcess;
-    // An entry without a timestamp would be dated now, but may be years old. Record it only if this member is the
-    // leader of the entry's term, and so has just proposed it.
+    // If the entry has no timestamp, its event gets the current time, although the entry may be years old. So record
+    // such an event only if this member is the leader of the entry's term, and has therefore just proposed the entry.
     if (event === null || (!timeMs && entry.term !== this.#termIfLeader())) return;
     const id = this.#eventIdForEntry(entry, timeMs);
     const kept = journal.storeLocally({
@@ -157,8 +157,8 @@ export class JournalRecorder {
   }
 
   /**
-   * Records a membership change. Configuration entries carry no time or author. The event is therefore recorded only by
-   * the leader and by the member that received the request.
+   * Records a membership change, but only if this member is the leader or received the request. Other members know
+   * neither the time nor the author of the change, because configuration entries do not carry them.
    */
   #recordMembershipChange(entry: Entry, before: Configuration, after: Configuration): void {
     const [kind, event] = membershipChangeEvent(before, after) ?? [];

@@ -154,7 +154,8 @@ export class RestoreAuditor {
   ): Promise<void> {
     for (const { timeMs, state } of moments) {
       const restored = await this.#restoreAndVerify(archiveReader, null, { kind: "time", timeMs });
-      // An archive cannot know of writes that were rolled back before an agent read them.
+      // If `state` was later rolled back, the backup agent may never have read its last writes. The restore may then
+      // return an earlier state.
       const mayBeUnseen = present === null || statesBetween(state, present) === null;
       if (restored === null || (mayBeUnseen && statesBetween(restored, state) !== null)) continue;
       check("Restores are true", restored === state, () => {

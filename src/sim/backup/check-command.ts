@@ -95,7 +95,8 @@ export async function runVerifiedHealthCheck(
         () =>
           `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
       );
-      // The backup agent notices a second history only when it next lists the archive, so this is no violation yet.
+      // The archive has the writes, but not in the history that `check` names. This is not a violation yet, because the
+      // backup agent notices a second history only when it next lists the archive.
       unproven.push(`${name} needs a choice of a history, but check names ${id ?? "none"}`);
     }
   }

@@ -163,8 +163,8 @@ export class SimArchive {
             const stored = objects.objects.get(name);
             if (stored === undefined || stored === former) return;
             stored.key ??= key;
-            // An object with the wrong encryption key counts as damage. The agent with the right key cannot notice the
-            // object before it next lists the archive.
+            // An object with the wrong encryption key counts as damage. Allow extra time to detect it, because the
+            // agent with the right key sees the object only when it next lists the archive.
             if (key !== this.encryptionKeyId) this.recordDamage(ARCHIVE_LIST_INTERVAL_MS);
             this.unreadableObjects.delete(name);
           });

@@ -26,7 +26,7 @@ export function asFailedRun(run: RecordedRun): FailedRun | null {
   return violation === null ? null : { run, violation };
 }
 
-/** Returns null if there is no smaller run, or if the search was aborted. */
+/** Searches for a smaller run with the same violation. Resolves to null if there is none, or if the search was aborted. */
 export async function findSmallerRun(
   { run, violation }: FailedRun,
   signal: AbortSignal,

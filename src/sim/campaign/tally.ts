@@ -57,7 +57,7 @@ export interface CampaignTotals {
   readonly events: number;
   readonly virtualUs: number;
   readonly elections: number;
-  /** The number of client operations that succeeded. `unknown` and `failed` count the other outcomes. */
+  /** The number of client operations that succeeded. */
   readonly doneOperations: number;
   readonly unknownOutcomeOperations: number;
   readonly failedOperations: number;

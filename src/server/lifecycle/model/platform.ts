@@ -67,9 +67,9 @@ export interface PlatformReadOptions {
  * `compareAndSwapRecord` may have taken effect even if it rejects.
  */
 export interface Platform {
-  /** Reads the desired size, the cluster record and the recovery order. Uses a cache only as far as `poll` allows. */
+  /** Reads the desired size, the cluster record and the recovery order. May return a cached answer only if `poll` allows it. */
   read(poll?: PlatformReadOptions): Promise<PlatformState>;
-  /** Replaces the cluster record by compare-and-swap. Resolves to false if it is no longer `former`. */
+  /** Replaces the cluster record by compare-and-swap. Resolves to false if the stored record is no longer `former`. */
   compareAndSwapRecord(
     former: PlatformClusterRecord | null,
     next: Omit<PlatformClusterRecord, "version">,

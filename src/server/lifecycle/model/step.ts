@@ -8,7 +8,7 @@ export type Step =
   /** Requests for more facts: "survey" asks the peers for their state, and "examine" reads this member's log. */
   { readonly kind: "survey" } | { readonly kind: "examine" } | ServeStep | WaitStep | Action;
 
-/** Steps that change files or the cluster record, or that fail with a reason. */
+/** Steps that change the member's files or the platform's cluster record, and the step that refuses to start. */
 export type Action =
   | { readonly kind: "convert" }
   | BootstrapStep
@@ -34,7 +34,10 @@ export type Action =
   | { readonly kind: "fence"; readonly why: "replaced" | "rival" | "claimed"; readonly address: string }
   /** Sets the member's files aside in a subdirectory. */
   | { readonly kind: "putAway" }
-  /** Invalidates a recovery order permanently. With `needsRead`, a majority must first confirm the leader. */
+  /**
+   * Invalidates a recovery order permanently. If `needsRead` is set, a linearizable read must first prove that the
+   * cluster has a leader.
+   */
   | { readonly kind: "refuseOrder"; readonly text: string; readonly needsRead: boolean }
   | RefuseStep;
 

@@ -9,13 +9,13 @@
  *
  * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
  * as a new one, because it has forgotten its votes and the entries that it acknowledged (rule P9). This is prevented because the id of the
- * cluster is sent only once. The server finds the cluster running and stops with an error that names the next step.
+ * cluster is sent only once. A server that has lost its disk finds the cluster already running, and stops with an error that names the next step.
  *
  * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
  * its disk, C is unreachable, and B starts for the first time. A and B see exactly what they see in a new cluster whose C is late.
  * They would create a second, empty cluster at the same addresses. Only C can tell them that it has no data.
  *
- * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It needs --rejoin as well.
+ * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It then needs --rejoin, as after a lost disk.
  * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
  * joined the old cluster later do not mix with it (rule P10).
  */
@@ -174,7 +174,7 @@ class BootstrappingServer {
   readonly #members: Configuration;
   readonly #cluster: NewCluster;
   readonly #backup: RestoreSource | null;
-  /** The members, token and backup as text, which must be equal at all initial members. */
+  /** A text that describes the member list, the cluster token and the backup. All initial members must have the same text. */
   readonly #bootstrapSettingsText: string;
   readonly #log: Logger;
   readonly #existingClusterDetector: ExistingClusterDetector | null;

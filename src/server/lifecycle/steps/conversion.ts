@@ -6,14 +6,14 @@
  *   3. Create the member's files, and set etcd's files aside (etcd-files/conversion-files.ts).
  *
  * Step 2 waits for all voters, although a majority with equal data and fully applied logs would have every acknowledged
- * write. Otherwise a voter with different data would be found only when it is too late to return to etcd.
+ * write. If it waited for just a majority, a voter with different data would be found only when it is too late to return to etcd.
  *
  * etcd's members can have different hashes of the same password, so all members copy the first voter's hashes. The
  * first voter therefore does step 3 last.
  *
  * A member that is interrupted in step 3 starts over. If the cluster has committed entries by then, the member rejoins
- * as after a lost disk (rejoin.ts). It cannot rule out that it has voted in the new cluster, and was then reset to
- * etcd's files.
+ * as after a lost disk (rejoin.ts). That is necessary because the member may already have voted in the new cluster
+ * before its directory was reset to etcd's files.
  */
 import { readFile, stat } from "node:fs/promises";
 import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
@@ -297,8 +297,8 @@ export function requireSoleOrLocalMembers(
 }
 
 /**
- * Resolves to whether a process has locked the file, as a running etcd locks its database. Always false outside Linux,
- * where a running etcd is detected by its busy port or by `requireUnchanged`.
+ * Resolves to whether a process has locked the file. A running etcd holds such a lock on its database. Outside Linux
+ * the result is always false, and a running etcd is instead detected by its busy port or by `requireUnchanged`.
  */
 export async function isLocked(path: string): Promise<boolean> {
   const [locks, { dev, ino }] = await Promise.all([

@@ -38,8 +38,8 @@ interface SurvivingServer extends SurveyDependencies, StateLocation {
 }
 
 /**
- * Publishes `notice`, which tells the other members that this one is forcing a new cluster. The object is not copied,
- * so they also see later changes to it.
+ * Publishes `notice`, which tells the other members that this one is forcing a new cluster. `notice` is kept by
+ * reference, so if the caller changes it later, the other members see the change.
  */
 export type ForceAnnouncer = (former: FormerCluster, notice: ForceAnnouncement) => Promise<void>;
 

@@ -45,7 +45,7 @@ export interface NewServer extends PortTlsSettings {
   /** The hosts on which the peer port listens. */
   readonly hosts: readonly string[];
   readonly port: number;
-  /** Additional peer ports, with another number or scheme. */
+  /** Additional peer ports, which differ from the main one in their port number or scheme (http or https). */
   readonly further?: NonNullable<PeerListenOptions["further"]>;
   /** The process's open ports. If absent, the ports are closed once the files exist. */
   readonly openPorts?: OpenPorts;
@@ -158,8 +158,9 @@ export async function serveStartupHandlers(
 }
 
 /**
- * Returns the HTTP handler of a member that has no files yet. If the port's JSON API is disabled, Status is the only
- * JSON call accepted. Any other call would be queued, and wrongly served once the member has started.
+ * Returns the HTTP handler of a member that has no files yet. If the port's JSON API is disabled, the handler refuses
+ * every JSON call except Status. If it accepted them, they would be queued, and wrongly served once the member has
+ * started.
  */
 function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
@@ -187,7 +188,8 @@ function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () =
 export async function checkDiskIsWritable({ fs, stateDirectory, id }: NewServer): Promise<void> {
   const { temporaryStateFile } = serverPaths(stateDirectory, id);
   await makeDirectoryDurably(fs, stateDirectory);
-  // Remove the temporary name first: after a power loss during a rename, it may still link to the state file.
+  // Remove any leftover temporary file first. After a power loss during a rename, it may be a hard link to the state
+  // file, which the test write would then overwrite.
   await removeFile(fs, temporaryStateFile, "noData");
   await fs.writeFile(temporaryStateFile, Buffer.alloc(4096));
   await fs.syncFile(temporaryStateFile);
@@ -196,8 +198,8 @@ export async function checkDiskIsWritable({ fs, stateDirectory, id }: NewServer)
 
 /**
  * Returns whether a server uses 64-bit member ids, as etcd does. For a server without a cluster yet, returns whether
- * its release supports them. Members must agree on their ids, so if any initial member lacks support, every member's
- * etcd id is its server id plus one.
+ * its release supports them. All members must use the same kind of id. So if any initial member lacks support, the
+ * whole cluster falls back to reporting each server id plus one as the etcd member id.
  */
 export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
   return clusterId === ""

@@ -16,8 +16,8 @@ const DISK_FULL_POLL_MS = 1000;
  */
 const STALL_BEFORE_DISCARD_MS = 10_000;
 /**
- * A member that started without data keeps its new files for at least this long, because every discard costs a full
- * snapshot transfer.
+ * The minimum time before a member that started without data may discard its files again. Discards are limited because
+ * each one costs a full snapshot transfer.
  */
 const MIN_DISCARD_INTERVAL_MS = 600_000;
 

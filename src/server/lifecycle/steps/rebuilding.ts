@@ -96,8 +96,8 @@ export async function rebuildIfDamaged(server: DamagedServer): Promise<boolean> 
   try {
     const damaged = await readDamagedFile(fs, damage.path);
     let left: StorageDamage | null = damage;
-    // Do not truncate a damaged log tail in copied files. The member would abstain until it has received the lost
-    // entries again. If all members start from copies, those entries may exist nowhere.
+    // Do not truncate a damaged log tail in copied files. After a truncation, the member abstains until it has received
+    // the lost entries again. That may never happen if all members start from copies, because none may have them.
     const cuts = (await findUnadoptedCopy(server)) === null ? [truncateDamagedLogTail] : [];
     for (const repair of [repairStateFileBitFlip, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);

@@ -108,8 +108,8 @@ export async function checkFlagsAgainstFiles(
     log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);
   }
   if (forceNewCluster !== null && previousForceOutcome === "done") mark.warnFlagIgnored(log);
-  // A start without --force-new-cluster clears the stored refusal of that flag. Opening the files clears it too, but a
-  // member with damaged files may never get that far.
+  // If an earlier --force-new-cluster was refused and this start omits the flag, clear the record of that refusal.
+  // Opening the files clears the record too, but a member with damaged files may never get that far.
   if (forceNewCluster === null && previousForceOutcome === "refused" && fs.exists(files.lockFile)) {
     const lock = await takeLock(fs, files, id);
     await mark.clear().finally(() => lock.release());

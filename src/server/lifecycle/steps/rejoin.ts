@@ -62,7 +62,10 @@ export interface ClusterToRejoin {
   readonly clusterId: string;
   /** All voters, including the member that has lost its disk. */
   readonly members: Configuration;
-  /** The clusters that this one has replaced. Their members stop when they reach this server. */
+  /**
+   * The ids of the clusters that this cluster has replaced. A member of one of those clusters stops when it contacts
+   * this server.
+   */
   readonly formerClusters?: readonly string[];
 }
 
@@ -92,8 +95,8 @@ export async function rejoin(server: NewServer, cluster: ClusterToRejoin): Promi
 }
 
 /**
- * Gets a new incarnation from the leader, and resolves to the content of the new state file. The caller holds the
- * server's port. Rejects like `rejoin`.
+ * Gets a new incarnation from the leader, and resolves to the content of the new state file. The caller must already be
+ * listening on the server's port. Rejects with the same errors as `rejoin`.
  */
 export async function planRejoin(
   server: NewServer,
@@ -206,7 +209,7 @@ async function planLegacyRejoin(
   for (const { address } of voters) await fetchSecret(server, address);
   await fetchAndSaveUsers(server, clusterId, latest.address);
   // This member rejoins with a term above the leader's, which would depose the leader and stop writes for an election
-  // timeout. A leadership transfer moves the cluster to that term without the pause.
+  // timeout. To avoid that pause, first move the cluster to the higher term with a leadership transfer.
   const [leader, successor] = [true, false].map((leads) =>
     voters.find(({ role }) => (role === "leader") === leads),
   );
@@ -228,7 +231,7 @@ async function planLegacyRejoin(
 
 /**
  * Returns whether this server is a learner with --auto-join. Such a learner uses the rejoin protocol even for its first
- * start. The usual minimum of three voters does not apply, because a learner never counts toward a majority.
+ * start. A rejoin normally needs a cluster of at least three voters. A learner is exempt, because it never counts toward a majority.
  */
 function joinsAsLearner({ id, options }: NewServer, members: Configuration): boolean {
   return options?.intent.kind === "automatic" && memberOf(members, id)?.voter !== true;

@@ -96,7 +96,7 @@ export class RestoreReceiver {
     return this.#transfer?.isComplete === true;
   }
 
-  /** Accepts only the backup for this order from now on, and deletes any other. */
+  /** From now on, accepts only a backup for the recovery order `order`. Deletes a backup received for any other order. */
   expectBackupFor(order: string): Promise<void> {
     return this.#enqueue(async () => {
       if (order !== this.#expectedRecoveryOrder) this.#transfer = null;

@@ -61,8 +61,8 @@ async function fetchUsersFromPeers(
 }
 
 /**
- * Returns the users in the snapshot, or null if starting with them is unsafe. It is safe if the log replay applies all
- * later changes of users before the ports open.
+ * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if every change to
+ * users since the snapshot is applied by the log replay, which runs before the ports open.
  */
 function snapshotUsersIfSafe({ hardState, snapshot, log, committed }: RecoveredStorage): AuthState | null {
   const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
