@@ -16,9 +16,9 @@ export class DurabilityChecker {
   }
 
   /**
-   * Checks that the entry which server `id` acknowledges is durable. `isStale` means that the server has entered a
-   * later term since it created the reply. In that case the entry may have been truncated since. That is safe, because
-   * the same can happen while a reply is delayed in the network.
+   * Checks that the entry which server `id` acknowledges is durable. `isStale` means that the server entered a later
+   * term after it created the reply, and so may have truncated the entry. That is allowed, because the same truncation
+   * could happen while the reply is delayed in the network.
    */
   checkAck(id: MemberId, { index, term }: LogPosition, isStale: boolean): void {
     const disk = this.#expectedDiskOf(id);

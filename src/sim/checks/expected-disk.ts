@@ -108,7 +108,8 @@ export class ExpectedDisk {
     this.#hardState = hardState ?? this.#hardState;
     this.#installingSnapshotIndex = null;
     for (const write of writes) this.#applyLogWrite(write);
-    // Record durable entries only after all writes: an entry that one batch appends and truncates is never durable.
+    // Mark entries as durable only after applying the whole batch. An entry that the same batch appends and then
+    // truncates was never durable.
     for (const write of writes) {
       if (write.kind === "append") for (const entry of write.entries) this.#recordDurableEntry(entry);
     }
@@ -231,8 +232,8 @@ export class ExpectedDisk {
 
   /** Records a rebuild of damaged files. The term may have risen, and a snapshot may have replaced a conflicting log. */
   onRebuilt(hardState: HardState, snapshot: LogPosition = LOG_ORIGIN): void {
-    // Compare with the durable term. A term or vote whose write had not finished was never sent to a peer, so a rebuild
-    // may lose it.
+    // Compare with the durable term, not with `#requestedHardState`. A rebuild is allowed to lose a term or vote whose
+    // write had not finished, because it was never sent to a peer.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
     if (this.#abstainsForLostTail(hardState)) this.#recordTruncatedTail(hardState);
     const { index, term } = snapshot;
@@ -246,7 +247,7 @@ export class ExpectedDisk {
   #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
     // A server that has joined or rejoined abstains until its log reaches both the index and the term in
-    // `abstainsUntil`. It is therefore enough if either exceeds that of the last durable entry.
+    // `abstainsUntil`. So it abstains long enough if just one of the two is beyond its last durable entry.
     if (hasLostEnd !== true)
       return abstainsUntil.index > this.lastIndex || abstainsUntil.term > this.lastTerm;
     return !isLessUpToDate(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });

@@ -85,7 +85,7 @@ export class LeaseChecker {
     if (life === undefined || others.length > 0) return;
     life.previousExpiries.push({ earliestExpiryUs: life.earliestExpiryUs, replacedUs: this.#timeline.nowUs });
     life.earliestExpiryUs = Math.max(life.earliestExpiryUs, sent.atUs + seconds * this.#minUsPerTtlSecond);
-    // The lease may have expired while the response was in transit, so check that expiry against the new deadline.
+    // If the lease expired while the response was in transit, check that it lasted as long as this renewal promised.
     this.#checkExpiry(lease, life);
   }
 
@@ -109,7 +109,8 @@ export class LeaseChecker {
     const sets = Array.from({ length: revision - sent.revision + 1 }, (_, n) =>
       history.keysWithLease(lease, revision - n),
     );
-    // Check each key separately, because the response may reflect a partly applied transaction, as in etcd.
+    // For each key, the response must match some revision during the call. The revision may differ from key to key,
+    // because the response may reflect a partly applied transaction, as in etcd.
     const isRight = [...keys, ...sets.flat()].every((key) =>
       sets.some((set) => set.includes(key) === keys.includes(key)),
     );

@@ -216,8 +216,9 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
 }
 
 /**
- * Wraps a snapshot writer, so that `onFinish` gets the sections of a full snapshot just before it is finished.
- * Checkpoints contain no keys, so they are checked from the disk instead.
+ * Wraps a snapshot writer, so that `onFinish` gets the sections of a full snapshot just before the writer finishes.
+ * `onFinish` is not called for a checkpoint, whose sections contain no keys. Checkpoints are checked from the disk
+ * instead.
  */
 function observeSnapshotWriter(
   writer: SnapshotWriter,

@@ -114,7 +114,8 @@ export class StateMachineSafetyChecker {
 
   /**
    * Applies a command to the reference state machine and the model, when the first server begins to apply it. Returns
-   * true if the command took effect. Returns false for a refused command, a retry, and all later servers.
+   * true if the command took effect. Returns false if it was refused, is a retry, or was already begun by another
+   * server.
    */
   onApplyBegin(index: LogIndex, command: Command): boolean {
     if (index !== this.#referenceStateMachine.appliedIndex + 1) return false;

@@ -28,8 +28,8 @@ interface WaitingWrite {
 }
 
 /**
- * Wraps `writes.write` to check that lost writes are resent. The wrapper sees each send, because `writer.isAllowed` is
- * called before it.
+ * Wraps `writes.write` to check that lost writes are resent. The wrapper detects sends by intercepting
+ * `writer.hasPermission`, which is called before each send.
  */
 export function installResendCheck(
   writes: Pick<WriteRouting, "write">,

@@ -29,8 +29,8 @@ export function fillQuota(healed: HealedCluster): void {
     );
   const commit = (content: CommandContent): unknown =>
     healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
-  // Stamps (the time and author of each revision) are stored in blocks. A block that is completed during this test
-  // could exhaust the quota by itself. Keep writing until the test's revisions fit in the current block.
+  // Stamps (the time and author of each revision) are stored in blocks. If a block filled up during this test, storing
+  // it could exhaust the quota. So first write until the current block has room for all of the test's revisions.
   while (blockStartOf(model.revision + REVISIONS_PER_QUOTA_TEST) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });
@@ -47,7 +47,7 @@ export function fillQuota(healed: HealedCluster): void {
   while (!(put(puts) instanceof GrpcError)) {
     puts += 1;
     // Allow one put over the quota per member. A lagging member may admit a put because it sees an outdated store size.
-    // It does so only once, because it has caught up when it answers.
+    // That happens only once, because the member has caught up by the time it answers that put.
     check(
       "Alarms",
       (puts - servers.length) * VALUE_BYTES <= quotaBytes,

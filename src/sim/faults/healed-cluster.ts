@@ -118,7 +118,7 @@ export class HealedCluster {
         voters.length >= MIN_SERVERS_FOR_REPLACEMENT &&
         this.runningVoters.length === voters.filter((voter) => voter !== id).length;
       void server.repair();
-      // Allow one full transfer per member, because a rebuild may try the snapshot of each.
+      // Allow time for one full snapshot transfer per running member, because a rebuild may try each member's snapshot.
       const allowedUs = CONVERGENCE_TIMEOUT_US + this.runningMembers.length * this.maxCatchUpUs;
       this.runUntil(
         mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, OPTIONAL_REPAIR_TIMEOUT_US),
@@ -282,7 +282,8 @@ export class HealedCluster {
     const { network, disk, snapshot, maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
     const bytes = Math.max(...servers.map(({ snapshotBytes }) => snapshotBytes));
     const entries = Math.max(...servers.map(({ node }) => node?.status().lastLogIndex ?? 0));
-    // Entries that have left the leader's memory are read `maxBatchEntries` at a time, whatever `maxInflight` is.
+    // Entries that the leader must read from disk are not pipelined: each batch takes a round trip, whatever
+    // `maxInflight` is.
     const onDisk = Math.max(0, (this.leader?.node.status().firstCachedIndex ?? 0) - 1);
     const roundTrips = (onDisk + (entries - onDisk) / maxInflight) / maxBatchEntries;
     const messages = bytes / snapshot.maxChunkBytes + roundTrips;
@@ -366,7 +367,7 @@ export class HealedCluster {
   }
 }
 
-/** Returns the mean of latencies that are drawn from this range with `Random.skewed`. */
+/** Returns the mean of latencies that are drawn from this range with `Random.intSkewedToMin`. */
 function meanLatencyUs({ latencyMinUs, latencyMaxUs }: DiskSettings | NetworkSettings): number {
   return latencyMinUs + (latencyMaxUs - latencyMinUs) / 5;
 }

@@ -29,8 +29,8 @@ import { commitAtLeader } from "./targeted/limits.ts";
 /** How long the cluster may settle between attempts: several election timeouts. */
 const SETTLE_TIME_US = 1_200_000;
 /**
- * How many snapshots may be needed before the log is compacted. The leader cannot compact its log while it sends a
- * snapshot to a dead follower, but abandons that transfer within this many rounds.
+ * The most rounds of snapshots that the log may need to shrink. One may not be enough, because the leader cannot
+ * compact its log while it sends a snapshot to a dead follower. It abandons that transfer within this many rounds.
  */
 const MAX_SNAPSHOTS_TO_COMPACT_LOG = 6;
 /** How many times a leak check may fail before that counts as a violation. */
@@ -95,7 +95,7 @@ function checkLogLengths(healed: HealedCluster): void {
     });
   let areShort = false;
   for (let round = 0; round < MAX_SNAPSHOTS_TO_COMPACT_LOG && !areShort; round += 1) {
-    // Without a new entry there would be nothing to take a snapshot of.
+    // Write an entry first, because otherwise there is nothing new to snapshot.
     const value = `end-${round}`;
     void leader.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
     healed.runFor(SETTLE_TIME_US);

@@ -9,8 +9,8 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts"
 import { plainRangeOperation } from "../../net/requests/request-format.ts";
 
 /**
- * The latency of one disk read. A heartbeat may be delayed by about a dozen reads, which range requests and garbage
- * collection make in two event loop turns.
+ * The latency of one disk read. Range requests and garbage collection make about a dozen reads in two event loop turns,
+ * and a heartbeat may have to wait for all of them.
  */
 const DISK_READ_LATENCY_US = 4000;
 /** How many times the transaction reads all keys, so that it lasts several election timeouts. */

@@ -104,8 +104,9 @@ function stopLeader(healed: HealedCluster): void {
   let isTransferred = false;
   const hasNewLeader = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => {
     const isElected = others.some(({ node }) => node.status().role === "leader");
-    // Require only that no election timeout passes before the election begins. The election itself may time out,
-    // because a slow disk may have to finish writing a snapshot before it saves a vote.
+    // The transfer counts as successful if the election begins before any server's election timer fires. The election
+    // itself may time out, because a server with a slow disk may have to finish writing a snapshot before it saves a
+    // vote.
     const hasBegun = isElected || leader.node.status().currentTerm > currentTerm;
     isTransferred ||= hasBegun && countElectionsStarted(healed) === candidacies;
     return isElected;
@@ -144,7 +145,7 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
   const { id } = picked.follower.server;
   const { checks, network, random, fail } = healed.cluster;
   healed.beginPhase(`server ${server.id} is cut off before it can replicate the removal of server ${id}`);
-  // Without a new entry there would be nothing to take a snapshot of.
+  // Write an entry first, because otherwise there is nothing new to snapshot.
   const put = { kind: "put", key: "end", value: "undone", request: null, routed: null } as const;
   healed.runUntilSettled(node.execute(put));
   checks.membershipResponseChecker.requestChange(server, { kind: "remove", id }).catch(fail);
@@ -253,8 +254,8 @@ function requireMembershipChange(
     outcome = healed.changeMembership(leader, wanted);
     wasUnknown ||= outcome?.kind === "unknown";
   }
-  // Accept an unknown outcome if the change was committed. An added server with a higher term deposes the leader, and
-  // the next leader may then commit the change.
+  // Accept an unknown outcome of "add" if the change was committed. This happens if the added server has a higher term:
+  // it deposes the leader, and the next leader may then commit the change.
   const { committedConfiguration } = healed.cluster.checks.configurations;
   const isAdded = wasUnknown && wanted.kind === "add" && memberOf(committedConfiguration, wanted.id) !== null;
   check("Membership", outcome?.kind === "done" || isAdded, () => {

@@ -13,7 +13,7 @@ import type { HealedCluster } from "./healed-cluster.ts";
 const MAX_US_PER_CLOCK_SECOND = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const MAX_LEASE_EXPIRY_DELAY_US = 600_000;
-/** The interval at which the leader checkpoints a long lease's remaining TTL. It is also the least TTL that is saved. */
+/** The interval at which the leader checkpoints the remaining TTL of a lease of `LONG_TTL_SECONDS`. */
 const TTL_CHECKPOINT_INTERVAL_SECONDS = 10;
 const LONG_TTL_SECONDS = 120;
 const RENEWAL_INTERVAL_US = 400_000;
@@ -113,7 +113,8 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
   );
-  // The second renewal must clear a remaining TTL that the previous leader has checkpointed.
+  // Each iteration renews one lease and restarts the leader. So in the second iteration, the renewal must clear a
+  // remaining TTL that was checkpointed by an earlier leader.
   for (const lease of renewed.filter((each) => each !== null)) {
     healed.runUntilSettled(renewLeaseAndCheck(client, lease));
     const { server } = healed.leader ?? {};
@@ -127,8 +128,10 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
 }
 
 /**
- * Checks that renewals keep a lease alive while a write takes seconds to apply (rule W5). Two other leases are revoked
- * and granted again by entries queued behind that write, so the leader still counts down their old TTL meanwhile.
+ * Checks that renewals keep a lease alive while a write takes seconds to apply (rule W5).
+ *
+ * Also tests the reuse of lease ids. Entries queued behind the slow write revoke two other leases, and grant their ids
+ * again. Until those entries are applied, the leader keeps counting down the old leases' TTLs.
  */
 function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;

@@ -65,9 +65,11 @@ export class Drive {
   }
 
   /**
-   * Returns the file system for one process. An operation takes effect at once, and only its result is delayed. (An
-   * fsync takes effect after the delay.) This prevents a volume swap between a member's check of its directory and its
-   * next operation. No program that uses paths could avoid that race.
+   * Returns the file system for one process. An operation takes effect at once, and only its result is delayed. The
+   * exception is fsync, which takes effect after the delay.
+   *
+   * If effects were delayed, a volume could be swapped between a member's check of its directory and its next
+   * operation. The simulator excludes that race, because no program that uses paths could avoid it.
    */
   createFileSystem(subject: string, clock: SimProcess): FileSystem {
     const { random, settings, fail } = this.#environment;

@@ -2,7 +2,7 @@
  * Predicts whether the faults of a round may lose writes or keep the cluster down. It considers only the injected
  * faults, never the members' reactions.
  *
- * Example with three members: if m0 is rolled back to an older copy, no write may be lost. If m1 is also cut off, a
+ * Example with three members: if m0 is rolled back to an older copy, every write must survive. If m1 is also cut off, a
  * write that only m0 and m2 had may be lost, because m0 and m1 can later elect a leader without it.
  */
 import { majority } from "../../engine/raft/quorum.ts";

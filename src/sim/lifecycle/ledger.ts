@@ -23,8 +23,8 @@ export class WriteLedger {
   /** The writes whose value was damaged on every volume that had it. Reads of them may fail, but their keys must still exist. */
   readonly destroyedWrites: Set<number> = new Set();
   /**
-   * The writes whose value is damaged, by volume. A second copy in that volume's log does not count, because the member
-   * may compact its log before it notices the damage.
+   * The writes whose value is damaged, by volume. A write is listed even if the volume's log still has an intact copy,
+   * because the member may compact its log before it notices the damage.
    */
   readonly #damagedWritesByVolume = new Map<Volume, ReadonlySet<number>>();
   /** The value files that faults have deleted, with the writes that each contained. */

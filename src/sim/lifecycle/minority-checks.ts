@@ -51,8 +51,9 @@ export async function checkStableLeader(
 }
 
 /**
- * Checks that a member on a wrong volume does not serve a second cluster. Without --auto-rejoin, a member whose flags
- * list only itself bootstraps a cluster, as in etcd. It must then show a warning in its status.
+ * Checks that a member on a wrong volume does not serve a second cluster. There is one exception: without
+ * --auto-rejoin, a member whose flags list only itself bootstraps a cluster, as in etcd. Its status must then show a
+ * warning.
  */
 async function checkNoSecondCluster(
   { site, machinesWithVolumeFault }: FaultContext,

@@ -11,7 +11,7 @@ import { Volume } from "./volume.ts";
  */
 const VOLUME_ROLLBACK_DOWNTIME_MS = 2000;
 const STARTUP_WAIT_MS = 1000;
-/** Roughly the most file operations matching `INTERRUPTIBLE_OPERATION` in one rebuild or rejoin. */
+/** A rough upper bound on how many file operations of one rebuild or rejoin match `INTERRUPTIBLE_OPERATION`. */
 const MAX_FILE_OPS_BEFORE_INTERRUPT = 20;
 const INTERRUPTIBLE_OPERATION = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
 

@@ -79,8 +79,9 @@ export async function rollBackMajority(
 }
 
 /**
- * Copies the volumes at one instant. Half of the time, it then restarts all members, as a later rollback to the copies
- * will do. The logs before and after that rollback then hold different entries at the same index and term.
+ * Copies the volumes at one instant. Half of the time, it then restarts all members, which begins a new term. A later
+ * rollback to the copies also restarts them, and so can reach the same term again. The logs before and after the
+ * rollback then hold different entries at the same index and term.
  */
 export async function copyVolumes(
   site: ClusterSite,

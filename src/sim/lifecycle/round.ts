@@ -79,8 +79,8 @@ export class FaultRound {
       if (random.chance(0.15)) await this.#undoRandomFault();
     }
     await checkDuringFaults(this.#context);
-    // Seldom restart all members after a volume was rolled back. That combination may legitimately lose writes, which
-    // disables most checks.
+    // If the victim's volume was rolled back, make a restart of all members less likely. The two together may
+    // legitimately lose writes, and most checks are then disabled.
     if (random.chance(this.faultImpact.hasEffect(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopOneByOne();
       for (let left = random.int(0, 3); left > 0; left--) await this.#injectRandomFault();
@@ -137,10 +137,11 @@ export class FaultRound {
   }
 
   /**
-   * Stops the members one by one while clients write, so that they cannot repair the next faults at once. Resolves to
-   * the order in which they stopped.
-   * `#victim` stops in the middle. The members that stopped earlier then lag behind it, and can later form a majority
-   * with it.
+   * Stops all members, so that they cannot repair the next faults at once. They stop one by one while clients write.
+   * Resolves to the order in which they stopped.
+   *
+   * `#victim` is in the middle of that order. The members that stopped earlier therefore lag behind it, and can later
+   * form a majority with it.
    */
   async #stopOneByOne(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));

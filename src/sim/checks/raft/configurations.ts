@@ -13,7 +13,7 @@ const NO_CONFIGURATION: IndexedConfiguration = { index: 0, configuration: [] };
 
 /** The configurations in the log of one server. */
 interface ServerConfigurations {
-  /** The configuration that the server was created with. Entries up to `index` do not change it. */
+  /** The configuration that the server was created with. Log entries up to `initial.index` do not override it. */
   readonly initial: IndexedConfiguration;
   /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
   configurationsInLog: IndexedConfiguration[];

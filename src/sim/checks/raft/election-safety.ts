@@ -22,7 +22,7 @@ export class ElectionSafetyChecker {
   readonly #votesByVoterAndTerm = new Map<string, MemberId>();
   /** For each server that joined with new files: the last committed entry at that time. */
   readonly #commitIndexAtJoin = new Map<MemberId, LogIndex>();
-  /** Servers that have caught up since they lost their disk. The end of their abstention may not be durable yet. */
+  /** Servers that have caught up since they lost their disk. Their hard state on disk may still say that they abstain. */
   readonly #caughtUpServers = new Set<MemberId>();
 
   constructor(
@@ -111,8 +111,8 @@ export class ElectionSafetyChecker {
   }
 
   /**
-   * Checks that an abstaining server does not vote. A pre-vote promises nothing, so a server that has caught up may
-   * grant one before the end of its abstention is durable.
+   * Checks that an abstaining server does not vote. A server that has caught up may grant a pre-vote while its hard
+   * state on disk still says that it abstains, because a pre-vote promises nothing.
    */
   #checkMayVote(id: MemberId, preVote: boolean): void {
     const mayVote = !this.abstains(id) || (preVote && this.#caughtUpServers.has(id));
@@ -123,7 +123,8 @@ export class ElectionSafetyChecker {
   }
 
   #checkCaughtUpSinceJoin(id: MemberId): void {
-    // Use `wasEverDurable`: after catching up, the server may have lost the entry again with its log tail.
+    // The server needs the last entry that was committed when it joined. It is enough that this entry was durable once,
+    // because the server may have caught up and later lost its log tail.
     const needed = this.#commitIndexAtJoin.get(id) ?? 0;
     const term = this.#committedLog.termAt(needed) ?? 0;
     check(

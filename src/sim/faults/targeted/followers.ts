@@ -14,7 +14,7 @@ const SNAPSHOT_SIZE_IN_CHUNKS = 10;
 /**
  * The most snapshots that a follower may need to catch up while clients write. More would suggest an endless cycle.
  * One is not always enough: if a transfer begins while the follower is unreachable, the leader discards the log entries
- * after that snapshot.
+ * after that snapshot, so the follower needs another one.
  */
 const MAX_SNAPSHOTS_TO_CATCH_UP = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
@@ -86,7 +86,7 @@ function disturbFollower(
   check("Stable leader", !askedForVotes && now?.role === "leader" && now.currentTerm === term, () => {
     return `server ${follower.id} ${description} for ${FAULT_DURATION_US / 1e6} s; server ${leader.id} led term ${term}: ${healed.describe()}`;
   });
-  // The leader may still wait for the reply to a lost message, and send the entries again only after its timeout.
+  // The follower may not have caught up yet: the leader resends the entries of a lost message only after a timeout.
   healed.runUntilConverged(`after server ${follower.id} ${description}`);
 }
 
@@ -129,8 +129,8 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
       LOG_COMPACTION_TIMEOUT_US,
       () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1,
     );
-  // Wait a second time if too few entries were written to trigger a snapshot. This happens when the only client spends
-  // seconds waiting for the isolated follower.
+  // Wait once more if too few entries were written to trigger a snapshot. This happens if the run has a single client,
+  // which spends seconds waiting for the isolated follower.
   const isShort = (): boolean =>
     (leader.node?.status().lastLogIndex ?? 0) < lastIndex + settings.snapshot.everyEntries;
   const isBehind = discards() || (isShort() && discards());

@@ -7,7 +7,7 @@ import type { HealedCluster } from "../healed-cluster.ts";
 const UNUSED_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 
 /**
- * Checks that retried calls take effect only once after the servers have evicted their results. Two calls arrive out of
+ * Checks that a retried call does not take effect again, even if the servers have evicted its result. Two calls arrive out of
  * order, and are retried after other calls have filled the retry window. They are retried again after a new call has
  * changed their frontend's session. checks/applied-once.ts checks each result.
  */

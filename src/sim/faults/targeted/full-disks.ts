@@ -35,8 +35,8 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   const { state } = leader;
   healed.beginPhase(`the disk of server ${leader.id}, the leader, is full`);
   leader.disk.fill(0);
-  // Write directly, because the leader notices its full disk only when it writes. The only client may be stuck at a
-  // removed server for seconds.
+  // The leader notices its full disk only when it writes, so propose a put here. Do not rely on clients for that: there
+  // may be just one, and it can be stuck at a removed server for seconds.
   void leader.node?.execute({ kind: "put", key: "end", value: "full", request: null, routed: null });
   for (const client of healed.clients) client.resume(BUSY_THINK_TIME_US);
   if (others.length >= majority(votersOf(healed.configuration).length)) {
@@ -63,7 +63,7 @@ export function fillLeadersDisk(healed: HealedCluster): void {
 
 /**
  * Fills the leader's disk after a snapshot is written, but before the state file refers to the snapshot. The leader
- * must still send that snapshot to lagging followers, because its successor needs them for a quorum.
+ * must still send that snapshot to lagging followers, because the next leader needs those followers for a quorum.
  */
 export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { leader, cluster } = healed;

@@ -62,8 +62,8 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.runFor(FAULT_DURATION_US);
   }
-  // Require only a majority of the voters to have kept their emergency reserve of disk space. Lift the disk limit of
-  // all other servers, because a simulated server cannot recover by discarding its files.
+  // A majority of the voters must still have their emergency reserve of disk space. Remove the disk size limit of all
+  // other servers, because a simulated server cannot free space by discarding its files.
   const voters = votersOf(healed.configuration);
   const withFreeSpace = servers.filter(
     ({ id, node }) => voters.includes(id) && node?.status().diskFull === false,
@@ -89,8 +89,8 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
   repeat("a deletion", () => commit({ kind: "operation", operation }));
   repeat("a compaction", () => commit({ kind: "compact", revision: model.revision }));
   repeat("a put after the compaction", put);
-  // A minority may have used up its emergency reserve of disk space, and cannot recover from that in the simulator. So
-  // free all disks here.
+  // Remove the size limit of all disks. A minority of the servers may have used up their emergency reserve of disk
+  // space, and a simulated server cannot recover from that by itself.
   for (const { disk } of servers) disk.removeCapacityLimit();
   healed.runUntilConverged("after the disks had room again");
 }
