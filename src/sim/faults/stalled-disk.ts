@@ -1,7 +1,10 @@
 import { check } from "../checks/violation.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** How long the disk hangs: seven seconds even on the server whose clock runs slowest, plus time for the server to react. */
+/**
+ * How long the disk hangs. It covers a write's commit timeout of 7 s, even on the server with the slowest clock, plus
+ * time for the server to react.
+ */
 const DISK_STALL_DURATION_US = 8_500_000;
 
 /**
