@@ -15,7 +15,10 @@ const GC_THRESHOLD_RSS_FRACTION = 1 / 32;
 
 let bytesUntilCollection = MIN_BYTES_BETWEEN_GCS;
 
-/** Counts bytes that a command has read or written and does not keep, and collects the garbage when enough have passed. */
+/**
+ * Records that a command has read or written `bytes` bytes that it no longer needs. Forces a garbage collection once
+ * the total reaches a threshold.
+ */
 export function collectGarbageIfDue(bytes: number): void {
   bytesUntilCollection -= bytes;
   if (bytesUntilCollection > 0) return;

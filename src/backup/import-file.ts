@@ -1,6 +1,6 @@
 /**
  * Finds the records (records.ts) in a file for `raftkv import`, without holding it in memory. The file has one record on
- * each line, or else any number of these, with any white space:
+ * each line, or else consists of any number of the following JSON values, with any white space:
  *
  *   {"header":{…},"kvs":[RECORD,…],"count":2}   etcdctl get -w json
  *   [RECORD,…]                                  consul kv export

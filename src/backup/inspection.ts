@@ -113,13 +113,19 @@ export interface ServerInspection {
   readonly serverId: MemberId;
   readonly files: readonly FileInspection[];
   readonly start: StartOutcome;
-  /** The last entry that --force-new-cluster would keep; null if it would refuse the files, or the server runs. */
+  /**
+   * The last log entry that --force-new-cluster would keep. null if the server is running, or if --force-new-cluster
+   * would refuse the files.
+   */
   readonly lastEntry: LogPosition | null;
 }
 
 export const REDACTED_TEXT = "(hidden)";
 
-/** The maximum number of inspections of a running server. A file can look damaged merely because it changed during the read. */
+/**
+ * How many times a running server's files are read before damage is reported. A file can look damaged merely because it
+ * changed during the read.
+ */
 const MAX_INSPECTION_ATTEMPTS = 3;
 
 /** Checks every file of one server. */
@@ -176,7 +182,7 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
   try {
     const bytes = await readRequiredFile(fs, path);
     const add = (entry: Entry): number => entries.push(inspectEntry(entry));
-    // Show retried writes too. Recognizing them as duplicates would need the earlier log files.
+    // Show every write, even a retry of an earlier one. Duplicates cannot be recognized without the earlier log files.
     if (isFormat1LogFile(basename(path)))
       scanFormat1LogFile(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
     else scanLogFile(path, bytes, add);
@@ -251,7 +257,7 @@ async function inspectFiles(
   });
   if (first.content?.kind !== "state") return [first];
   const { identity, snapshot, log, segments } = first.content.state;
-  // A running server soon deletes its log files, so they are read before the segments.
+  // Read the log files before the segments, because a running server may delete the log files soon.
   const checkpoint =
     segments === undefined ? null : await readCheckpointInfo(fs, directory, first.content.state);
   const logs: FileInspection[] = [];
@@ -358,7 +364,7 @@ export async function inspectSegments(
 }
 
 function inspectFormat1LogFile(path: string, bytes: Buffer): FileContent {
-  // Show an unfinished file as empty. `predictStart` decides whether a crash explains it.
+  // Show a file with an incomplete header as empty. `predictStart` decides whether a crash could have left it that way.
   if (hasIncompleteHeader(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
   const { header, lastPosition } = scanFormat1LogFile(path, bytes, () => {});
   return { kind: "log", firstIndex: header.firstIndex, lastIndex: lastPosition.index };

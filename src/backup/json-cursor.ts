@@ -35,7 +35,7 @@ export class JsonCursor {
     return true;
   }
 
-  /** Consumes and returns one of the `characters`. Rejects with LineError if another one follows. */
+  /** Consumes and returns the next character, which must be one of `characters`. Otherwise rejects with LineError. */
   async expect(...characters: readonly string[]): Promise<string> {
     for (const character of characters) if (await this.consumeIfNext(character)) return character;
     const expected = characters.map((character) => `"${character}"`).join(" or ");
@@ -62,7 +62,7 @@ export class JsonCursor {
     return { value, place };
   }
 
-  /** Advances to the end of the value, or else of the chunk. Returns whether the value has ended. */
+  /** Advances to the end of the value or the end of the chunk, whichever comes first. Returns whether the value has ended. */
   #scanToValueEnd(): boolean {
     while (this.#offset < this.#bytes.length) {
       const byte = this.#bytes[this.#offset];

@@ -15,7 +15,10 @@ const PAGE_BYTES = 16 * 1024;
 /** The estimated memory of an item, excluding its key. */
 const ITEM_OVERHEAD_BYTES = 128;
 
-/** Yields the last item of each key, in the order of the keys. Sorted runs are written to `file`, and then merged. */
+/**
+ * Yields the items sorted by key. If several items have the same key, only the last one is kept. Sorted runs are
+ * written to `file`, and then merged.
+ */
 export async function* sortKeepingLastDuplicate<Item extends Keyed>(
   pages: Pages<Item>,
   file: BatchFile<Item>,

@@ -26,7 +26,7 @@ export interface ArchiveSource {
 export interface RestoreSource extends AsyncDisposable {
   readonly info: Pick<SnapshotInfo, "position">;
   readonly state: KvState;
-  /** Identifies the restored state. Members that restore the same state compute the same name. */
+  /** Identifies the restored state. Members that restore the same state compute the same identity. */
   readonly stateIdentity: string;
   /** The archive position that was restored, before --bump-revision is applied; null for a snapshot file. */
   readonly archived: (ArchivePosition & { readonly clusterId: string }) | null;

@@ -3,7 +3,10 @@ export class AssertionError extends Error {
   override readonly name = "AssertionError";
 }
 
-/** Checks an invariant, never external input. Hot paths throw AssertionError directly, to avoid building the message. */
+/**
+ * Checks an internal invariant. Do not use it to validate external input. Hot paths throw AssertionError directly
+ * instead, so that they build the message only on failure.
+ */
 export function assert(condition: boolean, message: string): asserts condition {
   if (!condition) throw new AssertionError(message);
 }

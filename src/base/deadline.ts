@@ -40,7 +40,10 @@ export function serverSideTimeoutMs(callerMs: number | null, defaultMs: number):
   return Math.min(Math.max(0, callerMs - marginMs), MAX_CALL_TIMEOUT_MS);
 }
 
-/** Resolves to whether the condition became true before the deadline. Checks at least once; passes on its errors. */
+/**
+ * Polls `condition`, and resolves to whether it became true before the deadline. `condition` is called at least once,
+ * even if the deadline has passed. If it rejects, this function rejects with the same error.
+ */
 export async function waitUntil(deadline: Deadline, condition: () => Promise<boolean>): Promise<boolean> {
   for (;;) {
     if (await condition()) return true;

@@ -1,6 +1,6 @@
 /**
- * Keys and values in JSON. UTF-8 text is a string, and other bytes are an object: {"base64":"/w=="}. So every program can
- * read them without loss.
+ * Encodes keys and values in JSON so that any program can read them without loss. UTF-8 text becomes a string. Other
+ * bytes become an object, such as {"base64":"/w=="}.
  */
 import { decodeUtf8OrNull, type ByteString } from "./byte-string.ts";
 import { encodeText } from "./text.ts";

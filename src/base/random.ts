@@ -22,7 +22,7 @@ export class Random {
   /** Returns an integer from 0 to 2^32 - 1. */
   #nextUint32(): number {
     const state = this.#state;
-    // Destructuring a typed array is an order of magnitude slower.
+    // Read the elements one by one, because destructuring a typed array is an order of magnitude slower.
     const a = state[0] ?? 0;
     const b = state[1] ?? 0;
     const c = state[2] ?? 0;

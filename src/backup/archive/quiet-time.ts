@@ -18,8 +18,8 @@ export function listingIntervalMs(location: string): number {
 /** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */
 export function knownIdleUntilMs(history: ArchivedHistory, nowMs: number): number {
   const lastIndex = lastKnownCommittedIndex(history);
-  // An agent with a fast clock must not extend the result. So ignore markers from the future, and cap each marker's
-  // time at the modification time that the storage reports.
+  // An agent whose clock is ahead would make the idle period look too long. So ignore markers dated in the future, and
+  // cap each marker's time at the modification time that the storage reports for it.
   return history.notes
     .filter(({ kind, index, timeMs }) => kind === "quiet" && index === lastIndex && timeMs <= nowMs)
     .reduce((most, { timeMs, modifiedMs = Infinity }) => Math.max(most, Math.min(timeMs, modifiedMs)), 0);
@@ -28,7 +28,7 @@ export function knownIdleUntilMs(history: ArchivedHistory, nowMs: number): numbe
 export interface CoverageWaitOptions {
   readonly wallMs: () => number;
   readonly pause: (ms: number) => Promise<void>;
-  /** Called once, before the first pause. */
+  /** Called once when the wait begins, with the longest time that it can take. */
   readonly onWaitStarted: (maxMs: number) => Promise<void>;
 }
 

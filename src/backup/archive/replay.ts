@@ -1,4 +1,4 @@
-/** Runs the state machine of a member over a base and the entries after it. */
+/** Restores a state from an archive: loads a base snapshot into a state machine, and applies the log entries after it. */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import { reportLongWorkProgress } from "../../base/long-work.ts";
 import { programTooOldError } from "../../engine/kv/cluster-version.ts";
@@ -61,7 +61,7 @@ export class ArchiveReplay implements AsyncDisposable {
    * revision, and `replayUpTo` restores it from this field.
    */
   #compactedRevision: Revision;
-  /** The revision before the last entry. */
+  /** The store's revision just before the most recent log entry was applied. */
   #revisionBeforeLastEntry: Revision = Infinity;
   /** The revisions before and after the takeover of a standby. */
   #revisionsAroundTakeover: readonly [Revision, Revision] = [0, 0];
@@ -198,8 +198,8 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   /**
-   * Returns a view of the store that ignores the replayed compactions. Until the next `replayUpTo`, use the state only to
-   * read keys and their history.
+   * Returns the store with the replayed compactions undone, so that older revisions can be read. This modifies the
+   * replayed state: until the next `replayUpTo` restores the compactions, use it only to read keys and their history.
    */
   uncompactedStore(): StoreReader {
     this.machine.store.compact(this.baseCompactedRevision);

@@ -21,8 +21,8 @@ export function truncateCommandAfterRevision(
   const { step } = command;
   if (runAllSteps(visitStepItems(store, step, (item) => "id" in item || item.modRevision <= revision)))
     return null;
-  // Leave a command whole if the cluster has refused it. A truncated version might be valid, and the replay would then
-  // apply it.
+  // Do not truncate a command that the archived cluster refused. The truncated command might be valid, and the replay
+  // would then apply changes that the cluster never applied.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
   if (!hasParts || !runAllSteps(stepContinuesHistory(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));

@@ -1,7 +1,10 @@
 /**
- * Maps times to positions in an archive. While timestamps ascend, object names suffice. After a clock jump, the log
- * entries are searched with the algorithm that members use for revision times (rule H7). An entry always has the
- * leader's real time, even if release 0.3 gave its revision a timestamp in the future.
+ * Maps times to positions in an archive. As long as timestamps ascend, the position is found from the timestamps in the
+ * object names. After a clock jump, the log entries themselves are searched, with the algorithm that members use for
+ * revision times (rule H7).
+ *
+ * Release 0.3 could give a revision a timestamp in the future. That does not affect this search, because a log entry
+ * always carries the leader's real time.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
@@ -25,8 +28,8 @@ import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
 const CLOCK_SET_BACK_SENTINEL = 1;
 
 /**
- * Computes the first and last timestamp for a log object's name from the `times` of its content. `knownMs`, unless 0,
- * is used as the last timestamp.
+ * Computes the first and last timestamp that go into a log object's name, from the `times` of the object's content. A
+ * caller that already knows the last timestamp passes it as `knownMs`, and otherwise passes 0.
  */
 export function timesForLogObjectName(
   times: readonly number[],
@@ -73,7 +76,7 @@ export function hasClockJumps({ objects }: Pick<ArchivedHistory, "objects">, now
 }
 
 /**
- * Returns the time that the log after the newest base snapshot spans. That part of the log cannot expire until a newer
+ * Returns how much time the log covers since the newest base snapshot. That part of the log cannot expire until a newer
  * snapshot is stored. The result is an absolute value, because clocks can jump back.
  */
 export function logDurationSinceBaseMs({ bases, logs }: RestorableSpan): number {
@@ -95,9 +98,9 @@ export function mayHaveBeenRunningAt({ objects }: ArchivedHistory, timeMs: numbe
 
 /**
  * Searches the log entries for the range of indexes that may correspond to `timeMs`. Resolves to null if no clock has
- * jumped, because object names then suffice.
+ * jumped, because the caller can then rely on the timestamps in the object names. Errors of the object store propagate.
  *
- * `first` is 0 if the time precedes the archive. `endMs` is the time of the last entry read. Store errors propagate.
+ * In the result, `first` is 0 if `timeMs` precedes the archive, and `endMs` is the time of the last entry read.
  */
 export async function findIndexRangeAtTime(
   store: ReadableStore,
@@ -109,7 +112,7 @@ export async function findIndexRangeAtTime(
   if (!hasClockJumps(cluster, nowMs) && !(await hasClockJumpWithinObject(store, cluster, timeMs)))
     return null;
   const search = new TimeSearch(timeMs);
-  /** For each gap, the last entry before it and the index of the base after it. */
+  /** The gaps in the archived log. Each gap lies between the entry at index `after` and the base snapshot at index `base`. */
   const gaps: { readonly after: number; readonly base: number }[] = [];
   let [reached, reachedMs] = [-1, 0];
   for (const { bases, logs } of cluster.spans) {

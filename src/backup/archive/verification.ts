@@ -14,7 +14,7 @@ import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
 import { markForksDamaged } from "./forks.ts";
 
 export interface Verification {
-  /** What can be restored, without the damaged objects. */
+  /** The archived history without its damaged objects, which is the part that can still be restored. */
   readonly undamagedHistory: ArchivedHistory;
   /** One line for each object that is damaged, and for each state that differs from the cluster's. */
   readonly problems: readonly string[];
@@ -106,7 +106,10 @@ class Verifier {
     };
   }
 
-  /** Replays up to `index`. Compares only the last stored hash on the way, because hashing is slow and a divergence persists. */
+  /**
+   * Replays the log up to `index`, and checks the state against the last archived hash in that range. Earlier hashes
+   * are not compared: hashing is slow, and a state that diverged earlier still differs at the last hash.
+   */
   async #replayUpTo(replay: ArchiveReplay, index: LogIndex): Promise<void> {
     const from = replay.appliedPosition.index;
     const span = withoutDamagedObjects(this.#history, this.damaged).spans.findLast(

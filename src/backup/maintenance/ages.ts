@@ -36,7 +36,10 @@ export class ObjectAges {
    * was first seen.
    */
   #firstObservedAtMs = new Map<string, number>();
-  /** The offset of the trusted wall-clock time from the monotonic clock. */
+  /**
+   * Added to the monotonic clock to get the wall-clock time by which ages are judged. If the wall clock jumps ahead,
+   * this offset follows only after the jump has lasted for a whole retention period.
+   */
   #wallClockOffsetMs = Infinity;
 
   constructor(clocks: AgentClocks, keepMs: number) {
@@ -108,9 +111,11 @@ export class ObjectAges {
 }
 
 /**
- * Returns the objects that are at least `keepMs` old. An object's age is the sum of the intervals between the objects
- * that follow it. A long interval could be a clock jump, so the sum omits every interval of `keepMs` or more, and also
- * the longest of the others.
+ * Returns the objects that are at least `keepMs` old. An object's age is `quietMs` plus the intervals between
+ * consecutive objects, from that object to the newest one.
+ *
+ * A long interval could be a clock jump. So intervals of `keepMs` or more are not added, and neither is the longest
+ * remaining interval. MIN_LONG_GAPS_TO_TRUST_CLOCK makes an exception for clusters that write rarely.
  */
 function objectsPastRetention(
   objects: readonly ArchiveObject[],

@@ -87,8 +87,9 @@ export class ArchiveMaintenance {
     const { integrityChecker } = this.#mergeContext;
     [integrityChecker.firstStoreError, this.#consecutiveDeleteFailures] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isPastRetention));
-    // Delete nothing from a folder that mixes two diverged logs: the base snapshot that would remain holds the data of
-    // only one. Also skip folders with a gap, because a gap can hide a divergence.
+    // Delete nothing from a folder that mixes two diverged logs. The base snapshot that would remain holds the data of
+    // only one log, so the other log's data would be lost. Also skip folders whose log has a gap, because a gap can
+    // hide a divergence.
     const unforked: ArchivedHistory[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);
@@ -119,7 +120,8 @@ export class ArchiveMaintenance {
     // delete the snapshots and logs.
     const areHashesGone = await this.#delete(hash);
     this.#consecutiveDeleteFailures = 0;
-    // Delete bases before logs, or a leftover base would look like the end of an earlier cluster.
+    // Delete base snapshots before log objects. Otherwise a crash could leave a base without the log after it, which
+    // would look like the last state of an earlier cluster.
     return (await this.#delete(base)) && (await this.#delete(log)) && areHashesGone;
   }
 

@@ -19,7 +19,7 @@ import { logMayContinueLineage } from "../archive/log-reading.ts";
 
 /** Only objects below this stored size are merged. */
 const MAX_MERGE_SOURCE_BYTES = 2 * 1024 * 1024;
-/** The size limit of a merged object's entries. It is low because encoding them blocks the agent. */
+/** The maximum total size of the entries in a merged object. It is low because encoding the entries blocks the agent. */
 const MAX_MERGED_BYTES = MAX_LOG_OBJECT_BYTES / 2;
 const MIN_OBJECTS_PER_MERGE = 8;
 const MAX_CONCURRENT_READS = 4;
@@ -103,7 +103,10 @@ class MergedLog {
   }
 }
 
-/** Returns sequences of small objects without a gap. A sequence ends at a base, so that the log before that base can expire. */
+/**
+ * Groups the small log objects into sequences whose entries have no gap. A sequence ends at a base snapshot, so that
+ * the log before that snapshot can expire separately from the log after it.
+ */
 function sequencesToMerge(
   { integrityChecker, fullLogObjectNames }: MergeContext,
   cluster: ArchivedHistory,
@@ -127,8 +130,8 @@ function sequencesToMerge(
 }
 
 /**
- * Leaves out leading objects that are larger than all later ones together. Otherwise every merge would rewrite the
- * previous merge's result.
+ * Drops objects from the front of `run` as long as the first one is larger than all later ones together. Otherwise
+ * every merge would rewrite the large object that the previous merge produced.
  */
 function dropLargeLeadingObjects(run: readonly LogObject[]): readonly LogObject[] {
   let rest = run.reduce((sum, { size }) => sum + size, 0);
@@ -137,8 +140,8 @@ function dropLargeLeadingObjects(run: readonly LogObject[]): readonly LogObject[
 }
 
 /**
- * Yields groups of log objects that can be deleted, because other objects hold all their entries. A replacement counts
- * only if it is intact and `isSettled` accepts it.
+ * Yields groups of log objects that can be deleted, because other objects hold all their entries. Those other objects
+ * must be intact, and must satisfy `isSettled`.
  */
 export async function* redundantLogObjects(
   checks: ObjectIntegrityChecker,
@@ -162,8 +165,8 @@ export async function* redundantLogObjects(
 }
 
 /**
- * Returns the `logs` whose running checksums agree with `cover`, the object that replaces them. Each entry is
- * checksummed about once.
+ * Returns the `logs` whose running checksums agree with `cover`, the object that replaces them. `entries` is the
+ * content of `cover`. The logs are checked from newest to oldest, so that each entry is checksummed only about once.
  */
 function logsWithMatchingLineage(
   logs: readonly LogObject[],
@@ -188,8 +191,8 @@ function logsWithMatchingLineage(
 }
 
 /**
- * Returns the objects of `kept` that together contain all entries of `log`, or null. Each must have more entries than
- * `log`, or as many and a higher name.
+ * Returns the objects of `kept` that together contain all entries of `log`, or null if there are no such objects. Each
+ * of them must outrank `log`: it has more entries, or the same number of entries and a name that sorts later.
  */
 function findCoveringLogObjects(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
   const covers: LogObject[] = [];
@@ -215,7 +218,7 @@ function sortedLogObjects({ objects }: ArchivedHistory): readonly LogObject[] {
   return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (isBetterCoverThan(a, b) ? -1 : 1));
 }
 
-/** Returns the fewest objects that have all entries of `logs`, in order. */
+/** Returns the smallest subset of `logs` that still contains all their entries, in log order. */
 function fewestCoveringLogs(logs: readonly LogObject[]): readonly LogObject[] {
   const chosen: LogObject[] = [];
   for (const log of logs) {

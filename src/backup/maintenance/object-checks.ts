@@ -6,7 +6,7 @@ import type { BaseObject, ListedObject, LogObject } from "../archive/catalogue.t
 import { MissingObjectError, type ObjectStore } from "../objects/object-store.ts";
 import { MissingArchiveKeyError } from "../objects/encryption.ts";
 
-/** Verifies objects before the objects that they replace are deleted, and remembers the damaged ones. */
+/** Verifies that a replacement object is intact before maintenance deletes the originals. Remembers damaged objects. */
 export class ObjectIntegrityChecker {
   /** The names of the objects that were damaged or unreadable. */
   readonly faultyObjectNames = new Set<string>();

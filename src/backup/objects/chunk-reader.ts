@@ -29,7 +29,7 @@ export class ChunkReader implements AsyncDisposable {
     return parts;
   }
 
-  /** Returns what `read` would, and leaves it unread. */
+  /** Returns the next bytes like `read`, but does not consume them. */
   async peek(length: number): Promise<Buffer> {
     const bytes = await this.read(length);
     this.#unread = Buffer.concat([bytes, this.#unread]);

@@ -47,8 +47,8 @@ const ERROR_CODE_BY_ERRNO: Readonly<Record<string, ErrorCode>> = {
 };
 
 /**
- * The temporary upload files that this process is writing. The pid in their names is not enough, because a restarted
- * container reuses it.
+ * The temporary upload files that this process is writing. The pid in a file's name does not prove that this process
+ * wrote it, because the process gets the same pid again when its container restarts.
  */
 const openDrafts = new Set<string>();
 
@@ -60,7 +60,7 @@ export class DirectoryStore implements ObjectStore {
   #mountGuard: MountGuard;
   #acceptedVolumeGeneration = 0;
   #nextDraftCleanupAtMs = 0;
-  /** The last directory that was written to. Its parents are synced. */
+  /** The directory of the last write. Its parents are already synced, so the next write there need not sync them again. */
   #lastSyncedDirectory = "";
 
   /** `fs` writes and syncs the files. The first `put` creates the directory. */

@@ -125,8 +125,8 @@ export class ArchiveKey {
     const decrypter = new (await import("age-encryption")).Decrypter();
     let isUnmatched = false;
     for (const identity of this.#identities.keys()) decrypter.addIdentity(identity);
-    // This dummy identity is tried last, so it runs only if no real key fits. It tells a wrong key from an altered
-    // header.
+    // This dummy identity is tried last, so it runs only if no real key fits. It looks for the fingerprints of the real
+    // keys in the header. If it finds one, that key should have worked, so the header was altered.
     decrypter.addIdentity({
       unwrapFileKey: (stanzas) => {
         const named = stanzas.find(({ args }) => args[0] === FINGERPRINTS_STANZA)?.args ?? [];
@@ -207,7 +207,10 @@ export async function* decryptStream(
   yield* encryptOrDecryptPayload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);
 }
 
-/** Encrypts or decrypts the rest of `reader`. The nonce of a chunk is its number, and a byte that marks the last chunk. */
+/**
+ * Encrypts or decrypts the rest of `reader` in chunks. A chunk's nonce consists of its sequence number and a byte that
+ * says whether it is the last chunk.
+ */
 async function* encryptOrDecryptPayload(
   operation: "encrypt" | "decrypt",
   fileKey: Uint8Array,
@@ -216,7 +219,7 @@ async function* encryptOrDecryptPayload(
   fail: (cause: unknown) => never,
 ): AsyncGenerator<Uint8Array> {
   const secret = hkdfSync("sha256", fileKey, nonce, "payload", 32);
-  // The types of WebCrypto lack this format.
+  // The cast is needed because WebCrypto's type definitions lack the format "raw-secret".
   const key = await crypto.subtle.importKey("raw-secret" as "raw", secret, CIPHER, false, [operation]);
   const chunkBytes = operation === "encrypt" ? CHUNK_BYTES : CHUNK_BYTES + AUTH_TAG_BYTES;
   for (let count = 0, isLast = false; !isLast;) {

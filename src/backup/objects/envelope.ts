@@ -51,7 +51,10 @@ export class EnvelopeStore implements ObjectStore {
   readonly #maxSyncCompressionBytes: number;
   readonly #uploadedSizes = new Map<string, number>();
 
-  /** Blocks above `smallBytes` are compressed on other threads. The limit is a parameter because the simulator has no threads. */
+  /**
+   * Blocks larger than `smallBytes` are compressed on other threads. The simulator, which has no threads, can raise
+   * that limit so that all blocks are compressed synchronously.
+   */
   constructor(
     store: ObjectStore,
     key: ArchiveKey | null = null,

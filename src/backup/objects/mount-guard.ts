@@ -28,7 +28,7 @@ export class MountGuard {
 
   /** Rejects if a volume that contained the directory at an earlier check is no longer mounted. */
   async requireStillMounted(): Promise<void> {
-    // The dot makes an automounter mount an idle volume again.
+    // Appending "/." makes an automounter remount a volume that it has unmounted for being idle.
     const found = await stat(`${this.#directory}/.`).catch(() => null);
     const identity = `${found?.dev} ${found?.ino}`;
     if (found !== null && identity === this.#deviceAndInode) return;

@@ -16,8 +16,8 @@ import {
 } from "./history-source.ts";
 
 /**
- * The target size of one Range response. Larger pages use more memory in this process. Smaller pages load the server,
- * which counts all remaining keys for each request.
+ * The target size of one page, which is one Range response. Larger pages use more memory in this process. Smaller pages
+ * cause more work for the server, because it counts all remaining keys for each request.
  */
 const TARGET_PAGE_BYTES = 2 * 1024 * 1024;
 /**
@@ -52,8 +52,8 @@ export class ClusterHistorySource implements HistorySource {
       return await this.#historyClient.lookUpRevisionTime(query);
     } catch (error) {
       if (!isUnimplemented(error) || !("revision" in query)) throw error;
-      // Older servers lack the Moment RPC, which maps between revisions and times. Only check that the revision is not
-      // in the future. If it is compacted, the later read reports that.
+      // Older servers lack the Moment RPC, which maps between revisions and times. For them, only check that the
+      // revision is not in the future. If the revision is compacted, the caller finds that out when it reads the keys.
       const revision = Math.min(query.revision, await this.#latestRevision());
       return { outcome: revision === query.revision ? "found" : "future", revision, timeMs: 0 };
     }
@@ -148,7 +148,7 @@ export function toStoredKey({ key, value, lease, mod_revision }: EtcdKeyValue): 
   };
 }
 
-/** Returns whether a smaller request, or one with a smaller answer, may succeed. */
+/** Returns whether the error may mean that the request or its response was too large, so that a smaller one may succeed. */
 export function mayBeSizeLimitError(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && classifyError(error)?.code === "invalidArgument";
 }

@@ -100,7 +100,8 @@ async function unambiguousRevisionAtTime(
   }
   if (outcome === "ambiguous") throw ambiguousTimeError(text(asked.timeMs), revision, lastCandidate);
   if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
-    // Members of release 0.3 do not detect timestamps in the future, so check the next revision here.
+    // The lookup is unreliable if the revision after the one found is dated in the future. Members of release 0.3 do
+    // not detect that, so check it here.
     const next = await past.lookUpRevisionTime({ revision: revision + 1 });
     if (next.timeMs > nowMs + CLOCK_SKEW_TOLERANCE_MS)
       throw ambiguousTimeError(text(asked.timeMs), revision, await newestRevision(past));
@@ -145,7 +146,8 @@ export async function resolvePastPoint(
     case "future":
       if (!isCluster)
         throw preconditionError(`the archive ends before ${asked}: the newest that it has is ${nearest}`);
-      // The requested time has passed on this machine, so the leader's clock is merely behind. Use the newest revision.
+      // If the requested time is in the past by this machine's clock, it only seems to be in the future because the
+      // leader's clock is behind. Then use the newest revision.
       if (askedMs !== null && askedMs <= nowMs) return found;
       throw preconditionError(
         `${asked} is in the future: the newest is ${nearest}${futureTimeHint(point, nowMs)}`,

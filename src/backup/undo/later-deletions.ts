@@ -6,13 +6,13 @@ import { newestRevision, type HistorySource } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /**
- * Tracks the keys that other clients have deleted since a revision, which an undo must not recreate. To a Txn compare,
- * a key that was put and deleted again looks the same as a key that stayed absent. So the deletions are read from the
- * change history.
+ * Tracks the keys that other clients have deleted since a revision, so that an undo does not recreate them. The
+ * deletions are read from the change history, because a Txn compare cannot detect them: a key that was put and deleted
+ * again looks the same as a key that stayed absent.
  */
 export class LaterDeletionTracker {
   readonly #deletedKeys = new Set<ByteString>();
-  /** The revisions that the undo itself wrote. Their deletions are skipped to save memory. */
+  /** The revisions that the undo itself wrote. To save memory, deletions in these revisions are not tracked. */
   readonly #revisionsWrittenByUndo: ReadonlySet<Revision>;
   /**
    * A range that covers all keys that the undo will recreate. null if there are none, or if the cluster is too old to

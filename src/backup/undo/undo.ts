@@ -3,7 +3,7 @@
  *
  *   plan    reads the old values into a file, and finds out what would happen to each key. It changes nothing.
  *   apply   writes them in transactions. Each key is compared with the revision that the plan has seen, so a write that has arrived
- *           since then makes the transaction fail. Its keys are then read, and it is sent again without those that have changed.
+ *           since then makes the transaction fail. The undo then rereads the keys, and retries without those that have changed.
  *
  * The same comparisons make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
  * Example: revision 7 wrote a and b, and revision 9 wrote b again. Undoing 7 requires mod_revision = 7 for each key, so
@@ -185,7 +185,8 @@ export class UndoOperation {
           return this.appliedTally.add(first, "tooLarge");
         if (hasErrorName(error, "leaseNotFound")) {
           for (const { lease } of steps) this.#leaseLivenessCache.delete(lease);
-          // Each "lease not found" error rules out at least one key, so there are at most as many retries as keys.
+          // The retry skips the keys whose lease has ended. That is at least one key for each "lease not found" error,
+          // so there are at most as many of these retries as keys.
           if ((refusals += 1) <= all.length) continue;
         }
         if (error.code === "unknownOutcome") isDoubtful = this.hasUnknownOutcome = true;

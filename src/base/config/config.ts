@@ -43,7 +43,7 @@ export interface Config {
   readonly logLevel: LogLevel;
   /** Whether a member keeps usage statistics for each client and each key prefix. */
   readonly tracksUsageStatistics: boolean;
-  /** Thresholds above which a whole call, or its work in the store, is logged as slow. */
+  /** A call is logged as slow if it takes longer than `callMs` in total, or longer than `applyMs` in the store. */
   readonly slowLogThresholds: { readonly callMs: number; readonly applyMs: number };
 }
 
@@ -79,7 +79,7 @@ export interface SnapshotSettings {
   readonly entries: number;
   /** The log size that triggers a snapshot. If half the size of the last snapshot is larger, that is the threshold instead. */
   readonly bytes: number;
-  /** Entries that stay in the log behind a snapshot, so that a slow follower needs no snapshot. */
+  /** How many entries stay in the log although a snapshot covers them, so that a slow follower can catch up from the log. */
   readonly keepEntries: number;
   /** Whether an idle server also retains `keepEntries` log entries. True if `keep_entries` is above its default. */
   readonly keepsWhenQuiet: boolean;
@@ -134,7 +134,7 @@ export function defaultConfig(): Config {
 }
 
 /**
- * Returns the configuration that the text of a config.ini describes. `path` is only named in errors.
+ * Returns the configuration that the text of a config.ini describes. `path` is used only in error messages.
  *
  * @throws RaftKvError "invalidArgument": one line with the file, section, key, value and what was expected.
  */

@@ -26,9 +26,9 @@ const COMMENT_AFTER_VALUE = /(?:^|\s+)[;#].*$/;
 const MAX_ERROR_QUOTE_LENGTH = 100;
 
 /**
- * Returns the settings in the order of the file. `path` is only named in errors.
+ * Returns the settings in the order of the file. `path` is used only in error messages.
  *
- * @throws RaftKvError "invalidArgument" for a line of another form and for a key that a section holds twice.
+ * @throws RaftKvError "invalidArgument" if a line is malformed, or a key appears twice in one section.
  */
 export function parseIniText(text: string, path: string): readonly IniSetting[] {
   const settings: IniSetting[] = [];

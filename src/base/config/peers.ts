@@ -18,7 +18,7 @@ export interface HostAndPort {
   readonly port: number;
 }
 
-/** Describes what `parsePeers` accepts, in words that fit after "expected" and "must be". */
+/** Describes what `parsePeers` accepts. Error messages insert this text after "expected" or "must be". */
 export const PEERS_SYNTAX_HINT =
   "distinct servers with distinct addresses, such as 0=10.0.0.1:9001,1=10.0.0.2:9001 (IPv6 in brackets)";
 
@@ -97,8 +97,8 @@ export interface ServerUrl extends HostAndPort {
  * picks any free port.
  */
 export function parseUrl(text: string): ServerUrl | null {
-  // A socket path has at most 107 bytes. Its characters are restricted because it is sent in headers and
-  // comma-separated lists.
+  // A socket path has at most 107 bytes, including the "./" that `socketPathAsHost` may add. Its characters are
+  // restricted because it is sent in headers and comma-separated lists.
   const [, secure, socketPath] = /^unix(s?):\/\/((?:(?![%,])[!-~]){1,105})$/.exec(text) ?? [];
   if (socketPath !== undefined) return { host: "localhost", port: 0, isTls: secure !== "", socketPath };
   // A host name has at most 253 characters.

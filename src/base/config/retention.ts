@@ -25,8 +25,8 @@ export const retentionValueReader: ValueReader<RetentionValue> = {
 const HOUR_MS = 3_600_000;
 
 /**
- * Converts the flag's value to a retention policy, or to null if it is 0. As in etcd, a duration in the mode "revision"
- * is read as one revision per nanosecond.
+ * Converts the value of --auto-compaction-retention to a retention policy. Returns null if the value is 0. As in etcd,
+ * if the mode is "revision" but the value is a duration, each nanosecond counts as one revision.
  */
 export function retentionOf(
   mode: AutoCompactionRetention["mode"],

@@ -97,7 +97,7 @@ export type SettingValues = {
 };
 
 /**
- * Returns the `given` settings, and the defaults of all others. `path` is only named in errors.
+ * Returns the `given` settings, and the defaults of all others. `path` is used only in error messages.
  *
  * @throws RaftKvError "invalidArgument" for the first setting that is unknown or has a bad value.
  */

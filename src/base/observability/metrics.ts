@@ -151,7 +151,7 @@ export function residentBytes(): number {
   try {
     lastResidentBytes = process.memoryUsage.rss();
   } catch {
-    // On Linux, the measurement needs a free file descriptor.
+    // On Linux, the measurement fails if the process has no free file descriptor.
   }
   return lastResidentBytes;
 }
@@ -208,7 +208,7 @@ function openFileMetrics(): readonly Metric[] {
       ),
     ];
   } catch {
-    // Only Linux has this directory.
+    // Only Linux has /proc/self/fd.
     return [];
   }
 }

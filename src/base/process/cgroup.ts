@@ -23,8 +23,8 @@ function memoryCgroupDirectories(root: string): readonly string[] {
     if (controllers !== "" && !controllers.split(",").includes("memory")) return [];
     const mount = `${root}/sys/fs/cgroup${controllers === "" ? "" : "/memory"}`;
     const names = path.split("/").filter((name) => name !== "");
-    // Include every ancestor, up to the mount point itself. A container may have its own cgroup mounted there, whatever
-    // path /proc reports.
+    // Include every ancestor, up to the mount point itself. In a container, the mount point may be the container's own
+    // cgroup, even if /proc reports a longer path.
     return Array.from({ length: names.length + 1 }, (_, depth) =>
       [mount, ...names.slice(0, depth)].join("/"),
     );

@@ -2,7 +2,7 @@
 export interface FileDescriptorBudget {
   /** Descriptors reserved for files, outgoing connections and the runtime. */
   readonly reservedDescriptors: number;
-  /** How many of the descriptors in `files` may be used to keep the value files of segments open. */
+  /** How many of the `reservedDescriptors` may be used to keep the value files of segments open. */
   readonly maxOpenValueFiles: number;
   /** Descriptors reserved for peers and health probes, so that they can connect when clients have used up `maxIncomingConnections`. */
   readonly peerAndProbeConnections: number;
@@ -13,7 +13,10 @@ export interface FileDescriptorBudget {
 /** Caps the connections even under a very high file descriptor limit, because idle connections also use memory. */
 const MAX_CONNECTIONS = 100_000;
 
-/** Divides `limit` descriptors, which may be Infinity. Example: 1,024 gives 288 for files, 85 spare and 651 for connections. */
+/**
+ * Splits a limit on open file descriptors, which may be Infinity, into budgets. For example, a limit of 1,024 gives 288
+ * for files, 85 for peers and health probes, and 651 for incoming connections.
+ */
 export function divideDescriptorLimit(limit: number): FileDescriptorBudget {
   const total = Math.min(limit, 2 * MAX_CONNECTIONS);
   const files = Math.floor(Math.min(total / 2, 256 + total / 32));

@@ -11,7 +11,7 @@ interface ReferencedField {
   readonly bufferedBytesAfter: number;
 }
 
-/** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `start` or `truncateTo`. */
+/** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `startOffset` or `truncateTo`. */
 export class ChainWriter extends MessageWriter {
   /** The referenced fields, in reverse message order. */
   #referencedFields: ReferencedField[] = [];
@@ -57,7 +57,7 @@ export class ChainWriter extends MessageWriter {
     return this.#referencedBytes === 0 ? own : this.#interleaveReferencedFields(own, 0);
   }
 
-  /** Interleaves the referenced fields with the writer's own content, which is `bytes` from offset `first` on. */
+  /** Assembles the message by inserting the referenced fields between the buffered bytes, which start at `bytes[first]`. */
   #interleaveReferencedFields(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;

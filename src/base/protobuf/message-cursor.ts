@@ -88,7 +88,7 @@ export class MessageCursor {
     return this.readLongVarint();
   }
 
-  /** Reads a varint. Faster than `integer` for fields that usually exceed 28 bits. */
+  /** Reads a varint. Faster than `readInteger` for fields that usually exceed 28 bits. */
   readLongVarint(): number {
     let value = 0;
     // A negative int64 is encoded as an unsigned value near 2^64, which a double cannot hold exactly. So also sum up

@@ -38,7 +38,7 @@ export class MessageWriter {
   }
 
   /**
-   * The buffer that holds the encoded message, from offset `start` to its end. The content is valid only until the
+   * The buffer that holds the encoded message, from `startOffset` to its end. The content is valid only until the
    * writer is used again.
    */
   get buffer(): Buffer {

@@ -21,7 +21,7 @@ export interface S3Settings {
   readonly endpoint: string | null;
   readonly region: string | null;
   readonly caFile: string | null;
-  /** Whether the instance metadata service is asked if there are no other credentials. */
+  /** Whether to fetch credentials from the instance metadata service when no other credentials are configured. */
   readonly usesInstanceMetadata: boolean;
 }
 

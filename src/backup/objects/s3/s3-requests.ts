@@ -7,7 +7,7 @@ import { createS3Client, type S3Settings } from "./s3-client.ts";
 
 export interface S3RetryPolicy {
   readonly maxAttempts: number;
-  /** The longest pause before the second attempt. It doubles with each attempt. */
+  /** The maximum delay before the first retry. The maximum doubles with each further retry. */
   readonly firstBackoffMs: number;
   /** The idle timeout: an attempt fails when no byte is sent or received for this long. */
   readonly idleTimeoutMs: number;
@@ -18,7 +18,10 @@ export const S3_RETRY_POLICY: S3RetryPolicy = { maxAttempts: 5, firstBackoffMs: 
 /** An attempt's total timeout, as a multiple of `idleTimeoutMs`. It bounds an endless response or a hung credentials helper. */
 const ATTEMPT_TIMEOUT_FACTOR = 60;
 
-/** An upload's idle timeout, as a multiple of `idleTimeoutMs`. It is longer because kernel buffers hide the progress. */
+/**
+ * An upload's idle timeout, as a multiple of `idleTimeoutMs`. Uploads get more time, because they look idle while the
+ * kernel is still sending bytes that it has buffered.
+ */
 const UPLOAD_IDLE_TIMEOUT_FACTOR = 3;
 const UPLOAD_SLICE_BYTES = 64 * 1024;
 
@@ -106,7 +109,7 @@ export class S3RequestSender {
   /** Waits before the next attempt. Rejects with RaftKvError if `cause` is permanent or no attempts remain. */
   async backOffOrThrow(what: string, cause: unknown, attempt: number): Promise<void> {
     const code = classifyS3Error(cause);
-    // The next request reads the credentials again, because their file may have changed.
+    // Discard the client, so that the next request reads the credentials again. Their file may have changed.
     if (code === "permissionDenied" || isExpiredTokenError(cause)) this.#client = null;
     if (code !== "unavailable" || attempt >= this.#retryPolicy.maxAttempts) {
       throw new RaftKvError(code, `cannot ${what}: ${describeS3Error(cause)}`, { cause });
@@ -137,7 +140,7 @@ function* splitIntoUploadSlices(chunks: readonly Uint8Array[], onWrite: () => vo
   }
 }
 
-/** Returns the S3 error code, such as "NoSuchKey", behind an error from `S3Requests.send`; null if there is none. */
+/** Returns the S3 error code, such as "NoSuchKey", behind an error from `S3RequestSender.send`; null if there is none. */
 export function s3ErrorName(error: unknown): string | null {
   return error instanceof RaftKvError && error.cause instanceof S3ServiceException ? error.cause.name : null;
 }
@@ -165,7 +168,7 @@ function classifyS3Error(error: unknown): ErrorCode {
   if (!(error instanceof S3ServiceException)) return "unavailable";
   const status = error.$metadata.httpStatusCode ?? 500;
   if (status === 507 || /Quota|StorageFull/.test(error.name)) return "diskFull";
-  // RequestTimeTooSkewed is transient, because the SDK then signs with the server's time.
+  // RequestTimeTooSkewed is transient, because after this error the SDK signs its requests with the server's time.
   const isTransient = /RequestTime|BadDigest|IncompleteBody|OperationAborted|NoSuchUpload/.test(error.name);
   if (isTransient || isExpiredTokenError(error) || [200, 408, 412, 429].includes(status) || status >= 500)
     return "unavailable";

@@ -31,8 +31,8 @@ import { S3_RETRY_POLICY, s3ErrorName, S3RequestSender, type S3RetryPolicy } fro
 const MIB = 1024 * 1024;
 const MIN_PART_MIB = 8;
 /**
- * The number of parts that a large upload aims for. S3 accepts 10,000, which leaves a margin for checksum and
- * encryption overhead.
+ * The number of parts that a large upload aims for. It is below S3's limit of 10,000, because checksums and encryption
+ * add to the object's size.
  */
 const TARGET_PART_COUNT = 9000;
 const MAX_PARTS_IN_FLIGHT = 2;
@@ -199,7 +199,10 @@ export class S3Store implements ObjectStore {
     return { PartNumber, ETag };
   }
 
-  /** Aborts stale multipart uploads, only in the folder of `target`, because other programs may use the bucket. */
+  /**
+   * Aborts stale multipart uploads in the folder that contains `Key`. Uploads in other folders are left alone, because
+   * other programs may share the bucket.
+   */
   async #abortAbandonedUploads(what: string, { Bucket, Key }: BucketAndKey): Promise<void> {
     const Prefix = Key.slice(0, Key.lastIndexOf("/") + 1);
     if (Prefix === "") return;
