@@ -116,7 +116,10 @@ export class FrontendConnection implements Disposable {
     }
   }
 
-  /** Resolves when an address has accepted a connection. Rejects with RaftKvError, at once if nothing listens. */
+  /**
+   * Resolves when one of the addresses has accepted a connection, and otherwise rejects with RaftKvError. If nothing
+   * listens at any address, it rejects without waiting for the timeout.
+   */
   async connect(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
     this.#endpointPicker ??= new EndpointPicker(this.#dialSettings({}), this.#addresses, 0);
     return (
@@ -128,8 +131,8 @@ export class FrontendConnection implements Disposable {
   }
 
   /**
-   * Returns a connection that retries at the next address when a member fails. It uses `login` if the dialer's token is
-   * refused.
+   * Returns a connection that retries at the next address when a member fails. If a member refuses the dialer's auth
+   * token, the connection logs in again with the account `login`.
    */
   failoverConnection(login: FailoverSettings["account"], needsLeader = true): FailoverConnection {
     return (this.#failover ??= new FailoverConnection({

@@ -13,7 +13,10 @@ const UPGRADE_PURPOSE_TEXT = "to show its history";
 
 /** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
 export interface HistoryCalls {
-  /** Rejects if `firstRevision` or the cursor is compacted, or a revision is in the future. */
+  /**
+   * Resolves to one page of changes. Rejects if the query's `firstRevision` or `cursor` refers to a compacted revision,
+   * or if the query names a future revision.
+   */
   changes(query: ChangesQuery): Promise<ChangesPage>;
   lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime>;
 }

@@ -30,8 +30,8 @@ export function timeLeftMs({ deadline }: TimeBudget): number {
 }
 
 /**
- * Returns the error for an aborted call. Most abort reasons are wrapped in an error with the code "aborted". Otherwise,
- * a reason with the retryable code "unavailable" would keep retry loops running forever.
+ * Returns the error for an aborted call. Most abort reasons are wrapped in an error with the code "aborted". Without
+ * the wrapping, a reason with the retryable code "unavailable" would keep retry loops running forever.
  */
 export function abortError({ reason }: AbortSignal): KvError {
   return hasCode(reason, "lockLost", "leaseExpired", "closed")

@@ -26,8 +26,8 @@ export interface CallHooks<Response, Failure extends FailedAttempt = FailedAttem
    */
   limitLoginWait?(login: Promise<boolean>): Promise<boolean | undefined>;
   /**
-   * Prepares a retry after a failure that a delay or another member may fix. Without this method, a call is resent only
-   * after a login.
+   * Prepares to retry after a failure that may be fixed by waiting or by switching to another member. If this hook is
+   * omitted, a call is retried only after a new login.
    */
   retry?(failure: Failure): void;
 }
@@ -50,8 +50,8 @@ export async function callWithRetries<Response, Failure extends FailedAttempt>(
       const renewal = login?.renew(error, token, steps.authenticate);
       const isRenewed =
         renewal !== undefined && (await (steps.limitLoginWait?.(renewal) ?? renewal)) !== false;
-      // "oldToken" is retried even without a new login. If a user or role changes during a call, etcd returns this
-      // error even to a client that uses a certificate and has no token.
+      // Retry the error "oldToken" even if no new login took place. etcd returns it when a user or role changes during
+      // a call, even to a client that authenticates by certificate and so has no token to renew.
       if (!isRenewed && !hasErrorName(error, "oldToken")) throw error;
     } else if (remedy === null || remedy === "login" || steps.retry === undefined) throw error;
     else steps.retry(outcome);

@@ -119,8 +119,8 @@ export class SocketChannel implements Channel {
     this.#isClosed = true;
     this.#mayConnect = false;
     this.client.close();
-    // Defer the cleanup, because grpc-js may be about to call `net.connect`. Node.js ignores a signal that is already
-    // aborted at that call, so the abort must come afterwards.
+    // Defer the cleanup, because grpc-js may be about to call `net.connect` with one of these abort signals. Node.js
+    // ignores a signal that was aborted before `net.connect` was called.
     setImmediate(() => {
       for (const socket of this.#sockets) socket.destroy();
       for (const each of this.#connectAbortControllers) each.abort();

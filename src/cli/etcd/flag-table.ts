@@ -48,7 +48,7 @@ function defaultNullFlag(help: string): Parameter<boolean | null> {
   return { ...flag(help), read: (text) => (text === null ? null : true) };
 }
 
-/** The flags that only RaftKV has. Unlike etcd's, they apply even with --config-file, so that file needs no change. */
+/** The flags that only RaftKV has. Unlike etcd's flags, they still apply with --config-file, so they need not be added to it. */
 export const NON_ETCD_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),

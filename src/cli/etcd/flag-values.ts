@@ -133,7 +133,10 @@ export function goIntegerReader(min: number, max: number = Infinity): ValueReade
   };
 }
 
-/** Reads --quota-backend-bytes. A negative value disables the quota in etcd, so it becomes 0, which does the same in RaftKV. */
+/**
+ * Reads --quota-backend-bytes. A negative value means "no quota" in etcd. It is converted to 0, which means "no quota"
+ * in RaftKV.
+ */
 export const quotaBytesReader: ValueReader<number> = {
   expected: "a number of bytes",
   read(text) {

@@ -24,7 +24,7 @@ import type {
 } from "../../server/lifecycle/model/intent.ts";
 import type { PendingEtcdConversion } from "../../server/options.ts";
 
-/** How long to wait for host names to resolve. As in etcd, a new pod's name can take a while to appear in DNS. */
+/** How long to wait for host names to resolve. A new pod's name can take a while to appear in DNS, so etcd waits too. */
 const DNS_WAIT_TIMEOUT_MS = 30_000;
 const DNS_RETRY_DELAY_MS = 1000;
 
@@ -66,8 +66,8 @@ export async function manualIntentFromFlags(
 }
 
 /**
- * Clears --bump-revision and --mark-compacted if they were given for --force-new-cluster. A restore uses the same
- * flags, so they would otherwise be mistaken for a restore request.
+ * Clears --bump-revision and --mark-compacted if they were given for --force-new-cluster and not for --restore. Both
+ * operations use these two flags, so leaving them set would look like a request to restore.
  */
 function withoutBumpUnlessForRestore(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
@@ -89,8 +89,8 @@ async function creationMethodIfNoData(
     return null;
   }
   await warnOfUnusedWal(flags, directory);
-  // A usage error is returned instead of thrown. With --auto-rejoin, the member may rejoin a running cluster, and never
-  // need these flags.
+  // Return a usage error instead of throwing it, because it may not matter. With --auto-rejoin, the member may rejoin a
+  // running cluster, and then never uses the invalid flags.
   return creationMethodFromEtcdFlags(flags, stop).catch((error: unknown): MemberCreationMethod => {
     if (error instanceof UsageError) return { kind: "invalid", error };
     throw error;
@@ -141,8 +141,8 @@ export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterOrigin {
 }
 
 /**
- * Rejects with UsageError if a member without data has unusable discovery flags. If the flags were ignored, each member
- * would bootstrap a cluster of its own.
+ * Rejects with UsageError if a member has no data yet and its discovery flags are unusable. Ignoring such flags would
+ * make each member bootstrap a separate cluster.
  */
 export async function checkFirstStartDiscoveryFlags(
   { firstStartError }: ParsedEtcdSettings,

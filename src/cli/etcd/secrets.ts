@@ -20,8 +20,9 @@ import type { DiscoveredIdentity } from "./peers/own-identity.ts";
 import { hasCa } from "./tls-flags.ts";
 
 /**
- * Resolves to the root user's initial password, or null if none is set. Only a new cluster uses this password, so a
- * member that already has data just warns about an invalid one. Without data, the call rejects with UsageError.
+ * Resolves to the root user's initial password, or null if none is set. If the password is invalid and the member has
+ * no data yet, rejects with UsageError. A member that has data only warns about an invalid password, because only a new
+ * cluster uses it.
  */
 export async function readInitialRootPassword(
   flags: EtcdFlags,
@@ -55,8 +56,8 @@ function readRootPasswordFile(path: string): string | undefined {
 }
 
 /**
- * Returns the operating system interface (System), set up to use the configured cluster secret; null if none is
- * configured. Throws UsageError if the secret is too short, or required but missing.
+ * Returns a `System`, the interface to the operating system, that uses the configured cluster secret. Returns null if
+ * no secret is configured. Throws UsageError if the secret is too short, or is required but missing.
  */
 export function systemWithClusterSecret(
   { flags, selfAndPeers }: DiscoveredIdentity,

@@ -12,8 +12,8 @@ import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 const ADDRESS_CHECK_MARKER_FILE = "verify-peer-addresses";
 
 /**
- * Resolves to whether peer certificates are checked against their source addresses by default. Rejects with RaftKvError
- * for unreadable files.
+ * Resolves to whether this member, by default, checks that a peer's certificate matches the address from which the peer
+ * connects. Rejects with RaftKvError if the member's files cannot be read.
  */
 export async function verifiesPeerAddressesByDefault(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();

@@ -134,7 +134,10 @@ export function tlsProtocolFromFlags(flags: EtcdFlags): TlsProtocolOptions {
   throw new UsageError(`--cipher-suites has none that RaftKV can use in TLS 1.2: add ${example}`);
 }
 
-/** Returns the TLS library's name for a Go cipher suite; an empty list if it has no such suite for TLS 1.2. */
+/**
+ * Translates Go's name of a cipher suite to the TLS library's name, as a list of one. The list is empty for a TLS 1.3
+ * suite, and for a suite that the library does not implement.
+ */
 function translateGoCipherSuite(suite: string): readonly string[] {
   if (TLS_13_SUITES.has(suite)) return [];
   const cipher = CIPHER_BY_GO_NAME.get(suite);

@@ -10,8 +10,8 @@ import type { KubernetesApi, Resource } from "./api.ts";
 import { RetryPacer } from "./pacing.ts";
 
 /**
- * After a scale-down, the surplus members keep running for only 20 s. This backoff is shorter, because the leader must
- * read the new size within that time.
+ * The backoff after a failed read. It stays below 20 s, because the surplus members keep running for only that long
+ * after a scale-down, and the leader must read the new size before they stop.
  */
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
 const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };

@@ -103,8 +103,8 @@ async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOw
   }
   if (isSegmentFile(name)) return common;
   await using backup = content ? await readBackupFile(fs, path).catch(nullIfRaftKvError) : null;
-  // A checkpoint has its values in separate files, so `readBackupFile` fails on it. It is then read as a plain snapshot
-  // file.
+  // `readBackupFile` fails on a checkpoint, because a checkpoint's values are in separate files. In that case, read the
+  // file as a plain snapshot.
   const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(nullIfRaftKvError) : null);
   return {
     position: null,

@@ -29,8 +29,8 @@ export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
   const tail = args.slice(end);
   const [first = "", second] = head;
   const name = first === "snapshot" ? `snapshot ${second}` : first;
-  // "start N" is the old name of "new-cluster N", which replaces the cluster. The user may have meant "--start N" or
-  // "start-server N" instead, so the old cluster's files are kept unless --erase is given.
+  // "start N" is the old name of "new-cluster N", which replaces the cluster. A user who types it may have meant
+  // "--start N" or "start-server N", which destroy nothing. So keep the old cluster's files unless --erase is given.
   if (name === "start" && args.length > 1)
     head.splice(0, 1, "new-cluster", ...(head.includes("--erase") ? [] : ["--set-aside"]));
   if (name === "transfer") head[0] = "transfer-leadership";

@@ -68,8 +68,8 @@ export type GivenOptions = Readonly<Record<string, string>>;
 
 export interface CommonFlagValues {
   /**
-   * The options as the user typed them. If an option and a positional argument have the same name (--key and KEY), the
-   * parsed value is the argument's, and the option can only be read here.
+   * The options as the user typed them. If an option has the same name as a positional argument, such as --key and KEY,
+   * the argument hides the option among the parsed values. The option's value is then available only here.
    */
   readonly given: GivenOptions;
   /** Whether --json was given. Only commands that print while they run need this. */

@@ -104,8 +104,8 @@ export function checkInsecureExposure(
   portTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // A TLS-only port is protected if it requires client certificates. Without --insecure it is protected anyway, because
-  // a frontend then requires clients without a certificate to log in.
+  // A port that accepts only TLS is protected in two cases: it requires client certificates, or --insecure is not set.
+  // In the second case, a frontend requires clients without a certificate to log in.
   const isClosed =
     portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
   if (host === undefined || isClosed) return false;

@@ -1,6 +1,6 @@
 /**
- * Reads passwords from files, variables or the terminal. Only --user accepts one on the command line, where other local
- * users can see it.
+ * Reads passwords from files, environment variables or the terminal. The only way to give a password on the command
+ * line, where other local users can see it, is --user NAME:PASSWORD.
  */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { stat } from "node:fs/promises";
@@ -41,8 +41,9 @@ export async function withCandidateAccounts<T>(
     return logIn([{ name: user, password: given || askPassword(`Password of ${user}: `, source) }]);
   }
   return logIn([{ name, password }]).catch((error: unknown) => {
-    // The login as NAME:PASSWORD has failed. The colon may be part of the user name, so ask for a password. The prompt
-    // omits the text after the colon, which may be a mistyped password.
+    // The --user value was split into NAME:PASSWORD, and that login failed. The whole value may be a user name that
+    // contains a colon, so ask for that user's password. The prompt omits the text after the colon, in case it is a
+    // mistyped password.
     const isRefused = error instanceof RaftKvError && error.code === "invalidArgument";
     if (!isRefused || !hasTerminal()) throw error;
     const prompt = `Cannot log in as ${name}. If the colon is part of the user name, enter the password: `;

@@ -1,4 +1,4 @@
-/** Parsers for the values of options and arguments. config/value-reader.ts has further ones. */
+/** Parsers for the values of options and arguments. More parsers are in base/config/value-reader.ts. */
 import { isIP } from "node:net";
 import {
   parseRevisionOrTime,

@@ -186,7 +186,8 @@ class LoadGenerator {
       if (isMeasured && this.#measuredCallCount === this.#options.count) return;
       if (isMeasured) this.#measuredCallCount += 1;
       this.#sentCallCount += 1;
-      // Timers count whole milliseconds: call up to 1 ms too early rather than too late.
+      // Timers have a resolution of 1 ms. Round the delay down, so that the call is sent slightly early rather than
+      // late.
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
       const operation = this.#workload.nextOperation();
       const fromMs = Math.min(dueMs, performance.now());

@@ -148,7 +148,7 @@ export class DirectToServersTarget implements BenchTarget {
       replyForError,
     );
     const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
-    // Only the first of several concurrent failures advances to the next server.
+    // Try the next server as the leader, unless a concurrent call that also failed has already switched servers.
     if (isGone && leader === this.#presumedLeaderPosition)
       this.#presumedLeaderPosition = (leader + 1) % this.#clientsByServer.length;
     return result;

@@ -13,7 +13,7 @@ export type LoadOperation =
   | { readonly kind: "put"; readonly key: Buffer; readonly value: Buffer }
   | { readonly kind: "get"; readonly key: Buffer };
 
-/** Values are slices of one random text, starting at one of this many offsets. */
+/** Each value is a slice of one shared random text. This is the number of offsets at which a slice can start. */
 const DISTINCT_VALUE_COUNT = 65_536;
 const VALUE_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 

@@ -54,8 +54,8 @@ export async function surveyEndpoints({
   );
   if (main === undefined) throw outcomes[0]?.answer;
   return {
-    // Use the status from the first address that serves the main cluster. If that address is partitioned from some
-    // members, a healthier status from another address would hide the partition.
+    // Report the status from the first address that serves the main cluster, and not the healthiest status. If the
+    // first address is partitioned from some members, the healthiest status would hide that partition.
     mainCluster: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),

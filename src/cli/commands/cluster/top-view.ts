@@ -51,7 +51,7 @@ const COLUMNS: readonly Column[] = [
  */
 const RESERVED_NAME_WIDTH = 26;
 const RESERVED_EXAMPLE_CALL_WIDTH = 18;
-/** Numeric columns are dropped to make room for the example call, but only until this many remain. */
+/** In a narrow terminal, numeric columns are dropped to fit a client's most typical call. This many are kept anyway. */
 const MIN_COLUMNS_BESIDE_EXAMPLE = 4;
 const MAX_HOST_ROWS = 5;
 
@@ -71,7 +71,7 @@ export function formatTopTables(reply: TopReply, screen: TerminalSize, zone: str
       printable(`partial: ${memberName(member)} has recorded ${durationText(member.windowMs ?? 0)}`),
     ),
   ];
-  // The host table would repeat the client table unless a host has several connections.
+  // Show the table of hosts only if it differs from the table of clients, as when one host has several connections.
   const hasHosts = hosts.some(({ load }, at) => load.cost !== clients[at]?.load.cost);
   const hostRows = hasHosts
     ? hosts.slice(0, Math.max(0, Math.min(MAX_HOST_ROWS, (screen.rows - 12) / 4)))

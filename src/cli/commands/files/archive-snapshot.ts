@@ -13,8 +13,8 @@ import type { FinishedResult } from "../../shared/result.ts";
 import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 
 /**
- * Runs `snapshot save --from`. The file has etcd's format, which both etcd and RaftKV can restore. Passes on the errors
- * of `openArchivedState` and `writeBackup`.
+ * Runs `snapshot save --from`. The saved file has etcd's format, which both etcd and RaftKV can restore. Errors from
+ * `openArchivedState` and `writeBackup` propagate.
  */
 export async function saveArchivedState(
   fs: FileSystem,

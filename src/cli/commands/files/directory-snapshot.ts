@@ -7,7 +7,7 @@ import { checksumText } from "../../../engine/storage/text-record.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 
-/** Runs `snapshot save --data-dir`. Passes on the errors of `findBestSurvivor`, `openDirectoryBackup` and `writeBackup`. */
+/** Runs `snapshot save --data-dir`. Errors from `findBestSurvivor`, `openDirectoryBackup` and `writeBackup` propagate. */
 export async function saveSnapshotFromDataDir(
   fs: FileSystem,
   directory: string,

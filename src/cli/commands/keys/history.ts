@@ -103,8 +103,8 @@ async function firstRevisionToShow(
   }
   if (since === null || outcome === "compacted" || outcome === "unknown") return null;
   if (outcome === "found") return revision;
-  // --since is in the future. `resolvePastPoint` is called only to throw the matching error. It does not throw if clock
-  // skew could explain the time.
+  // --since is in the future, so let `resolvePastPoint` throw its usual error. If the time may only look like the
+  // future because of clock skew, it does not throw, and no changes are shown.
   await resolvePastPoint(past, since);
   return Infinity;
 }

@@ -33,8 +33,8 @@ export const lockCommand = clientCommand({
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
       const connection = frontend.failoverConnection(login);
-      // Convert a KvError to a RaftKvError, so that `raftkv lock` fails during an outage. `acquireQueuedLock` would keep retrying
-      // after a KvError "unavailable".
+      // `acquireQueuedLock` keeps retrying after a KvError "unavailable". Convert the error to a RaftKvError, so that
+      // `raftkv lock` fails during an outage instead.
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
           frontend.rethrowAsRaftKvError(error),
@@ -96,15 +96,15 @@ async function runUnderLock(lock: HeldLock, words: readonly string[], signal: Ab
     kill("SIGTERM");
     timer = setTimeout(killAtOnce, isLockKeyGone(lock) ? 0 : lock.lease.remainingMs);
   });
-  // Kill the child when this process exits, which a second SIGINT or SIGTERM makes it do at once. Otherwise the child
-  // would keep running without the lock.
+  // Kill the child if this process exits first, as it does on a second SIGINT or SIGTERM. Otherwise the child would
+  // keep running without the lock.
   process.on("exit", killAtOnce);
   // Ignore Ctrl-Z: it would suspend the lease renewal while the command keeps running.
   process.on("SIGTSTP", () => {});
   const exitCode = await child.exited;
   forget();
   clearTimeout(timer);
-  // The command's child processes must not outlive a lost lock.
+  // If the lock was lost, kill any processes that the command left behind, so that they do not run without the lock.
   if (lock.signal.aborted) killAtOnce();
   process.off("exit", killAtOnce);
   return exitCode;

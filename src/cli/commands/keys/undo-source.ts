@@ -53,9 +53,9 @@ export function historyToUndoFrom(
     );
   const usable = own.filter((each) => {
     const shared = lastCommonIndex(each, running);
-    // `shared > 0` means that a lineage checksum proves that the running cluster continues this archived branch.
-    // Without that proof, accept only the newest branch. The backup agent abandoned the older branches because it could
-    // not confirm that the cluster continued them.
+    // If `shared > 0`, a matching lineage checksum proves that the running cluster continues this archived branch.
+    // Without that proof, accept only the newest branch: the backup agent abandoned the older ones because it could not
+    // confirm that the cluster continued them.
     if (isHistoryOfCluster(each, running))
       return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isPointAtOrBeforeIndex(each, point, shared);

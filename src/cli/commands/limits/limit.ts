@@ -178,8 +178,8 @@ function parseLimitedPrefixOrUser({
   base64,
   ...rest
 }: LimitTargetFlagValues): LimitSubject {
-  // A PREFIX together with a --user that has no password is refused. The operator probably wants to limit that user,
-  // but --user would be read as the login, and the limit would apply to all users.
+  // Refuse a PREFIX combined with a --user that has no password. The operator probably wants to limit that user. But
+  // with a PREFIX, --user names the login, so the limit would apply to all users.
   const hasPassword =
     login?.includes(":") === true || rest["password-file"] !== null || "RAFTKV_PASSWORD" in process.env;
   if (prefix !== null && (user !== null || (login !== null && login !== "root" && !hasPassword)))

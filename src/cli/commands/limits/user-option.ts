@@ -14,7 +14,7 @@ export function withUserFlagAsLimitTarget(command: CliCommand): CliCommand {
   return { ...command, run: async (args) => command.run(rewriteUserFlagToForUser(command, args)) };
 }
 
-/** Rewrites the --user that names the limited user to --for-user. Throws UsageError. */
+/** Finds the --user flag that names the user to limit, and renames that flag to --for-user. Throws UsageError. */
 function rewriteUserFlagToForUser({ options }: CliCommand, args: readonly string[]): readonly string[] {
   const users: UserFlagOccurrence[] = [];
   for (let at = 0; at < args.length; at++) {
@@ -27,8 +27,9 @@ function rewriteUserFlagToForUser({ options }: CliCommand, args: readonly string
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
-  // Choose the --user that names the user to limit. Never choose "root:PASSWORD", because the password would be stored
-  // and logged as part of the limit's name. Choose a plain "root" only if there is no other candidate.
+  // --user may appear twice: once for the login, and once for the user to limit. Find the latter. Never choose
+  // "root:PASSWORD", because the password would be stored and logged as part of the limit's name. Choose a plain "root"
+  // only if there is no other candidate.
   const names = users.filter(({ flagValue }) => !flagValue.startsWith("root:"));
   const subject = names.findLast(({ flagValue }) => flagValue !== "root") ?? names.at(-1);
   if (subject?.flagValue.includes(":") === true)

@@ -308,7 +308,7 @@ function clientAddressFromBasePort(
   throw new UsageError(`server ${id} would have the client port ${basePort + id}: lower --client-base-port`);
 }
 
-/** Returns the server options for --listen-client. Passes on the errors of `checkInsecureExposure`. */
+/** Returns the server options for --listen-client. Throws if `checkInsecureExposure` refuses the port. */
 function clientPortOptions(
   config: Config,
   listen: HostAndPort | null,

@@ -124,7 +124,7 @@ export const userDeleteCommand = clientCommand({
 
 async function readNewPassword(user: string, file: string | null): Promise<string> {
   if (file !== null) return (await readCandidatePasswords(file))[0];
-  // The prompt hides any part of the name after a colon, because the operator may have typed NAME:PASSWORD by mistake.
+  // The operator may have typed NAME:PASSWORD by mistake, so the prompt hides the part of the name after a colon.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "
     : "";

@@ -34,7 +34,8 @@ export function translateBitnamiEnv(
     if (!snapshot) throw new UsageError("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME");
     environment["ETCD_RESTORE"] ||= join(snapshots || join(container.root, "init-snapshot"), snapshot);
   }
-  // Bitnami's script does not run if the container has a command of its own.
+  // Bitnami's image skips its entry script if the container is given a command. To match that, a command disables the
+  // default config file and the check for a root password below.
   const hasCommand = args.length > 0;
   const configFile = join(container.root, CONFIG_FILE);
   if (!hasCommand && existsSync(configFile)) environment["ETCD_CONFIG_FILE"] ||= configFile;
@@ -55,7 +56,10 @@ export function translateBitnamiEnv(
   return environment;
 }
 
-/** Converts Bitnami's variables NAME_FILE to NAME, and ETCD_CFG_NAME to ETCD_NAME. Both forms override the plain variable. */
+/**
+ * Expands two forms of Bitnami's variables. NAME_FILE sets NAME to the content of a file, and ETCD_CFG_NAME sets
+ * ETCD_NAME. Both forms replace any value that the target variable already has.
+ */
 function expandFileAndCfgVariables(given: EnvVariables): Record<string, string | undefined> {
   const environment = new Map(Object.entries(given));
   for (const [name, value] of Object.entries(given)) {

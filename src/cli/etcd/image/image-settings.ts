@@ -1,6 +1,7 @@
 /**
- * RaftKV's container image replaces both etcd's image and Bitnami's, which use different data directories and users. A
- * member chooses its directory and user from the mounted volumes. Outside that image, this file has no effect.
+ * Chooses a member's data directory and Unix user from the mounted volumes. This lets RaftKV's container image replace
+ * both etcd's image and Bitnami's, which use different directories and users. Outside RaftKV's image, this file has no
+ * effect.
  */
 import { join, resolve } from "node:path";
 import { createLogger } from "../../../base/observability/logger.ts";
@@ -46,8 +47,9 @@ function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, contai
   const bitnami = join(container.root, BITNAMI_DATA_DIR);
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
-    // Look where the previous image may have kept the data. Older etcd images resolve a relative path against "/", and
-    // Bitnami's image overrides ETCD_DATA_DIR with its own directory.
+    // The container may have run another image before, so also look where that image would have put the data. Older
+    // etcd images resolve a relative path against "/", and Bitnami's image overrides ETCD_DATA_DIR with its own
+    // directory.
     const meant = [
       own,
       resolve(container.root, flags["data-dir"]),

@@ -32,7 +32,10 @@ export function flagsIgnoredByAutoJoin(
   return rows.filter(([isGiven]) => isGiven).map(([, name, reason]) => [name, reason]);
 }
 
-/** Returns the recovery order that --replace-cluster, --survivor and --restore express, such as "ID:restore"; "" for none. */
+/**
+ * Builds the operator's order to replace a lost cluster, such as "ID:restore", from --replace-cluster, --survivor and
+ * --restore. Returns "" if --replace-cluster is not given.
+ */
 export function recoveryOrderFromFlags({ "replace-cluster": cluster, survivor, restore }: EtcdFlags): string {
   if (cluster === null) return "";
   if (parseRecoveryOrder(cluster) !== null) return cluster;
@@ -64,8 +67,8 @@ function recoveryFlagsError(flags: EtcdFlags): string | null {
   if (kind === "force" && restore !== null)
     return "a survivor and --restore exclude each other: the data comes from a member, or from a backup";
   if (kind === "empty" && restore !== null) return "the order :empty and --restore exclude each other";
-  // An order to restore needs --restore, or the new cluster would be empty. In a StatefulSet, the first member instead
-  // waits for `snapshot restore --to` to send it a backup.
+  // The order "ID:restore" needs a backup from --restore, or the new cluster would be empty. A StatefulSet is exempt,
+  // because its first member waits for `snapshot restore --to` to send it a backup.
   if (kind === "restore" && restore === null && flags["stateful-set"] === null)
     return `--replace-cluster ${cluster} needs --restore FILE`;
   if (kind !== "force" && flags["force-new-cluster"])

@@ -110,7 +110,7 @@ function statPathKind(path: string): "file" | "directory" | "missing" {
   try {
     return statSync(path).isDirectory() ? "directory" : "file";
   } catch {
-    // The later read of the path reports the actual error.
+    // Treat any error as a missing path. The real error is reported later, when the path is read.
     return "missing";
   }
 }

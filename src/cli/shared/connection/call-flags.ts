@@ -24,8 +24,8 @@ interface ConnectionSettings {
 }
 
 /**
- * Returns the connection flags for a suggested raftkv or etcdctl command. The flags contain only `address`, because the
- * user's other addresses may belong to a different cluster.
+ * Returns the connection flags for a suggested raftkv or etcdctl command. `address` is the only address in these flags,
+ * because the other addresses that the user gave may belong to a different cluster.
  */
 export function connectionFlagsForAdvice(
   { given, addresses, tlsFiles, login }: ConnectionSettings,

@@ -32,8 +32,10 @@ const HTTP2_PREFACE = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRONTEND_PROBE_TIMEOUT_MS = 1000;
 
 /**
- * Resolves to the ETCDCTL_* variables that apply to this command. Prints a notice on stderr if the variables are
- * ignored for a reason other than --address, or if they determine the address to call. Rejects with UsageError.
+ * Resolves to the ETCDCTL_* variables that apply to this command. Rejects with UsageError.
+ *
+ * Prints a notice on stderr if the variables determine which address is called. Also prints one if they are ignored,
+ * unless that is because --address was given.
  */
 export async function resolveEtcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(
