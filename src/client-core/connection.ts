@@ -34,9 +34,9 @@ import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
 
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
 /**
- * The time that must remain to retry a rate-limited call: `factor` times the last attempt's duration, clamped to these
- * bounds. A server holds such a call, and refuses it only when a third of its timeout or 2 s remains. With a smaller
- * margin, that refusal could arrive after the deadline, and the client would not know whether the call took effect.
+ * A rate-limited call is retried only if enough time remains: `factor` times the last attempt's duration, clamped to
+ * these bounds. The server delays such a call, and refuses it only when a third of its timeout or 2 s remains. With
+ * less time, the refusal could arrive after the deadline, and the client would not know whether the call took effect.
  */
 const OVERLOAD_RETRY_TIME_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
@@ -75,7 +75,7 @@ interface CallState {
 }
 
 export class FailoverConnection {
-  /** Watches that are still reading their start revision. Writes wait for them, so that no watch misses a later write. */
+  /** Watches that are still fetching their start revision. New writes wait, or such a watch could start after them. */
   readonly pendingWatchStarts = new Set<Promise<unknown>>();
   readonly #settings: FailoverSettings;
   /** The dial settings, with the login token added to the headers. */
@@ -98,7 +98,7 @@ export class FailoverConnection {
   readonly #replacementDetector: ClusterReplacementDetector;
   #clusterReplacedController = new AbortController();
   #newClusterConnection: FailoverConnection | null = null;
-  /** The head of the `#newClusterConnection` chain, which gains a connection each time that the cluster is replaced. */
+  /** The connection to the first cluster. From it, `#newClusterConnection` links lead to each replacement cluster in turn. */
   #originalConnection: FailoverConnection = this;
   /** Whether to log in before the next call. Without a token, the call would run as the client certificate's user. */
   #needsLogin = false;
@@ -280,8 +280,8 @@ export class FailoverConnection {
         retry: (failure) => this.#prepareRetry(call, failure, write),
       });
     } catch (error) {
-      // The refusal has no cluster id, so this endpoint may be in the wrong cluster. The next call tries another
-      // address.
+      // An "unauthenticated" error carries no cluster id. If the endpoint's id is still unchecked, the error may come
+      // from another cluster. Abandon the endpoint, so that the next call tries another address.
       if (
         hasCode(error, "unauthenticated") &&
         call.endpoint !== null &&
@@ -315,7 +315,7 @@ export class FailoverConnection {
     } while (call.endpoint === null);
   }
 
-  /** Throws, but only at the deadline. The wait slows down a rate-limited program that retries without a pause. */
+  /** Waits until the deadline, then throws. Failing at once would let a rate-limited program retry in a tight loop. */
   async #failAtDeadline({ budget, lastError }: CallState): Promise<void> {
     const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(timeLeftMs(budget), stop);
@@ -328,13 +328,13 @@ export class FailoverConnection {
     const { budget, otherClusterAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      // The cluster was replaced. Give up at an address's second such answer, because the others may never respond.
+      // After a replacement, give up once an address has reported another cluster twice. The rest may never respond.
       if (this.#newClusterConnection !== null && otherClusterAddresses.includes(endpoint.address))
         throw error;
       otherClusterAddresses.push(endpoint.address);
     }
     if (this.#settings.addresses.every((address) => otherClusterAddresses.includes(address))) throw error;
-    // The deadline is checked first: a call that timed out or was aborted is no reason to abandon the member.
+    // Throw before the endpoint is abandoned: an expired or aborted call does not show that the member has failed.
     this.#throwIfAbortedOrLate(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF.firstMs) endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined) throw error;
@@ -347,7 +347,7 @@ export class FailoverConnection {
     if (this.#login === null) return headers;
     const { token, pendingLogin } = this.#login;
     if (token !== null) return { ...headers, token };
-    // Omit any token that the CLI has supplied while logging in, because etcd refuses a login with an expired token.
+    // While a login is in flight, omit any token that the CLI supplied: etcd refuses a login with an expired token.
     const { token: _, ...others } = headers;
     return pendingLogin === null ? headers : others;
   }

@@ -55,7 +55,7 @@ export class Endpoint {
    * endpoint with the same scope. It is undefined if this endpoint does not deduplicate retries.
    */
   retryScope: string | undefined;
-  /** The hexadecimal id of the cluster that this endpoint's cluster has taken over from as a standby, if any. */
+  /** If this endpoint's cluster is a standby that has taken over, the hexadecimal id of its former source cluster. */
   standbySourceClusterId: string | undefined;
   /** The user that the client's certificate names. */
   user = "";
@@ -271,8 +271,8 @@ export class Endpoint {
       });
     }
     const error = new KvError("unavailable", `${this.address}: ${problem}`, { cause: tlsError ?? status });
-    // Do not report a TLS failure after a timeout. The failure may concern just one of the host's IP addresses, while
-    // another address works but is slow.
+    // Do not call `onTlsFailure` if the call timed out. TLS may have failed at just one of the host's IP addresses,
+    // while another address works but is slow.
     if (status.code !== STATUS.deadlineExceeded) onTlsFailure(this.address, error);
     return error;
   }

@@ -45,8 +45,9 @@ export class Login {
   }
 
   /**
-   * Returns credentials that send the user's token. Without a token they fall back to `otherwise`, but only if
-   * authentication is disabled, because `otherwise` may have root's privileges.
+   * Returns credentials that send the user's token. If there is no token, they send the `otherwise` credentials when
+   * authentication is disabled, and nothing when it may be enabled. `otherwise` may have root's privileges, which the
+   * user must not gain.
    */
   credentials(otherwise: Credentials): Credentials {
     return (address) => {
@@ -66,8 +67,8 @@ export class Login {
   }
 
   /**
-   * Logs in again if a new token may fix `refusal`, the error of a call that carried `sentToken`. Resolves to whether
-   * to resend the call. Passes on the errors of `authenticate`.
+   * Logs in again if a new token may fix `refusal`, the error of a call that carried `sentToken`. Resolves to true if
+   * the call should be sent again. If the login fails, rejects with the error of `authenticate`.
    */
   async renew(refusal: Error, sentToken: string | null, authenticate: Authenticate): Promise<boolean> {
     if (this.#token !== null && this.#token !== sentToken) return true;
@@ -82,8 +83,8 @@ export class Login {
   }
 
   /**
-   * Logs in after a "permission denied" error, because the cause may be a missing token. A call without a token gets
-   * this error if it uses RaftKV's own API or a client certificate.
+   * Logs in after a "permission denied" error, because the cause may be a missing token. A missing token is reported as
+   * "permission denied" if the call uses RaftKV's own API or comes with a client certificate.
    */
   async #logInAfterDenial(authenticate: Authenticate): Promise<boolean> {
     if (this.#pendingLogin === null && this.#clock.nowMs() < this.#loginCooldown.untilMs) {

@@ -30,8 +30,8 @@ export class ClusterReplacementDetector {
   }
 
   /**
-   * Forgets all answers from other clusters if `error` is "no leader". That error has no cluster id, so it may mean
-   * that the client's own cluster still exists.
+   * Forgets all answers from other clusters if `error` is "no leader". That error carries no cluster id, so it may have
+   * come from the client's own cluster, which would then not have been replaced.
    */
   resetIfNoLeaderError(error: Error): void {
     if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#otherClusterSinceMs.clear();

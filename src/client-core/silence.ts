@@ -15,8 +15,8 @@ const MAX_SMALL_REQUEST_BYTES = 16 * 1024;
 const CONTROL_FRAME_BYTES_PER_CHECK = 256;
 const CONTROL_FRAME_BYTES_PER_CALL = 32;
 /**
- * Each multiple of this size that is in transit extends the liveness timeout by its base value. Large transfers can be silent
- * for a while: a server need not reply during an upload, and a lost packet stalls a download.
+ * The liveness timeout grows by one `#timeoutMs` for each 32 KiB in transit, because a healthy connection can
+ * be silent during a large transfer. A server need not reply during an upload, and a lost packet stalls a download.
  */
 const TRANSIT_BYTES_PER_EXTRA_TIMEOUT = 32 * 1024;
 const MAX_TIMEOUT_MULTIPLIER = 5;
@@ -24,8 +24,8 @@ const MAX_TIMEOUT_MULTIPLIER = 5;
 export class SilenceDetector {
   readonly #timeoutMs: number;
   /**
-   * How long the peer has been silent. It is summed per check, not read from a clock, so that a pause of this process
-   * does not count.
+   * How long the peer has been silent. Each liveness check adds a fixed interval instead of reading a clock, so that a
+   * pause of this process does not count as silence.
    */
   #silentMs = 0;
   /** The total size of the large requests in flight. */

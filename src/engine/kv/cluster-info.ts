@@ -60,7 +60,7 @@ export type ClusterInfoChange =
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
   /** Registers or unregisters a backup archive. Needs cluster version 4. */
   | { readonly kind: "archive"; readonly name: string; readonly isExpected: boolean }
-  /** Restores the standby state from a snapshot. The log uses the "standby" command instead. */
+  /** Sets the standby state. Only snapshots contain this kind of change: log entries use a StandbyCommand instead. */
   | { readonly kind: "standby"; readonly standby: StandbyState }
   | { readonly kind: "version"; readonly version: number };
 

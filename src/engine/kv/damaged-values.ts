@@ -38,9 +38,9 @@ export class DamagedValue extends RaftKvError {
   /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
   isRepairOver = false;
   /**
-   * Whether log entries stop waiting for this value. An entry that sorts by it is applied anyway, and one that is
-   * blocked on comparing it is skipped. That could make members diverge, so only an offline replay sets this, and only
-   * if no copy exists.
+   * Whether log entries are applied without waiting for this value's repair. A transaction that needs the value for
+   * sorting is then applied anyway, and one that needs it for a comparison is skipped. That could make members diverge,
+   * so only an offline replay sets this flag, and only if no intact copy exists.
    */
   isLossAccepted = false;
   readonly #changeListeners = new Set<() => void>();
@@ -125,7 +125,10 @@ export class DamagedValues {
     return damaged;
   }
 
-  /** Stores a copy. Returns false if the value is no longer missing, or the length or checksum is wrong. */
+  /**
+   * Stores `bytes` as the replacement for a damaged value. Returns false if the value no longer needs a repair, or if
+   * `bytes` has the wrong length or checksum.
+   */
   acceptIntactCopy(damaged: DamagedValue, bytes: Uint8Array): boolean {
     if (damaged.isRepairOver || !isIntactCopy(damaged.identity, bytes)) return false;
     this.forget(damaged.versionId);

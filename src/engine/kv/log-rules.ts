@@ -8,7 +8,10 @@
 /** The maximum size of a transaction's result, if its log entry does not specify `maxResultKeys`. */
 export const LEGACY_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
-/** The fixed cost of each key in a range towards the result limit. It accounts for the time of the lookup. */
+/**
+ * Each key in a range counts as at least this many bytes towards a transaction's result limit, to account for the time
+ * that it takes to look up the key.
+ */
 export const RESULT_OVERHEAD_BYTES_PER_KEY = 256;
 
 /** The maximum nesting depth of transactions, which are decoded and run recursively. */
@@ -31,8 +34,8 @@ export function isClientSession(routerId: number): boolean {
 }
 
 /**
- * Applying a write evicts the cached results that its sender has already received, but at most this many, to bound the
- * apply time. The rest are evicted when the cache is full.
+ * When a write is applied, the cached results that its sender has already received are evicted. This caps the evictions
+ * per write, so that applying stays fast. The remaining results are evicted when the cache is full.
  */
 export const MAX_RESULT_EVICTIONS_PER_WRITE = 1024;
 

@@ -37,8 +37,8 @@ export function* sortedInSteps<T>(
 }
 
 /**
- * The built-in sort is used for lists that would take at most this many steps of `keysPerStep` keys. It cannot yield, but
- * it is three times as fast and takes only a few milliseconds at that size.
+ * Lists of up to this many times `keysPerStep` keys are sorted with the built-in sort. That sort cannot yield, but it
+ * is three times as fast as `sortedInSteps`, and takes only a few milliseconds at that size.
  */
 const MAX_STEPS_FOR_BUILTIN_SORT = 10;
 

@@ -138,8 +138,8 @@ export class KvStateMachine {
   }
 
   /**
-   * Whether an entry is partly applied. Readers then see keys as they were before the entry, but a lease may already
-   * have lost some of those keys.
+   * Whether an entry is partly applied. Readers then see the keys as they were before the entry. A lease's set of
+   * attached keys, however, may already lack keys that the entry removes from it.
    */
   get isApplying(): boolean {
     return this.#entryInProgress !== null;
@@ -430,8 +430,8 @@ export class KvStateMachine {
 }
 
 /**
- * Returns whether a command is a client write, which a standby refuses. A client's compaction is told apart from an
- * automatic one by its routed call id.
+ * Returns whether a command is a client write, which a standby refuses. A compaction counts only if a client requested
+ * it. It then has a routed call id, which an automatic compaction lacks.
  */
 function isClientWrite(command: Command): boolean {
   if (command.kind === "compact") return command.routed !== null;

@@ -18,8 +18,8 @@ export function runAllSteps<R>(steps: Generator<unknown, R, void>): R {
 const MAX_STEP_MS = 4;
 
 /**
- * Tells a long computation when to yield to the event loop: after `stepKeys` keys or a few milliseconds. No result may
- * depend on where it yields.
+ * Tells a long computation when to yield to the event loop: after `keysPerStep` keys or a few milliseconds. The result
+ * of the computation must not depend on where it yields.
  */
 export class WorkBudget {
   readonly keysPerStep: number;
@@ -28,7 +28,7 @@ export class WorkBudget {
   /** The deadline of the current step. It is set only once the step has begun, so that the pause between steps does not count. */
   #stepDeadlineMs: number | null = null;
 
-  /** Without the clock `nowMs`, only the key count limits a step. */
+  /** `nowMs` reads the clock. If it is omitted, a step has no time limit, and ends only after `stepKeys` keys. */
   constructor(stepKeys: number, nowMs?: () => number) {
     this.keysPerStep = stepKeys;
     this.#nowMs = nowMs;

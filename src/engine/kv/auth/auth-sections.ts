@@ -85,8 +85,8 @@ export class AuthLoader {
       [this.#revision, this.#tokenKey] = [first, second === "" ? null : second];
       return true;
     }
-    // Every item starts with a non-empty name. If the revision still has its initial value, the "auth" section, which
-    // must come first, is missing.
+    // Items of all other sections start with a non-empty name, and must follow the "auth" section. That section raises
+    // `#revision`, so an unchanged revision shows that it is missing.
     if (typeof first !== "string" || first === "" || this.#revision === new AuthState().revision)
       return false;
     switch (section) {

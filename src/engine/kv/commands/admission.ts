@@ -1,7 +1,10 @@
 /**
- * Limits on new transactions. Like those in config.ini and api/etcd/kv/transaction-check.ts, they are not consulted
- * when a log entry is decoded or applied, so they may differ between members and releases. Cluster version 1 is an
- * exception: a member may still run release 0.1, which cannot decode more than 128 operations.
+ * Limits that a transaction must meet before it is proposed. They are not consulted when a log entry is decoded or
+ * applied, so they may differ between members and releases. The same holds for the limits in config.ini and
+ * api/etcd/kv/transaction-check.ts.
+ *
+ * Cluster version 1 is an exception: a member may still run release 0.1, which cannot decode a transaction of more than
+ * 128 operations.
  */
 import type { Command } from "./command.ts";
 

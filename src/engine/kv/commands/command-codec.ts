@@ -235,7 +235,7 @@ export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
   return command.kind === "revokeLease" ? command.lease : null;
 }
 
-/** Returns whether a valid command has a change of the cluster info, without decoding any field. */
+/** Returns whether an already validated command contains a ClusterInfoChange. Looks only at the tags of its fields. */
 export function mayChangeClusterInfo(bytes: Buffer): boolean {
   return new MessageCursor(bytes).seekToTag(bytesTag(INFO_CHANGE_FIELD));
 }
@@ -249,7 +249,7 @@ function isCacheable(operation: KvOperation): boolean {
 
 /**
  * Decodes a command. `wanted` selects how a put's key and value are returned. Puts and operations are decoded in a
- * single pass, because they are the hot path: every member reads them twice.
+ * single pass, because they are the hot path: every member decodes them to validate them, and again to apply them.
  */
 function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   let key = "";

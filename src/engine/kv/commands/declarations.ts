@@ -65,8 +65,8 @@ interface CommandDeclaration<C extends CommandContent> {
   /** Returns every key that the command may set. Quotas count these keys and values. */
   possiblePuts(command: C): readonly PossiblePut[];
   /**
-   * Returns whether the command changes user data. A continuous backup counts as out of date only while it lacks such a
-   * command.
+   * Returns whether the command changes user data. A continuous backup counts as out of date only if such a command has
+   * not been archived yet.
    */
   changesUserData(command: C): boolean;
   /** Returns the label in metrics, which is etcd's name where etcd has one. */
@@ -346,7 +346,7 @@ function writePermissionFor({ key }: Write): RequiredPermission {
   return { access: "write", range: singleKey(key) };
 }
 
-/** Returns a cursor at each value of a field. */
+/** Returns one cursor for each occurrence of the protobuf field `tag` in `entry`, positioned at the field's value. */
 function repeatedFieldCursors(entry: Buffer, tag: number): MessageCursor[] {
   const values: MessageCursor[] = [];
   for (const cursor = new MessageCursor(entry); cursor.seekToTag(tag); cursor.skip(tag & 7))

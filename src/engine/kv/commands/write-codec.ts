@@ -65,7 +65,7 @@ function decodeWrite(bytes: Buffer): Write {
   return { key, value };
 }
 
-/** Returns the beginning of a message PutManyArgs, up to the end of its `count`-th write. Throws if it is malformed. */
+/** Truncates an encoded PutManyArgs message after its first `count` writes. Throws if the message is malformed. */
 export function truncateEncodedWrites(bytes: Buffer, count: number): Buffer {
   const cursor = new MessageCursor(bytes);
   for (let found = 0; found < count;) {

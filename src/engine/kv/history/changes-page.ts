@@ -153,8 +153,8 @@ function* findCandidateVersions(
   const base =
     key !== null && span.firstRevision <= 1 ? store.versionIdAt(key, Math.max(1, compactedRevision)) : null;
   const baseRevision = base === null ? Infinity : store.numericField(base, "modRevision");
-  // Stop following a key's versions at the pinned revision. A compaction may free older versions whenever this
-  // generator yields.
+  // Do not follow a key's versions below revision `oldest`. The query's pin may not cover older versions, so a
+  // compaction could free them whenever this generator yields.
   const isKept = (id: VersionId | null): id is VersionId =>
     id !== null && store.numericField(id, "modRevision") >= oldest;
   const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
@@ -198,7 +198,7 @@ function* scanHistory(
     yield history.versionIdOf(isBackwards ? endChange - 1 - n : startChange + n);
 }
 
-/** Builds the change record of a version. `compacted` is the pinned compaction revision. */
+/** Builds a page's entry for the key version `id`. `compacted` is the compacted revision when the query began. */
 function toHistoryChange(
   store: StoreReader,
   id: VersionId,

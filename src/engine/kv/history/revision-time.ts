@@ -8,7 +8,7 @@ import { isImpossibleTime, TimeSearch } from "./time-search.ts";
 
 /**
  * Looks up the revision at a time, or the time of a revision. A time counts as future if it is after both `nowMs` and
- * the store's latest timestamp. Throws DamagedValue.
+ * the store's latest timestamp. Throws DamagedValue if the stored timestamps are damaged beyond repair.
  */
 export function* resolveRevisionTime(
   store: StoreReader,

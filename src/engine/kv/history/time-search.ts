@@ -29,20 +29,21 @@ const EARLIEST_PLAUSIBLE_TIME_MS = 978_307_200_000;
 const MAX_SEARCH_SPAN_TO_JUMP_RATIO = 100;
 
 /**
- * A backward clock jump is normally matched with a forward gap of the same size. A gap of this length (30 days) also
- * matches any larger backward jump, because the clock may have gone ahead in several jumps.
+ * A backward clock jump is normally explained by a gap between timestamps that is at least as long as the jump. A gap
+ * of this length (30 days) is enough to explain a backward jump of any size, because the clock may have gone ahead in
+ * several smaller jumps.
  */
 const LONG_TIMESTAMP_GAP_MS = 30 * 86_400_000;
 
 /**
- * A clock may have run ahead in several small jumps before it was set back. A gap between timestamps counts as such a
- * jump if it is at least this fraction of the backward jump.
+ * A clock may have gone ahead in several small forward jumps before it was set back. A gap between timestamps counts as
+ * one of these forward jumps if it is at least this fraction of the backward jump.
  */
 const MIN_GAP_TO_JUMP_RATIO = 1 / 8;
 
 /**
- * A clock's error is assumed to be at most this multiple of the backward jump between two timestamps. The observed jump
- * is smaller than the error, because real time also passed between the two writes.
+ * When timestamps jump backwards, the clock is assumed to have been wrong by at most this multiple of the jump. The
+ * jump understates the clock's error, because real time also passed between the two writes.
  */
 const MAX_CLOCK_ERROR_TO_JUMP_RATIO = 2;
 
@@ -144,8 +145,8 @@ function findRunsWithWrongClock(
     let isExplained = false;
     for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
-      // Skip this direction if the timestamp on the opposite side of the backward jump is impossible. That already
-      // shows on which side the clock was wrong.
+      // If the timestamp just before the backward jump is impossible, the clock was wrong before the jump, so the later
+      // runs need no search. Likewise, an impossible timestamp just after the jump rules out the earlier runs.
       if (isImpossibleTime(far(step), nowMs)) continue;
       const neededMs = Math.min(backMs - CLOCK_SKEW_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
@@ -164,7 +165,8 @@ function findRunsWithWrongClock(
       let [at, farthest] = [step + direction, step];
       for (; Math.abs(far(at) - near(step)) <= MAX_SEARCH_SPAN_TO_JUMP_RATIO * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
-        // Stop at another backward clock jump of similar size, because the gaps beyond it belong to that jump.
+        // Stop at another backward jump that is at least half as large. The gaps beyond it explain that other jump, not
+        // the one at `step`.
         if (pauseMs <= -backMs / 2) break;
         if (pauseMs >= backMs - CLOCK_SKEW_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }

@@ -53,7 +53,10 @@ export class Format4KeyLoader {
   readonly #changes: ChangeRecord[] = [];
   /** The keys that were created by their most recent change. */
   readonly #keysCreatedByLastChange = new Set<ByteString>();
-  /** The revision of the last change read. Every revision after the compacted one must have a change. */
+  /**
+   * The revision of the change that was read last. It is used to detect missing changes: every revision after the
+   * compacted revision must have at least one.
+   */
   #lastChangeRevision: Revision;
 
   constructor(revision: Revision, compactedRevision: Revision) {
@@ -106,7 +109,7 @@ export class Format4KeyLoader {
     }
   }
 
-  /** Fills an empty store. Returns false if changes are missing, or do not fit the keys. */
+  /** Fills an empty store with the loaded keys and history. Returns false if the history has gaps or contradicts the keys. */
   finish(store: RevisionStore): boolean {
     if (this.#lastChangeRevision !== this.#storeRevision) return false;
     const versions = this.#latestVersions;

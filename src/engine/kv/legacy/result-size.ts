@@ -38,7 +38,7 @@ function maxRangeResultBytes(
     .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
     .map(({ key, value }) => resultBytesBeyondOverhead(key, value?.length ?? 0));
   for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
-    // Deleted keys do not count, because servers free them at different times but must compute the same size.
+    // Deleted keys do not count. All members must compute the same size, and they free deleted keys at different times.
     if (version !== null) sizes.push(resultBytesBeyondOverhead(version.key, version.valueLength));
     if (sizes.length * RESULT_OVERHEAD_BYTES_PER_KEY > LEGACY_MAX_RESULT_BYTES) return Infinity;
   }

@@ -131,8 +131,8 @@ function fingerprintOf(write: Command): string {
 }
 
 /**
- * Returns the keys and values to hash. A put hashes differently from a batch of one key. Only puts and batches carry a
- * request id.
+ * Returns the keys and values from which a write's fingerprint is computed. Only puts and batches need one, because no
+ * other command carries a request id. A put and a batch of the same single write get different fingerprints.
  */
 function fingerprintInput(write: Command): unknown {
   return write.kind === "put"

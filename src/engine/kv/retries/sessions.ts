@@ -31,7 +31,7 @@ import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 export interface RetrySession {
   /** The lowest call number that the frontend may still retry. */
   readonly lowestPendingCall: number;
-  /** The highest call number that was evicted while still pending, or 0. */
+  /** The highest number of a call whose record was evicted while its sender could still retry it, or 0 if there is none. */
   readonly highestEvictedCall: number;
 }
 
@@ -59,8 +59,8 @@ export class RetrySessions {
   duplicateStatus({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): DuplicateStatus {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
-    // This client's session may have been evicted. If a later call of the client is remembered, this call may have been
-    // applied and evicted too.
+    // The client has no session, but it may have had one that was evicted. If a later call of this client is
+    // remembered, the present call may also have been applied, and its record evicted since.
     if (session === undefined && hasClientSessions && isClientSession(routerId))
       return routerCall < this.#calls.highestCallNumber(routerId) ? "expired" : "new";
     if (session === undefined) return "new";
@@ -70,11 +70,12 @@ export class RetrySessions {
   }
 
   /**
-   * Returns whether a call may have been applied at `sinceRevision` or later and then evicted, so that a retry would
-   * wrongly be applied again.
+   * Returns whether the call may have been applied at `sinceRevision` or later, although there is no record of it any
+   * more. A retry of such a call would not be recognised, and would take effect a second time.
    */
   mayHaveEvictedCall({ routerId, routerCall }: RoutedCall, sinceRevision: number): boolean {
-    // Pending calls are evicted only when the table is full, and the oldest ones go first.
+    // The record of a call that may still be retried is evicted only when `#calls` is full, and the oldest records go
+    // first.
     if (
       this.#calls.get(routerId, routerCall) !== undefined ||
       this.#calls.size < this.#maxRememberedCalls / 2

@@ -20,9 +20,9 @@ export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "vers
 
 export class StagedParts {
   readonly #tables: StoreTables;
-  /** The record of each part, keyed by part number from 0. */
+  /** Maps each part's number, counted from 0, to the id of its record in the version table. */
   readonly #versionIdsByPart = new Map<number, VersionId>();
-  /** The records of all staged parts share one empty key. This refers to that key, or is 0 until it is allocated. */
+  /** The empty key that the records of all staged parts share, or 0 until that key is allocated. */
   #emptyKeyRef: KeyRef = 0;
 
   constructor(tables: StoreTables) {

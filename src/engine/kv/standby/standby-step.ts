@@ -43,7 +43,7 @@ export interface StandbyStep extends Pick<StandbyState, "agent" | "sequence" | "
   readonly action: (typeof ACTIONS)[number];
   /** The id of the agent from which a "claim" action takes ownership, or 0 if the cluster is not a standby yet. */
   readonly formerAgent: number;
-  /** How many chunks from earlier "stage" commands are applied before `items`. It must be all staged chunks, or 0. */
+  /** How many chunks from earlier "stage" commands to apply before `items`: either the number of all staged chunks, or 0. */
   readonly parts: number;
   /** The encoded key versions and leases (items.ts). */
   readonly items: Buffer;

@@ -11,8 +11,8 @@ import { THRESHOLDS } from "../store/tuning.ts";
 const writer = new MessageWriter();
 
 /**
- * Hashes the keys at a revision, which must not be compacted when hashing starts. It uses the stored checksums, so it
- * reads no value.
+ * Hashes the keys as of `revision`, which must not have been compacted when hashing starts. Uses the stored checksum of
+ * each value, so no value is read.
  */
 export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: WorkBudget): Steps<number> {
   const view = store.newView();

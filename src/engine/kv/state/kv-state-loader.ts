@@ -50,7 +50,10 @@ export class KvStateLoader {
   /** The retry window is null until the first section gives its capacity. */
   #retryWindow: RetryWindow | null = null;
   #currentSectionKind: SectionKind = "revisions";
-  /** The log index of the last request or call that was loaded. It is reset when the kind of section changes. */
+  /**
+   * The log index of the last retry record (a request or a routed call) that was loaded, to check that the indexes
+   * ascend. It is reset when the kind of section changes.
+   */
   #lastRetryLogIndex = 0;
 
   /** `appliedIndex`: the log index of the last entry that the state contains. */

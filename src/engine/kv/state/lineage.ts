@@ -12,7 +12,7 @@
  */
 import { crc32 } from "node:zlib";
 
-/** The number of lineage samples to keep. A term adds about two. */
+/** The number of lineage samples to keep. Each Raft term adds about two: at its no-op, and at the entry after that. */
 export const MAX_LINEAGE_SAMPLES = 512;
 
 /** The fields of a Raft entry that the lineage checksum covers. */
@@ -36,7 +36,10 @@ export interface Lineage {
   readonly checksum: number;
   /** The lineage samples, oldest first. Empty before the first command of cluster version 4. */
   readonly samples: readonly LineageSample[];
-  /** Whether the next entry is sampled even if it is a command. */
+  /**
+   * Whether to save a sample at the next log entry even if it is a command. Entries without a command are sampled
+   * anyway, and set this flag so that the entry after them is sampled too.
+   */
   readonly shouldSampleNextEntry: boolean;
 }
 

@@ -11,8 +11,8 @@ export type Scalar = string | number | null;
 const SCALAR_OVERHEAD_CHARS = 8;
 
 /**
- * A skipped item counts as this many characters towards a section's length. This limits the work for one section to
- * 1,024 skipped items.
+ * Each null item that `packSections` skips counts as this many characters towards a section's length. A section
+ * therefore ends after at most 1,024 skipped items, which limits the time that it takes to produce.
  */
 const SKIPPED_ITEM_COST_CHARS = TARGET_SECTION_CHARS / 1024;
 

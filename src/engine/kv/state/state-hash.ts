@@ -11,8 +11,8 @@ import { stampFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
 /**
- * Hashing yields after this many bytes, which take 1 to 2 ms. Each item also counts as `ITEM_OVERHEAD_BYTES`, so a step
- * covers at most 1,024 items.
+ * Hashing yields after this many bytes, which take 1 to 2 ms. Each item is charged `ITEM_OVERHEAD_BYTES` on top of its
+ * size, so a step covers at most 1,024 items.
  */
 const BYTES_PER_STEP = 1024 * 1024;
 const ITEM_OVERHEAD_BYTES = 1024;

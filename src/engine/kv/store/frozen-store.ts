@@ -41,12 +41,12 @@ export class FrozenStore {
   /** Releases the pinned revision or the segments. Idempotent. */
   readonly release: () => void;
   readonly #store: RevisionStore;
-  /** Caches the search in `stampBlocks`: the first revision of each block that it found. */
+  /** The first revision of each block that `stampBlocks` has found, cached so that it searches only once. */
   #cachedStampBlockStarts: readonly Revision[] | null = null;
 
   /**
-   * `needs` names the data that the caller will read. The store keeps that data until `release` is called. Segments can
-   * be frozen only between transactions.
+   * `needs` names the data that the caller will read. The store keeps that data until `release` is called. If `needs`
+   * is "segments", no transaction may be in progress.
    */
   constructor(
     store: RevisionStore,
@@ -106,9 +106,9 @@ export class FrozenStore {
   }
 
   /**
-   * Finds the stamp blocks (times and authors) that cover the history and the older versions in `base`. The newest
-   * block is left out, because `stamps` holds it. Returns a function that reads the blocks in order. Reading throws
-   * RaftKvError if a block is damaged.
+   * Finds the stamp blocks that hold the times and authors of all changes in the history, and of the older key versions
+   * whose ids are in `base`. The newest block is left out, because `this.stamps` holds it. Returns a function that
+   * reads the blocks in order. Reading throws RaftKvError if a block is damaged.
    */
   *stampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;

@@ -32,7 +32,7 @@ export class PositionHints {
   }
 }
 
-/** FNV-1a, with its high bits mixed into the low ones. */
+/** Hashes the last bytes of a key with FNV-1a, and mixes the high bits of the result into the low ones. */
 export function positionHintHash(key: ByteString): number {
   let hash = key.length;
   for (let at = Math.max(0, key.length - THRESHOLDS.hintHashedBytes); at < key.length; at++)
