@@ -35,8 +35,9 @@ export async function commitMembershipChange(
 }
 
 /**
- * Records the id of a member that is about to be removed. If a new member reused the id, a retry of the removal would
- * remove that new member. Callers need not wait for the commit, because this entry precedes the removal in the log.
+ * Records the id of a member that is about to be removed, so that no new member gets that id. Otherwise a retry of the
+ * removal could remove the new member. Callers need not wait for the record to commit, because it precedes the removal
+ * in the log.
  */
 export function preventMemberIdReuse({ node }: Pick<ChangeContext, "node">, id: MemberId): void {
   if (memberOf(node.status().configuration, id) === null) return;

@@ -58,7 +58,7 @@ export interface CallPipeline {
   readonly guard?: Pick<AuthGuard, "check"> | null;
 }
 
-/** etcd's Lock and Election services report errors with these statuses as UNKNOWN, and keep only the text. */
+/** etcd's Lock and Election services replace these statuses with UNKNOWN, and keep only the error's message. */
 const STATUSES_REPORTED_AS_UNKNOWN: ReadonlySet<number> = new Set([
   STATUS.invalidArgument,
   STATUS.notFound,

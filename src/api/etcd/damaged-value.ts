@@ -5,15 +5,19 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
 const MAX_REPAIR_WAIT_MS = 7000;
-/** The wait ends this long before the call's deadline, so that the client is told of the damage instead of timing out. */
+/**
+ * A call stops waiting for a repair this long before its deadline, so that the client gets an error about the damaged
+ * value instead of a timeout.
+ */
 const DEADLINE_MARGIN_MS = 200;
 
 /** A streamed response yields this empty chunk to pause sending while a damaged value is being repaired. */
 export const AWAITING_REPAIR_CHUNK: Uint8Array = new Uint8Array(0);
 
 /**
- * Returns AWAITING_REPAIR_CHUNK if `error` reports a damaged value that is still being fetched from another member. Throws
- * otherwise. A paused response is polled in every event loop turn, so it may only wait for a few seconds.
+ * Returns AWAITING_REPAIR_CHUNK if `error` reports a damaged value that is still being fetched from another member.
+ * Throws otherwise, and also once the fetch is overdue, which takes a few seconds. A longer wait would be costly,
+ * because a paused response is polled in every event loop turn.
  */
 export function awaitingRepairChunkOrThrow(error: unknown): Uint8Array {
   if (error instanceof DamagedValue && error.copySearchState === "sought") return AWAITING_REPAIR_CHUNK;

@@ -7,7 +7,10 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, etcdMemberIdOf, type InheritedEtcdIds } from "../../engine/storage/member-ids.ts";
 import { encodeFields, type OutgoingEtcdMessage, type EtcdMessages } from "../../net/wire/etcd-codec.ts";
 
-/** The etcd version that the API reports. Some clients parse each part as a number. */
+/**
+ * The etcd version that the API reports. It must have no suffix, because some clients parse each dot-separated part as
+ * a number.
+ */
 export const ETCD_VERSION = "3.7.0";
 
 /** Returns the revision in the header of a response. */

@@ -192,8 +192,10 @@ export class StoreAccess {
   }
 
   /**
-   * Commits a write, and calls `respond` to encode the response. A large result is passed unencoded as `long`. It
-   * refers to data in the store, so `respond` must read it synchronously or pin its revision. May throw GrpcError.
+   * Commits a write, and calls `respond` to encode the response. May throw GrpcError.
+   *
+   * If the result is large, `respond` receives it unencoded, in the parameter `long`. Such a result refers to data in
+   * the store, so `respond` must read it synchronously or pin its revision.
    */
   writeAndRespond<R>(
     call: StoreCaller,

@@ -60,7 +60,10 @@ const MAX_UNCHUNKED_BYTES = 512 * 1024;
  */
 const CHUNK_BYTES = 32 * 1024;
 
-/** A line of a streamed response is sent as one HTTP chunk up to this size, because some clients parse each chunk separately. */
+/**
+ * In a streamed response, a JSON line up to this size is never split across HTTP chunks, because some clients parse
+ * each chunk separately.
+ */
 const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
 
 /**

@@ -306,7 +306,8 @@ function fieldBoundsAt(
 ): { readonly tag: number; readonly start: number; readonly end: number } {
   const cursor = new MessageCursor(bytes, at);
   const tag = cursor.readInteger();
-  // Either a length or the value itself: etcd's responses have only length-delimited and varint fields.
+  // etcd's responses have only length-delimited and varint fields. A tag is therefore always followed by a varint,
+  // which is either the field's length or its value.
   const value = cursor.readInteger();
   return { tag, start: cursor.offset, end: cursor.offset + ((tag & 7) === LENGTH_DELIMITED ? value : 0) };
 }

@@ -31,7 +31,10 @@ export class Audit {
     this.#clock = clock;
   }
 
-  /** Runs `attempt`, and remembers `author` meanwhile, so that the resulting journal event names the client that requested it. */
+  /**
+   * Runs `attempt`, which makes the change `subject`. While it runs, `authorOf(subject)` can find `author`, so that the
+   * change's journal event names the client that requested the change.
+   */
   async runWithAuthor<Outcome extends { readonly kind: string }>(
     subject: AuditedChange,
     author: ByteString,

@@ -90,7 +90,10 @@ export function encodeEvent(event: JournalEvent): string {
   );
 }
 
-/** Parses journal records. Skips those that are not valid events, as when a different file was copied over the journal. */
+/**
+ * Parses journal records, and skips those that are not valid events. Such records occur, for example, if the journal
+ * was overwritten with a different file.
+ */
 export function decodeEvents(records: readonly string[]): readonly JournalEvent[] {
   return records.flatMap((json) => {
     try {

@@ -48,7 +48,7 @@ export class Journal {
   #eventList = new EventList();
   #file: RecordFile | null = null;
   #lastEventNumber = 0;
-  /** For each topic, the id of the event in which repeats are currently counted. */
+  /** Maps each topic to the id of its current summary, which is the event that counts the topic's repeats. */
   readonly #summaryIdByTopic = new Map<string, string>();
   readonly #unsavedSummaries = new Map<string, JournalEvent>();
   #saveTimer: Timer | null = null;

@@ -154,8 +154,9 @@ class OutageTracker {
       case "alarmEnded":
         return true;
       default:
-        // The outage began with a closed port, so the member's process did end. This event must come from the restarted
-        // process, which may record other events before it records the crash.
+        // An event during an outage normally shows that the member has not crashed. But if its port was closed
+        // ("gone"), its process did end. The event then comes from the restarted process, which may not have recorded
+        // the crash yet.
         if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_WINDOW_MS)
           this.#outagesWithoutCrash.add(open);
@@ -180,7 +181,8 @@ function mergeIntoOutage(open: Incident, later: Incident): boolean {
         text: CRASH_TEXTS[open.cause] ?? "stopped responding, and crashed then or later",
       });
     if (later.kind === "noLeader") return complete(PARTITION_EVENT_FIELDS);
-    // Allow a gap, because "unreachable" is dated at the last contact, up to a heartbeat before the member stopped.
+    // Merge the two events even if their times differ slightly. An "unreachable" event has the time of the last
+    // contact, which can be up to one heartbeat interval before the member stopped.
     if (["stopped", "failed", "paused"].includes(later.kind) && later.timeMs - open.timeMs < 1000)
       return complete({ ...later, timeMs: open.timeMs });
   }
@@ -209,7 +211,8 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
     const leader = event.formerLeader ?? (former?.term === event.term - 1 ? former.member : undefined);
     const loss = losses.find((each) => each.member === leader && isCauseOfElection(each, event));
     if (loss !== undefined) {
-      // A crash that no peer noticed is dated at the restart, so it cannot show how long there was no leader.
+      // If no peer noticed a crash, its event has the time of the member's restart. That time cannot be used to compute
+      // how long the cluster had no leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
       if (mayHaveMissedLeaderLoss(loss, event))
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);
@@ -239,8 +242,8 @@ function mayHaveMissedLeaderLoss(
 function isCauseOfElection(loss: JournalEvent, election: JournalEvent): boolean {
   if (mayHaveMissedLeaderLoss(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
-  // A leader can stay in office after a pause or a transfer request. Such an event therefore explains the election only
-  // if the new leader observed a matching cause.
+  // A leader can remain the leader after a pause or a transfer request. Such an event therefore explains the election
+  // only if the new leader observed the matching cause: "silent" for a pause, and "transfer" for a request.
   if (loss.kind === "paused" && (cause !== "silent" || loss.lastMs < timeMs)) return false;
   if (loss.cause === "requested" && cause !== "transfer") return false;
   if (leaderlessMs === undefined) return loss.kind !== "resigned";

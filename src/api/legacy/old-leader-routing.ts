@@ -77,8 +77,8 @@ class OldLeaderLink implements LeaderLink {
   constructor(parts: RoutingDependencies, connect: OldLeaderConnector) {
     this.#dependencies = parts;
     this.#connect = connect;
-    // These retry ids need a different session id than normal routing, which uses `routerId`. Because `routerId` is
-    // random, `routerId + 1` is just as unlikely to collide with another process's id.
+    // Normal routing uses `routerId` as the session id of its retry ids, so this allocator needs a different one.
+    // `routerId` is random, so `routerId + 1` is just as unlikely to collide with another process's id.
     this.#retryIdAllocator = new CallIdAllocator(parts.routerId + 1);
   }
 
@@ -122,8 +122,8 @@ class OldLeaderLink implements LeaderLink {
   }
 
   /**
-   * Wraps `settle` to detect a leader of release 0.1, which replies with UNIMPLEMENTED. The routing layer retries after
-   * a pause, and the retry is sent as a client request.
+   * Wraps the reply callback `settle` to detect a leader of release 0.1, which answers Forward and AskLeader with
+   * UNIMPLEMENTED. When the routing layer retries after a pause, this adapter sends the client's request instead.
    */
   #withOldLeaderDetection<R>(
     to: MemberId,

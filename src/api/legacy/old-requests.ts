@@ -30,7 +30,7 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
     case "put":
       return encodeEtcdRequest(RPC.KV.Put, "PutRequest", { key: command.key, value: command.value });
     case "operation": {
-      // A RequestOp has the request as its only field.
+      // `encodeOperation` wraps the request in a RequestOp, which has no other field. Unwrap it.
       const cursor = new MessageCursor(encodeOperation(command.operation));
       cursor.nextTag();
       return [OPERATION_METHODS[command.operation.kind].path, cursor.readBytes()];

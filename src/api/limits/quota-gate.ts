@@ -121,8 +121,9 @@ export class QuotaGate implements ProposalQuotaGate {
     // A new leader cannot judge the usage until it has applied the entries of earlier terms.
     if (node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
     const most = grossGrowth(store, limit.name, possible.putBytesByKey)[quota];
-    // A partly applied entry may have deleted a key that the store still shows, and in-flight writes may already use
-    // the freed quota. Overwriting that key would seem to add nothing, but could exceed the quota.
+    // A put that overwrites a key normally needs no more quota. But a partly applied entry may have deleted the key,
+    // although the store still shows it, and in-flight writes may already use the freed quota. The put would then
+    // create the key again, and could exceed the quota.
     const mayBeSpent = machine.isApplying && this.#inFlightGrowthForLimit(limit)[quota] > 0;
     if (most === 0 && !mayBeSpent)
       return this.#mayReuseFreedQuota(possible, limit, quota) ? "later" : "admitted";
@@ -142,8 +143,8 @@ export class QuotaGate implements ProposalQuotaGate {
     if (growth > 0 && growth > remainingQuota) return "refused";
     // A dry run must not delay the write. Return "refused" instead, which a dry run only counts and logs.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
-    // The write fits only if its comparisons select the predicted branch, and it frees the predicted space. Retry later
-    // if an in-flight write changes a key on which these predictions depend.
+    // The write fits the quota only if two predictions hold: which branch it takes, and how much space it frees. Retry
+    // later if an in-flight write changes a key on which these predictions depend.
     const relied = [
       ...possible.comparedRanges,
       ...likely.deletedRanges,
@@ -153,8 +154,9 @@ export class QuotaGate implements ProposalQuotaGate {
   }
 
   /**
-   * Returns whether this write puts a key that an in-flight write may shrink or delete. The in-flight write may fit the
-   * quota only because it frees the key's space, which this write would use again.
+   * Returns whether this write may use quota that an in-flight write relies on. An in-flight write may have been
+   * admitted only because it frees space by shrinking or deleting a key. Putting that key again would take the space
+   * back.
    */
   #mayReuseFreedQuota({ putBytesByKey }: WriteEffect, limit: Limit, quota: QuotaMeasure): boolean {
     const reserved = this.#inFlightGrowthForLimit(limit)[quota];

@@ -26,8 +26,8 @@ import { reportsErrorsInReply } from "../calls/pipeline.ts";
 import { CALL_OVERHEAD_BYTES } from "../../net/grpc/server/call-memory.ts";
 
 /**
- * The maximum total size of the requests that wait for rate limits. Further calls are rejected, because leaving their
- * requests unread would block their connections.
+ * The maximum total size of the requests that wait for rate limits. Further calls are rejected. They cannot wait with
+ * their requests unread, because that would block their connections.
  */
 const MAX_WAITING_BYTES = 64 * 1024 * 1024;
 /**

@@ -92,7 +92,10 @@ export class RateQueue {
     new Set<RateQueueWaiter>(),
   ] as const;
   #nextPriorityAdmissionAtMs = -Infinity;
-  /** The first waiting call of each other member. */
+  /**
+   * For each other member that has reported waiting calls: when its oldest call began to wait (`sinceMs`), and when the
+   * report expires (`untilMs`).
+   */
   readonly #oldestWaiterByPeer = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
   /**
    * The admitted calls whose response size is still unknown. The value is the time at which the call stops counting
@@ -142,7 +145,10 @@ export class RateQueue {
     return (amount ?? this.#lastResponseBytes ?? 0) / this.#tokensPerMs;
   }
 
-  /** Returns whether the limit requires a new call to wait. The result can be true in a dry run too. */
+  /**
+   * Returns whether a new call would have to wait if the limit were enforced. The result can therefore be true for a
+   * dry-run limit too.
+   */
   wouldDelay(waiter: RateQueueWaiter): boolean {
     return !this.#isLimitRemoved && (this.#waiters.size > 0 || this.#msUntilAdmission(waiter) > 0);
   }
@@ -247,8 +253,8 @@ export class RateQueue {
   }
 
   /**
-   * Returns the next deletion that may skip the queue. Returns undefined if there is none, or if no other calls wait at
-   * any member.
+   * Returns the next deletion that may skip the queue. Returns undefined if no deletion is waiting, or if there is no
+   * call to overtake, either here or at another member.
    */
   #nextPrioritizedDelete(nowMs: number): RateQueueWaiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
@@ -280,9 +286,9 @@ export class RateQueue {
   }
 
   /**
-   * Returns how many tokens this member leaves in the bucket for members that have lower ids and waiting calls. The
-   * result is expressed as milliseconds of refill time. Without this staggering, all members would spend the same
-   * tokens at once, and calls would be admitted in bursts.
+   * Returns how many tokens this member leaves in the bucket for other members, expressed as milliseconds of refill
+   * time. Among the members with waiting calls, a higher id leaves more tokens, so the members take turns. Otherwise
+   * they would all spend the same tokens at once, and calls would be admitted in bursts.
    */
   #refillMsReservedForPeers(nowMs: number): number {
     let [waiting, lower] = [1, 0];

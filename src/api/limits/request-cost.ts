@@ -101,8 +101,8 @@ function accessesByBranch(operation: KvOperation, store: Store): RequestCost["br
   if (operation.kind !== "transaction") return [listChargedAccesses(operation, store)];
   const success = operation.success.flatMap((each) => listChargedAccesses(each, store));
   const failure = operation.failure.flatMap((each) => listChargedAccesses(each, store));
-  // Do not charge single-key reads in the failure branch. Kubernetes writes with a "put, or else get" transaction,
-  // which must not queue at a read limit behind a flood of range reads.
+  // If the success branch writes, do not charge for single-key reads in the failure branch. Kubernetes sends its writes
+  // as "put, or else get" transactions, and they must not wait for a read limit behind a flood of range reads.
   if (success.some(({ isWrite }) => isWrite))
     return [success, failure.filter(({ isWrite, bytes }) => isWrite || bytes === null)];
   const isReadOnly = !failure.some(({ isWrite }) => isWrite);

@@ -12,10 +12,7 @@ import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
-/**
- * When a write's quota usage is predicted, at most this many deleted keys are subtracted. Scanning more would stall the
- * leader.
- */
+/** The most deleted keys that are scanned to predict how much quota a write frees. Scanning more would stall the leader. */
 const MAX_COUNTED_DELETED_KEYS = 10_000;
 /** The most steps spent predicting which branch a transaction takes. Beyond that, both branches count against the quota. */
 const MAX_BRANCH_PREDICTION_STEPS = 4;

@@ -13,7 +13,10 @@ import { MAX_TOP_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";
 import { METHODS } from "../../net/methods.ts";
 import { summarizeKeyOperation } from "./key-uses.ts";
 
-/** This many calls per second, and as many failures, are counted exactly. The rest are sampled at random. */
+/**
+ * In each second, up to this many calls are counted exactly, and further calls are sampled at random. Failed calls have
+ * an additional allowance of the same size.
+ */
 const SAMPLE_ABOVE_CALLS_PER_SECOND = 1000;
 const DEFAULT_CALLS_PER_SAMPLE = 16;
 /** The target sample size for a second that follows one with more than SAMPLE_ABOVE_CALLS_PER_SECOND calls. */
@@ -25,13 +28,13 @@ const SAMPLE_BELOW_CALL_BYTES = 32 * 1024;
 const RECENT_TABLE_LIMITS = { seconds: 6, rows: 256 };
 const MAX_ROWS_IN_OLD_TABLES = 64;
 
-/** With more open watches than this, their prefixes are sampled. */
+/** If more watches than this are open, their load per key prefix is estimated from a sample of the watches. */
 const SAMPLE_ABOVE_WATCH_COUNT = 4000;
 
 export interface LoadAccountingParts {
   readonly finishedCalls: FinishedCallPublisher;
   readonly clock: Pick<Clock, "setTimer">;
-  /** Returns the wall-clock time. Seconds are aligned to it, so that all members report the same window. */
+  /** Returns the wall-clock time. Load is counted per wall-clock second, so that all members report on the same period. */
   readonly timeOfDay: () => number;
   /** Returns an integer from `min` to `max`. */
   readonly randomInt: (min: number, max: number) => number;
@@ -75,7 +78,10 @@ export class LoadAccounting {
     return { windowMs, tables };
   }
 
-  /** Adds the load of all finished seconds not yet collected to `tables`. With `isLast`, also adds the current second. */
+  /**
+   * Adds to `tables` the load of each finished second that no earlier call has collected. If `isLast` is true, the
+   * current second is added too.
+   */
   collectNewLoadInto(tables: LoadTables, isLast: boolean): void {
     for (const second of this.#perSecondBuckets) {
       if (second.isCollected || (second.tables === this.#currentSecondTables && !isLast)) continue;
@@ -86,8 +92,8 @@ export class LoadAccounting {
 
   stop(): void {
     this.#endOfSecondTimer?.cancel();
-    // A call that finds no current tables starts a timer. Set dummy tables, so that calls that end after the stop start
-    // none.
+    // Keep calls that end after the stop from starting a new timer. A call starts one only if this field is null, so
+    // fill the field with dummy tables.
     this.#currentSecondTables = new LoadTables();
   }
 
@@ -153,7 +159,8 @@ export class LoadAccounting {
     this.#failuresLeftBeforeSampling = SAMPLE_ABOVE_CALLS_PER_SECOND;
     this.#callsThisSecond = 0;
     this.#currentSecondTables = null;
-    // Begin the next second now, so that its timer switches sampling off even if no call arrives.
+    // Only the timer at the end of a second can switch sampling off again. Begin the next second now, so that this
+    // timer runs even if no call arrives.
     if (isBusy) this.#beginSecond();
   }
 

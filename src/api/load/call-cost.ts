@@ -98,8 +98,8 @@ export function accessedKeyPrefix({ key, rangeEnd }: KeyOperationSummary): ByteS
   if (rangeEnd === "") return key;
   if (rangeEnd === "\0") return "";
   const length = commonKeyPrefixLength(key, rangeEnd);
-  // Recognise a prefix scan by its range end, because later pages start at other keys. A scan of "/a/" always ends at
-  // "/a0".
+  // Recognise a prefix scan by its range end. In a paginated scan of "/a/", each page starts at a different key, but
+  // every page has the range end "/a0".
   const endsPrefix =
     rangeEnd.length === length + 1 && rangeEnd.charCodeAt(length) === key.charCodeAt(length) + 1;
   return key.slice(0, endsPrefix ? length + 1 : length);

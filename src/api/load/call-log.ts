@@ -15,7 +15,10 @@ import type { CallListener, FinishedCall } from "./finished-calls.ts";
 import { isSendingLargeResponse, onResponseSent } from "./long-answers.ts";
 import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 
-/** Methods that block by design, and are never logged as slow. Status waits for members that are down. */
+/**
+ * Methods that block by design, and are never logged as slow. The frontend's Status method is one of them, because it
+ * waits for members that are down.
+ */
 const BLOCKING_PATHS = methodPathsWhere(
   ({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path,
 );

@@ -18,7 +18,10 @@ export interface LoadWindow {
 const MAX_SENT_ROWS = 400;
 
 export class LoadTables {
-  /** The total load. If it is an estimate, so is every row, because sampling may have missed any call. */
+  /**
+   * The total load. If it is an estimate, then calls were sampled. Every row is then an estimate too, because the
+   * skipped calls may belong to any row.
+   */
   readonly total = new LoadCounters();
   readonly clients = new ClientTable();
   readonly hosts = new ClientTable();

@@ -62,8 +62,8 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
     const content = { kind: "auth", change: await changeOf(request) } as const;
     rememberAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
-    // Wait until the users are on disk. Otherwise, after a power failure, the frontend could accept StartRaft calls
-    // without a login although authentication is enabled.
+    // Wait until the users file is saved. While no server runs, the frontend reads that file to authorize StartRaft
+    // calls. If a power failure left the file outdated, the frontend could accept such calls without a login.
     await access.waitForSave(context.waitUntilUsersSaved());
     return response;
   });

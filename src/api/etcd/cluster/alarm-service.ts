@@ -63,11 +63,11 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
       return respond([alarm]);
     }
     rights.check(call, NO_PERMISSIONS_REQUIRED);
-    // Fail if this member is stalled. "etcdctl endpoint health" uses this call to detect a stall, because etcd sends
-    // the call through the Raft log.
+    // Fail if this member is stalled. In etcd, the Alarm call goes through the Raft log, so it times out on a stalled
+    // member. "etcdctl endpoint health" relies on that to detect a stall.
     if (node.health.stallCause !== null) throw etcdError("request timed out");
-    // If this member's disk is full, answer locally to report that. Otherwise ask the leader, whose full disk would
-    // stop all writes.
+    // A full disk is listed as a NOSPACE alarm. If this member's disk is full, answer locally, so that the list shows
+    // it. Otherwise ask the leader, because a full disk there would stop all writes.
     const { diskFull } = node.status();
     if (diskFull) await access.waitForRestartCatchUp(call);
     const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_PERMISSIONS_REQUIRED);

@@ -26,7 +26,10 @@ import type { ByteString } from "../../../base/byte-string.ts";
 /** The timeout for probing a peer address. A busy server must have time to reply, but etcdctl waits only 5 s in total. */
 const PROBE_TIMEOUT_MS = 2000;
 const PROBE_PAUSE_MS = 300;
-/** An occupied address is probed this many times, because a removed member needs about a second to stop. */
+/**
+ * How many times an address is probed before it counts as occupied. It may belong to a member that has just been
+ * removed, and such a member needs about a second to stop.
+ */
 const MAX_ADDRESS_PROBES = 8;
 const MAX_PEER_URLS = 16;
 
@@ -117,7 +120,8 @@ const updateMember: MemberChangeHandler = async (context, request) => {
     await requireFreeAddress(context, id, address);
     await commitChangeOrThrow(context, { kind: "move", id, address });
   }
-  // Passing an author produces an audit event. If the address changed, the commit above has already produced one.
+  // Passing an author produces an audit event. Omit the author if the address has changed, because the "move" above has
+  // already produced that event.
   await recordAttributes(context, id, { peerUrls }, member.address === address ? context.author : undefined);
   return { members: toEtcdMembers(context.members) };
 };
@@ -168,9 +172,9 @@ async function recordAttributes(
 }
 
 /**
- * Stores all members' peer URLs if `newUrls` would mix http and https in the cluster. Earlier releases did not store
- * every URL. The scheme of a missing URL is inferred from this member's flags, which only works if all members use the
- * same scheme.
+ * Stores the members' missing peer URLs, if `newUrls` would mix http and https in the cluster. URLs can be missing
+ * because earlier releases did not store all of them. The scheme of a missing URL is inferred from this member's flags,
+ * which is correct only while all members use the same scheme.
  */
 async function recordMissingPeerUrls(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
   const members = context.members.listWithoutRecordedUrls();

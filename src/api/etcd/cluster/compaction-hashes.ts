@@ -35,7 +35,10 @@ class StoreHashes {
 export class CompactionHashes {
   readonly #machine: StateReader;
   readonly #queue: TurnQueue;
-  /** Hashes are kept per store, because a standby that loads its source gets a new store with a different history. */
+  /**
+   * Hashes are kept per store. When a standby loads a copy of its source cluster, it gets a new store with a different
+   * history, for which the old hashes are wrong.
+   */
   readonly #hashesByStore = new WeakMap<StoreReader, StoreHashes>();
   #isStopped = false;
 
@@ -56,8 +59,9 @@ export class CompactionHashes {
   /** Saves the hash of a revision that is about to be compacted. Without `mayCompute`, only a cached HashKV result is saved. */
   saveHashBeforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
-    // Save no hashes while the cluster version is old. In such a cluster, `raftkv check` may compare HashKV results,
-    // and needs all members to report the same compacted revision.
+    // Save no hashes if the cluster version is too old for lineage checksums. In such a cluster, `raftkv check` may
+    // compare HashKV results, which requires all members to report the same compacted revision. A saved hash would
+    // report an earlier one.
     if (clusterInfo.version < MIN_VERSION_FOR_LINEAGE) return;
     const { cachedHashKvResults, compactionHashes } = this.#hashesOf(store);
     const answer = cachedHashKvResults.get(revision);

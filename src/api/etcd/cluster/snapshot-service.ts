@@ -32,7 +32,7 @@ import type { ServedMethod } from "../../calls/pipeline.ts";
 
 /** How long a snapshot waits for a leader: enough for an election. */
 const LEADER_WAIT_MS = 2000;
-/** How long a member that has a leader may take to catch up. */
+/** How long a Snapshot call waits for this member to catch up with the leader before the call fails. */
 const CATCH_UP_TIMEOUT_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
 const IDLE_TIMEOUT_MS = 5 * 60_000;
@@ -158,7 +158,7 @@ async function pinSnapshotState(
     const index = machine.appliedIndex;
     if (index === 0 || configuration.length === 0)
       throw new GrpcError(STATUS.unavailable, "this member has no data yet: ask another one");
-    // The term is unknown while a leader's snapshot is about to replace the state.
+    // `termAt` returns null if a snapshot from the leader is about to replace this member's state. In that case, wait.
     const term = node.termAt(index);
     if (term !== null && !machine.isApplying) {
       const header = { clusterId, position: { index, term }, configuration };

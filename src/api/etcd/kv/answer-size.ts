@@ -1,6 +1,6 @@
 /**
- * Estimates the size of responses that are built before the client can receive them, to limit how many such calls run
- * at once.
+ * Estimates response sizes for calls that build their response before the client can receive it. Such responses wait in
+ * memory, so the estimates are used to limit how many of these calls run at once.
  */
 import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { DELETE_RANGE_REQUEST, PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";

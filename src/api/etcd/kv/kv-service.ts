@@ -67,8 +67,9 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
 }
 
 /**
- * Creates the Compact method. A standby refuses a compaction that carries retry ids, which routing adds to a client's
- * write. On a standby, the request is therefore passed to the leader, which proposes the compaction without retry ids.
+ * Creates the Compact method. Normally a compaction is routed like any other write, which gives it retry ids. But a
+ * standby refuses compactions that have retry ids. On a standby, the request is therefore passed to the leader, which
+ * proposes the compaction without them.
  */
 function compactMethod(context: EtcdContext): ServedMethod {
   const { access, headers, machine, rights } = context;
@@ -229,8 +230,8 @@ async function authorizeTransaction(
   call: ServerCall,
   operation: TxnOperation,
 ): Promise<void> {
-  // An error about a limit reveals how many keys a range has. An unauthorised caller could use such counts to guess key
-  // names.
+  // Permissions come first because the error for an exceeded limit reveals how many keys a range has. An unauthorised
+  // caller could use such counts to guess key names.
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, context.machine.store);
   try {
     context.rights.check(call, needs);
@@ -321,7 +322,8 @@ function answerRange(
   if (found === null || !found.versions.allValuesFitIn(MAX_EAGER_ENCODE_BYTES))
     return executeRead(context, call, operation);
   try {
-    // Reply synchronously. Through a promise, the response would wait for all other reads of the same ReadIndex batch.
+    // Reply synchronously. If the response were returned through a promise, it would be sent only after all other reads
+    // of the same ReadIndex batch had run.
     call.reply(headers.encodeResponseWithWriter(found.revision, (out) => writeResult(out, found)));
   } catch (error) {
     if (error instanceof DamagedValue) return executeRead(context, call, operation);

@@ -1,5 +1,5 @@
 /**
- * Checks that the stored values that an operation needs are readable, before the operation is proposed. An operation
+ * Before an operation is proposed, checks that the stored values it needs can be read. An operation
  * needs the values that it sorts by, or compares with "greater" or "less". If one of them were lost, the log entry
  * could not be applied and would block all later entries.
  *

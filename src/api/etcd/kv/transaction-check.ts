@@ -11,8 +11,8 @@ import {
 } from "../../../net/requests/request-limits.ts";
 
 /**
- * Returns the maximum number of range scans in a transaction that may cover the same key. Only nested transactions can
- * exceed this limit. It exists because scans block later writes, and are repeated when the log is replayed.
+ * Returns how many of a transaction's range scans may cover the same key. Scans are limited because they block later
+ * writes, and are repeated when the log is replayed. Only nested transactions can exceed the limit.
  */
 export function maxScansPerKey({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);

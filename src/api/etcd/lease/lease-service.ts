@@ -32,16 +32,17 @@ const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
 /**
- * The leader sends this reply to have a renewal retried. It does so when it cannot commit the reset of a lease's saved
- * remaining TTL, usually because it has stepped down.
+ * The leader sends this reply to have a renewal retried. If a lease's remaining TTL has been saved, a renewal must
+ * commit an entry that clears the saved value. This reply means that the commit failed, usually because the leader has
+ * stepped down.
  */
 const RETRY_RENEWAL_REPLY = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
 
-// If a field occurs twice in the request, use the first value. A follower of an older release checks permissions for
-// the first value, and forwards the request unchanged.
+// These decoders return the first value if a field occurs twice. The leader must use that value, because a follower of
+// an older release checks permissions only for the first value, and forwards the request unchanged.
 const decodeRequestedLeaseId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
 const decodeWantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
@@ -101,8 +102,8 @@ function timeToLiveHandler({
     const { ID: id, keys: hasKeys } = request;
     const needs = (): Iterable<RequiredPermission> =>
       hasKeys ? readPermissionsFor(machine.store.leases.get(id)?.keys ?? []) : [];
-    // Encode the request again instead of forwarding its bytes. If it contained two lease ids, the leader could
-    // otherwise answer for a lease whose permissions were not checked.
+    // Encode the request again instead of forwarding the client's bytes, which could contain the lease id field twice.
+    // The leader might then answer for a different lease than the one whose permissions this member checks.
     const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
     return Buffer.concat([headers.encodeHeaderField(machine.revision), fields]);
   };
@@ -115,8 +116,9 @@ function listLeasesHandler({ machine, headers, access, queue, rights }: EtcdCont
       for (const { keys } of machine.store.leases.all()) yield* readPermissionsFor(keys);
     }
     if (rights.isAuthEnabled) await access.waitForRestartCatchUp(call);
-    // The permission check covers the keys of all leases. A partly applied log entry may have detached some of those
-    // keys, so in that case wait for the entry with a linearizable read.
+    // The caller needs read permission for the keys of all leases. A partly applied log entry may have detached keys
+    // from their leases, and the check would miss those keys. A linearizable read waits until the entry is fully
+    // applied.
     await (rights.isAuthEnabled && machine.isApplying
       ? access.prepareLinearizableRead(call, needs)
       : access.prepareSerializableRead(call, needs));

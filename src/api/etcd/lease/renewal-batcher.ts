@@ -41,7 +41,10 @@ export class RenewalBatcher {
     this.#clock = clock;
   }
 
-  /** Returns the renewal function for one stream. That function passes the new TTL to `answer` and resolves to the result. */
+  /**
+   * Returns the function that renews leases for one stream. After a renewal, that function calls `answer` with the
+   * lease's new TTL, and resolves to the value that `answer` returns.
+   */
   createStreamRenewer({
     renew,
     mayBatchRenewal,

@@ -50,7 +50,10 @@ const INTERNAL_CALLER: StoreCaller = {
   record: new CallRecord(),
 };
 
-/** Returns the stream's caller without its deadline. A write that timed out could leave a key that blocks the queue. */
+/**
+ * Returns the caller to use for writes to the queue: the stream's client, but without a deadline. A write that timed
+ * out could still commit, and leave a key that blocks the queue.
+ */
 function callerForQueueWrites({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
   // Hide the call's retry ids. One Lock or Campaign call makes several writes, and with the same ids the later writes
@@ -210,7 +213,8 @@ export async function commitQueueTransaction(
   const cursor = new MessageCursor(encodeOperation(transaction));
   cursor.nextTag();
   const request = cursor.readBytes();
-  // Decode the request to validate it. An undecodable log entry, such as one without a key, would stop every member.
+  // Decode the request to validate it. An invalid request, such as one with an empty key, would become a log entry that
+  // cannot be decoded, and that would stop every member.
   const operation = decodeWithinLimits(request, (fields) => decodeTransaction(fields));
   return access.write(caller, { kind: "operation", operation });
 }

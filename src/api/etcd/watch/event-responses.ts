@@ -125,7 +125,10 @@ export class WatchResponseEncoder {
   #lastFilteredChanges: ChangeList | null = null;
   /** Caches the result of filtering `#lastFilteredChanges`, for each combination of watch options (`watchOptionsKey`). */
   readonly #filteredEventsByOptions = new Map<number, FilteredEvents>();
-  /** Recently encoded chunks, oldest first. With a Map, deleted chunks would stay in memory until a full garbage collection. */
+  /**
+   * Recently encoded chunks, oldest first. This is an array because a Map would keep deleted chunks in memory until a
+   * full garbage collection.
+   */
   readonly #cachedChunks: { readonly number: number; readonly bytes: Buffer }[] = [];
   #cachedBytes = 0;
   #nextChunkId = 0;
