@@ -165,8 +165,8 @@ export class ClusterSecret {
     const [time = ""] = proof.split(".", 1);
     const since = listenStartByPort.get(port);
     if (key === null || since === undefined) return false;
-    // The wall clock may have been adjusted since listening began. Compute the start time by the current clock too, and
-    // use the earlier of the two.
+    // A proof must not be older than the time at which this port began to listen. The wall clock may have been adjusted
+    // since then, so also compute that time from the current clock, and use the earlier of the two values.
     const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
     const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
     if (!hasListened) return false;

@@ -45,7 +45,7 @@ export class KnownUsers {
   /**
    * Temporarily overrides this server's users and roles, without saving the overrides.
    * - `users` is another member's auth state. It is used while it is newer than the local state.
-   * - `fallback` is used while `users` is not, but only if authentication is disabled in the local state.
+   * - `fallback` is used if `users` is null or not newer, and authentication is disabled in the local state.
    */
   setTemporaryUsers(users: AuthState | null, fallback: AuthState | null): void {
     this.#authStateFromPeer = users;

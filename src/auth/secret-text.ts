@@ -10,9 +10,9 @@ export function passwordLines(bytes: Buffer): readonly string[] {
 }
 
 /**
- * Returns the passwords to try when logging in with a password file, starting with the file's first line. The other
- * candidates match passwords that release 0.5 set from the same file. That release ignored the file's encoding, and
- * used the whole file as root's initial password. An ordinary one-line file yields only one candidate.
+ * Returns the passwords to try when logging in with a password file. The first candidate is the file's first line. The
+ * others are needed if release 0.5 set the password from this file: that release ignored the file's encoding, and used
+ * the whole file as root's initial password. An ordinary one-line file yields only one candidate.
  */
 export function candidatePasswords(bytes: Buffer): readonly string[] {
   const [password] = passwordLines(bytes);
@@ -23,9 +23,9 @@ export function candidatePasswords(bytes: Buffer): readonly string[] {
 }
 
 /**
- * Returns the content of a secret file, without a UTF-8 byte order mark or surrounding white space. UTF-16 is
- * deliberately not decoded, as in earlier releases. Otherwise old and new members would derive different keys, and
- * refuse each other during a rolling upgrade.
+ * Returns the content of a secret file, without a UTF-8 byte order mark or surrounding white space. Earlier releases do
+ * not decode UTF-16 files, so this function must not either. Otherwise old and new members would derive different keys,
+ * and refuse each other during a rolling upgrade.
  */
 export function parseClusterSecret(bytes: Buffer): string {
   return bytes.toString().trim();

@@ -44,7 +44,7 @@ interface TokenClaims {
   isRejectedForClockSkew?: boolean;
   /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
   readonly loginRevisionAndTime: LoginRevisionAndTime | null;
-  /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the next revision. */
+  /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the first write after the login. */
   isLoginTimeChecked?: boolean;
 }
 
@@ -118,7 +118,8 @@ export class Tokens {
       claim.isRejectedForClockSkew = true;
     if (claim.isRejectedForClockSkew === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
-    // External JWT issuers use the current auth revision, which can be later than the password's revision.
+    // A JWT may contain a later revision than the password's, because external issuers put the current auth revision
+    // into their tokens.
     const isCurrent =
       this.#options.jwt === undefined
         ? claim.authRevision === passwordRevision
@@ -154,8 +155,8 @@ export class Tokens {
 }
 
 /**
- * Returns whether the clock was set back after the token was issued, which would extend the token's lifetime. The
- * evidence is the stored timestamps of later revisions, so it survives a restart.
+ * Returns whether the clock was set back after the token was issued, which would extend the token's lifetime. The check
+ * uses the stored timestamps of the revisions written since the login, so it also works after a restart.
  */
 function wasClockSetBack(claim: TokenClaims, { store }: AuthAndStore): boolean {
   if (claim.loginRevisionAndTime === null || store === undefined) return false;

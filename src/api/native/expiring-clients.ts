@@ -25,8 +25,8 @@ export function expiringClientsHandler(
       { currentCluster: current, call, method, args, localMember: own, tooOldErrorSuffix: "to list them" },
       (answers) => {
         const replies = answers.flatMap(({ reply }) => reply ?? []);
-        // The members check the caller's permissions. A frontend therefore reveals its own clients only if a member has
-        // accepted the call.
+        // A frontend relies on the members to check the caller's permissions. It therefore adds its own clients to the
+        // list only if a member has accepted the call.
         if (own === null && replies.length > 0) replies.push(localExpiringClients());
         const earliest = firstDistinctClients(
           replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),

@@ -47,8 +47,8 @@ export class OpenSnapshots {
     }
     this.#markRecentlyUsed(name, open.source);
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
-      // Close the unreadable snapshot. Its replacement can have the same map key, and `add` would then keep the
-      // unreadable one.
+      // Close the unreadable snapshot. Otherwise, if a new snapshot had the same map key, `add` would discard the new
+      // one as a duplicate.
       if (this.#snapshotsByKey.get(name)?.source === open.source) this.#closeAndRemove(name);
       if (!isCorruptionError(error)) throw error;
       const advice = 'The member tries to repair the file: try again, or see "raftkv check"';

@@ -55,9 +55,9 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
   const notes = decodeStandbyNotes(standby.notes);
-  // A standby that took over from a lost source may have stale user accounts. The operator confirms a review of the
-  // accounts by creating this role, because the standby's notes cannot change after a takeover. Each takeover needs a
-  // different role name, because a later standby copies all existing roles.
+  // A standby that took over from a lost source may have stale user accounts. The operator reviews the accounts, and
+  // confirms that by creating this role. A role is used because the standby's notes cannot change after a takeover. The
+  // name differs for each takeover, because a later standby copies all roles and would inherit the confirmation.
   const role = `users-checked-${standby.agent.toString(36)}`;
   const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
   return {
@@ -97,8 +97,8 @@ async function validateStandbyStep(
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;
-  // This scan also detects damage in the data that the agent uploaded earlier. Such damage would otherwise block the
-  // apply of the log entry.
+  // Besides estimating memory, this scan detects damage in the data that the agent uploaded earlier. If the damage were
+  // found only after the commit, the log entry could not be applied.
   const counting = visitStepItems(store, step, (item) => {
     memoryBytes += INDEX_BYTES_PER_CHANGE + ("key" in item ? item.key.length : 0);
     return true;

@@ -1,7 +1,7 @@
 /**
  * Handles the request of a server that was started with --auto-join, and adds the server as a learner. The server then
- * rejoins like a member that has lost its disk. Each rejoin gives the new files their own incarnation number, so
- * repeating the request is harmless.
+ * enters the cluster by the same rejoin procedure as a member that has lost its disk. Repeating the request is
+ * harmless, because each rejoin gives the server's new files their own incarnation number.
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";

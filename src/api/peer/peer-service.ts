@@ -83,8 +83,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     ReadIndex: async (args, call) => {
       checkRecipient(identity, args);
-      // Reject a server whose release is too old. The check is here because release 0.1 joins without a version check,
-      // but must call ReadIndex to do so. Clients leave `clusterId` empty, and are not checked.
+      // Reject a server whose release is too old. A server of release 0.1 joins without a version check, but it must
+      // call ReadIndex while joining, so it is caught here. Clients leave `clusterId` empty, and are not checked.
       const refusal =
         args.clusterId === ""
           ? null

@@ -17,7 +17,7 @@ import {
 } from "./points.ts";
 import { MinuteRecordStore, type MinuteRecordStoreParts } from "./saved-minutes.ts";
 
-/** The delay between the end of a sampling interval and its sample, which lets the load accounting close its last second. */
+/** A sample is taken this long after its interval ends, so that load accounting has finished the interval's last second. */
 const SAMPLE_DELAY_MS = 10;
 /**
  * The longest duration that one sample may cover. If more time has passed, the process was paused, and the excess

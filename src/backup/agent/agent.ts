@@ -40,7 +40,7 @@ export class BackupAgent {
   }
 
   /**
-   * Archives until `stop` or `end` is called. Rejects with RaftKvError after a permanent error, as when all members
+   * Archives until `stop` or `abort` is called. Rejects with RaftKvError after a permanent error, as when all members
    * refuse the agent at its start.
    */
   async run(): Promise<void> {
@@ -94,8 +94,8 @@ export class BackupAgent {
       this.#condition.notifyAll();
       const successor = await backup.run();
       const retired = successor === null ? null : this.#drainReplacedBackup(backup, clusterId, successor);
-      // If the next backup is for the same cluster, wait for the pending uploads. That backup lists the archive to find
-      // the last archived entry.
+      // If the next backup is for the same cluster, let the old backup finish its uploads first. The next backup finds
+      // the last archived entry by listing the archive, and would miss the pending uploads.
       if (successor === clusterId) await Promise.race([retired, backup.untilAwaitingVolume()]);
       if (successor !== clusterId) this.#replacedClusterIds.add(clusterId);
       if (successor !== null && this.#replacedClusterIds.has(successor)) this.#replacedClusterIds.clear();

@@ -67,7 +67,7 @@ export class ClusterBackup {
   #baseName: string | null = null;
   /** The last log index that the archive can restore. Used only while `#baseName` is null. */
   #restorableIndex: LogIndex = 0;
-  /** The agent has read all entries after this index, so a new base snapshot must be at this index or later. */
+  /** The agent has read the log without gaps since this index. A new base must not be older, or a gap would follow it. */
   #gaplessSinceIndex: LogIndex = 0;
   #isBaseDue = false;
   /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
@@ -77,7 +77,7 @@ export class ClusterBackup {
   /** `finish` waits for a listing of the archive folder that begins at this time or later. */
   #listingRequestedAtMs = -Infinity;
 
-  /** `refuted` collects the archive folders whose log has diverged from the cluster's. This backup may add its own. */
+  /** `refuted` is the set of archive folders whose log has diverged from the cluster's. This backup may add its folder. */
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
     this.#parts = parts;
     this.#history = { clusterId };
@@ -109,7 +109,7 @@ export class ClusterBackup {
 
   get #isProgressUncertain(): boolean {
     const nowMs = this.#parts.clock.nowMs();
-    // If no member has answered recently, the cluster may have restarted from older files than the archive has.
+    // While no member answers, the agent cannot rule out that the cluster restarted from files older than the archive.
     const isUnconfirmed =
       this.#archiveFault === null && nowMs > this.#reader.lastReadAtMs + UNREACHABLE_AFTER_MS;
     return isUnconfirmed || (!this.#tester.hasResult && nowMs < this.#startMs + FIRST_RESTORE_TEST_WAIT_MS);
@@ -128,7 +128,7 @@ export class ClusterBackup {
 
   /**
    * Runs the backup. Resolves to the id of the cluster that has replaced this one (the same id if only the history has
-   * diverged), or to null after `end`. Rejects with RaftKvError after a permanent error.
+   * diverged), or to null after `abort`. Rejects with RaftKvError after a permanent error.
    */
   async run(): Promise<string | null> {
     const reader = this.#reader;
@@ -328,7 +328,7 @@ export class ClusterBackup {
     await this.#folderMonitor.checkOtherHistories(this.#parts, folder, () => reader.clusterStillHasLog());
   }
 
-  /** Schedules a base if objects are lost or the log is large. The last three arguments must predate the listing. */
+  /** Schedules a base snapshot if objects are lost or the log is large. Read the last three arguments before listing. */
   #scheduleBaseSnapshot(
     { clusterId, spans }: ArchivedHistory,
     base: string | null,
@@ -373,7 +373,7 @@ export class ClusterBackup {
           () => needsBase() || this.#hashSchedule.isRequested || queue.uploadedBytes > seenBytes,
         );
       } catch (error) {
-        // On a full disk, drop the queue: log objects without a base would use the space that the base needs.
+        // If the disk is full and no base is stored, drop the queued entries to leave the space for the base.
         if (this.#baseName === null && (queue.awaitsBase ||= isDiskFull(error)))
           this.#reader.continueAt(0, 0);
         if (!this.#hasEnded()) await condition.pause(this.#storeFailures.recordFailure(error));
@@ -392,7 +392,7 @@ export class ClusterBackup {
       !this.#hasEnded() && queue.nextIndex > 0 && index >= this.#gaplessSinceIndex;
     if (this.#gaplessSinceIndex === 0) this.#gaps.recordArchivingStart(index);
     if (queue.nextIndex === 0 && index >= this.#gaplessSinceIndex) this.#readLogAfter(index, runningChecksum);
-    // Upload the log up to the base first. Otherwise a restarted agent resumes at the base and skips entries.
+    // First upload the entries up to the base. A restarted agent resumes at the base, so it would never upload them.
     queue.flushThrough(index);
     await this.#condition.until(() => queue.nextUploadIndex > index || !isWanted());
     if (!isWanted())
@@ -478,7 +478,7 @@ export class ClusterBackup {
     };
     const { source, lastReadAtMs } = this.#reader;
     if (source === null) return;
-    // If no member serves the log, report to all. After a quorum loss, each compares its log with the archive.
+    // If no member serves the log (a quorum loss), report to all members. Each compares its log with the archive.
     const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + UNREACHABLE_AFTER_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }

@@ -83,8 +83,8 @@ export async function findContinuation(
 }
 
 /**
- * Writes a marker that says this cluster is still running, if a newer folder in the archive claims to succeed it. A
- * restore drill can leave such a folder. Resolves to the catalogues of all folders.
+ * Writes a marker that records that the cluster of `own` is still running, if a newer folder in the archive claims to
+ * have replaced that cluster. A restore drill can leave such a folder. Resolves to the catalogues of all folders.
  */
 export async function recordClusterStillRunning(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },

@@ -5,7 +5,7 @@ import type { AgentParts } from "./agent-parts.ts";
 import { archivePositionText, isoTimeText } from "../archive/coverage-text.ts";
 import { MAX_DATE_MS } from "../../base/time.ts";
 
-/** A report names at most this many gaps, and counts the earlier ones. */
+/** A report lists at most this many of the latest gaps. Earlier gaps are only counted. */
 const MAX_LISTED_GAPS = 3;
 
 /**
@@ -17,8 +17,8 @@ const OTHER_AGENT_GRACE_MS = 3000;
 /** Tracks the gaps in one archive folder. A gap is a range of the log that cannot be restored. */
 export class GapTracker {
   /**
-   * Whether the folder was listed since the agent got a usable base snapshot. An earlier listing cannot show a gap
-   * before that snapshot.
+   * Whether the folder has been listed since the agent got a usable base snapshot. Only such a listing can reveal a gap
+   * between the older objects and that snapshot.
    */
   hasCheckedForGaps = false;
   readonly #parts: AgentParts;
@@ -30,7 +30,10 @@ export class GapTracker {
     this.#parts = parts;
   }
 
-  /** The last log index that a concurrent agent may still be uploading; 0 after the grace period. */
+  /**
+   * The last log index that a concurrent agent may still be uploading. It is 0 once that agent has had time to finish
+   * (see OTHER_AGENT_GRACE_MS).
+   */
   get otherAgentUploadIndex(): LogIndex {
     const { clock, uploadIntervalMs } = this.#parts;
     return clock.nowMs() < this.#archivingStart.atMs + uploadIntervalMs + OTHER_AGENT_GRACE_MS
@@ -60,7 +63,7 @@ export class GapTracker {
 
 /**
  * Filters out apparent gaps whose entries may still have been uploading during the listing.
- * - This agent may be uploading entries from `neededIndex` on. It is 0 if unknown.
+ * - This agent may be uploading entries from `neededIndex` on. `neededIndex` is 0 if it is unknown.
  * - Another agent may be uploading entries up to `sharedIndex`.
  */
 export function confirmedGaps(
@@ -74,8 +77,9 @@ export function confirmedGaps(
 }
 
 /**
- * Describes the gaps within the retention period, as text that completes "The archive …"; null if there are none. Older
- * gaps are ignored, because an unfinished or partly refused deletion of expired objects causes them.
+ * Describes the gaps within the retention period, as text that completes the sentence "The archive …". Returns null if
+ * there are none. Older gaps are ignored, because they appear whenever expired objects are only partly deleted: the
+ * deletion may be unfinished, or the storage may have refused part of it.
  */
 function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | null {
   const gaps = all.filter((gap) => nowMs < gapEndTimeMs(gap) + keepMs);
@@ -92,8 +96,8 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
 }
 
 /**
- * Returns the time at which a gap ends. If the clock jumped back during the gap, its start time can be later, and is
- * used instead.
+ * Returns the time at which a gap ends. If the clock jumped back during the gap, the gap can seem to end before it
+ * starts. The start time is then returned instead.
  */
 function gapEndTimeMs({ after, before }: Gap): number {
   return before === null ? Infinity : Math.max(before.timeMs, after?.timeMs ?? 0);

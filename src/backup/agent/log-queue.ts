@@ -16,7 +16,10 @@ const TARGET_OBJECT_BYTES = MAX_LOG_OBJECT_BYTES / 4;
 const INTERNAL_ENTRIES_FLUSH_BYTES = 2 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES = 200;
 
-/** The log entries of one ReadLog reply. `revision` and `endTimeMs` describe the state after the last entry; 0 means unknown. */
+/**
+ * The log entries of one ReadLog reply. `endRevision` and `endTimeMs` describe the state after the last entry; 0 means
+ * unknown.
+ */
 export interface ReceivedLogEntries {
   readonly entries: readonly Entry[];
   readonly endRevision: number;
@@ -37,7 +40,10 @@ export class LogQueue {
   uploadedBytes = 0;
   /** Whether log uploads are paused until a base snapshot is stored, because the archive's disk is full. */
   awaitsBase = false;
-  /** Whether log uploads are paused until the volume that holds their base snapshot is mounted again. */
+  /**
+   * Whether log uploads are paused because the archive's volume was replaced. They resume when the volume with the base
+   * snapshot is mounted again.
+   */
   awaitsVolume = false;
   isUploading = false;
   readonly #condition: ConditionVariable;

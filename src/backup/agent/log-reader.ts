@@ -48,8 +48,8 @@ export class LogReader {
    */
   successor: string | null = null;
   /**
-   * Whether the checksum of the entries read differs from the member's. The logs have then diverged, even though their
-   * lineage samples match.
+   * Whether the running checksum of the entries that were read differs from the one that the member reports. If so, the
+   * member's log has diverged from those entries, even though the lineage samples match.
    */
   hasChecksumMismatch = false;
   /** The lineage with the highest applied index that any member has reported. */

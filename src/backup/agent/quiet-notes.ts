@@ -13,8 +13,8 @@ import type { LogQueue } from "./log-queue.ts";
 import type { LogReader } from "./log-reader.ts";
 
 /**
- * This many marker objects in a folder mean that deletes are failing, as under a retention lock. The agent then writes
- * fewer, to keep listings short.
+ * If a folder has this many markers, old ones are not being deleted, for example because of a retention lock. The agent
+ * then writes idle markers less often, to keep listings short.
  */
 const THROTTLE_AT_MARKER_COUNT = 300;
 const THROTTLED_MARKER_INTERVAL_MS = 3_600_000;
@@ -39,8 +39,8 @@ export class IdleMarkerWriter {
   }
 
   /**
-   * Stores an idle marker (a "quiet" note) if a member confirms that no write follows the last archived entry. Logs a
-   * failure.
+   * Stores an idle marker (an object of kind "quiet") if a member confirms that no write follows the last archived
+   * entry. If the marker cannot be stored, the error is only logged.
    */
   async writeIfIdle(history: HistoryName, { spans, notes }: ArchivedHistory): Promise<void> {
     const end = spans.at(-1)?.last;
@@ -97,8 +97,8 @@ export class IdleMarkerWriter {
     if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
     const { nextUploadIndex, uploadedIndex, nextIndex } = this.#queue;
     const isWriteQueued = uploadedIndex < nextIndex - 1;
-    // `index`, the last archived entry, may still be in this agent's queue, because another agent may have uploaded it
-    // first.
+    // `index` is the archive's last entry. Accept it even if it is still in this agent's queue, which happens when
+    // another agent has uploaded it first.
     return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndex;
   }
 

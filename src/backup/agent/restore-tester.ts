@@ -4,13 +4,16 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { ConditionVariable } from "./condition.ts";
 
 /**
- * After a successful test restore, the next one waits this many times the test's duration, even if a new base snapshot
- * was stored.
+ * After a successful test restore, the tester pauses for the test's duration multiplied by this ratio. A new base
+ * snapshot does not shorten the pause.
  */
 const COOLDOWN_TO_RUNTIME_RATIO = 10;
 const FIRST_RETRY_DELAY_MS = 1000;
 const MAX_RETRY_DELAY_MS = 60_000;
-/** A test restore is reported as overdue when it is this late, not counting the pause after the previous one. */
+/**
+ * A test restore is reported as overdue once the test interval, the cooldown and this extra time have all passed since
+ * the last successful test began.
+ */
 const TEST_OVERDUE_AFTER_MS = 1_800_000;
 
 export interface TestRestoreParts {
@@ -54,7 +57,10 @@ export class RestoreTester {
     return (this.lastPassedAtMs ?? this.damage ?? this.#runError) !== null;
   }
 
-  /** The current problem, as text that completes "The archive …"; null if the last test restore passed and still holds. */
+  /**
+   * The archive's current problem, as text that completes the sentence "The archive …". Null if the last test restore
+   * passed, no object has been damaged since, and the next test is not overdue.
+   */
   get archiveFault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
     if (this.#runError !== null) return `could not be proven: ${this.#runError}`;
@@ -95,7 +101,7 @@ export class RestoreTester {
       await this.#testRestore(base, startMs);
       this.#consecutiveFailures = this.lastPassedAtMs === startMs ? 0 : this.#consecutiveFailures + 1;
       // Store a new base snapshot only after 1, 2, 4, … failures. A new base does not always help, for example if the
-      // agent may not read the archive.
+      // agent lacks permission to read the archive.
       if (this.damage !== null && Number.isInteger(Math.log2(this.#consecutiveFailures)))
         subject.replaceBase();
       condition.notifyAll();

@@ -40,7 +40,7 @@ export interface MemberSource {
 }
 
 export interface MemberSources {
-  /** The known sources, never empty. A source keeps its object identity while it is listed. */
+  /** The known sources, never empty. As long as a source stays in this list, it is represented by the same object. */
   readonly all: readonly MemberSource[];
   /** Looks for members that were added or removed. */
   refresh(): Promise<void>;
@@ -124,8 +124,8 @@ export class RemoteSources implements MemberSources {
       address,
       nativeRpc("FrontEnd", "Status"),
     );
-    // The Status call used a new connection and DNS lookup. If it reached another cluster, the cached connection is
-    // stale.
+    // The Status call used a new connection, and so a fresh DNS lookup. If it reached a different cluster than before,
+    // the cached connection to this address is stale, so close it.
     const before = this.#configuredEndpoints.get(address)?.clusterId ?? this.#followedClusterId;
     if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
@@ -135,8 +135,8 @@ export class RemoteSources implements MemberSources {
   }
 
   /**
-   * Records and returns the member addresses in a reply. Ignores a reply from another cluster, unless `address` is
-   * configured.
+   * Records and returns the member addresses in a reply from `address`. The reply is ignored unless `address` is
+   * configured, or is already known as a member of the cluster that replied.
    */
   #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
     const known = this.#addressesByCluster.get(clusterId) ?? NO_ADDRESSES;
@@ -278,8 +278,8 @@ export class RemoteSources implements MemberSources {
   }
 
   #newTransport(address: string): DirectTransport {
-    // Let the client compute the credentials for each new connection. A server rejects a proof of the cluster secret
-    // that was made before the server began to listen.
+    // Pass the credentials as a function, so that they are computed again for each new connection. A restarted server
+    // would reject an old proof of the cluster secret, because the proof was made before the server began to listen.
     const metadata = this.#loginOptions === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,

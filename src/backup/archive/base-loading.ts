@@ -73,7 +73,10 @@ class PrefetchingReader implements AsyncDisposable {
     this.#prefetchedChunk = this.#chunks.next();
   }
 
-  /** Resolves to a prefix of the buffered bytes, whose length `wanted` chooses. Empty at the end of the stream. */
+  /**
+   * Resolves to the next bytes of the stream, or to an empty array at its end. `wanted` receives the buffered bytes,
+   * and returns how many of them to take.
+   */
   async readChunk(wanted: (bytes: Uint8Array) => number): Promise<Uint8Array> {
     while (this.#unreadBytes.length === 0) {
       const step = await this.#prefetchedChunk;

@@ -63,7 +63,7 @@ export interface ArchivedHistory {
   /** The restorable spans, oldest first. An agent resumes at the end of the last span. */
   readonly spans: readonly RestorableSpan[];
   readonly gaps: readonly Gap[];
-  /** All objects, by their (last) index. */
+  /** All objects, sorted by log index. A log object is sorted by the index of its last entry. */
   readonly objects: readonly ArchiveObject[];
   readonly bytes: number;
 }
@@ -146,7 +146,7 @@ function restorableSpanFromBase(
 
 /**
  * Returns the gaps before, between and after the restorable spans. `lastIndex` is the last entry that is known to have
- * been archived. It may come from a state hash, because a hash is uploaded only after its entry.
+ * been archived. It may be the index of a state hash, because a hash is uploaded only after the entry at that index.
  */
 function findGaps(
   spans: readonly RestorableSpan[],
@@ -166,8 +166,8 @@ function findGaps(
 }
 
 /**
- * Returns the stored sizes of the newest base snapshot and of the log after it. A new snapshot is due when the log is
- * as large.
+ * Returns the stored sizes of the newest base snapshot and of the log after it. A new snapshot is due once that log is
+ * as large as the newest snapshot.
  */
 export function newestBaseAndLogBytes({ bases, logs }: RestorableSpan): {
   readonly baseBytes: number;

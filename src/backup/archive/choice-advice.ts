@@ -21,7 +21,10 @@ export function commandToSaveLatestState(
   return quotedCommand("raftkv", "snapshot", "save", "latest.db", ...from);
 }
 
-/** Returns advice that completes "The archive …"; null if a restore would choose the `running` history by default. */
+/**
+ * Returns the advice to pass --from-cluster, as text that completes the sentence "The archive …". Returns null if a
+ * restore would choose the `running` history without that flag.
+ */
 export function historyChoiceAdvice(
   running: ArchivedHistory,
   all: readonly ArchivedHistory[],

@@ -1,4 +1,4 @@
-/** Decides from the catalogue which cluster a point in the past belongs to, and from which base it is restored. */
+/** Chooses the cluster history and the base snapshot from which to restore a past revision or time, using the catalogue. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
@@ -16,8 +16,8 @@ import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
   /**
-   * The state after the entry that created this revision. With `cutsEntry`, later revisions of the same entry are left
-   * out, and the replay cannot be continued.
+   * The state after the log entry that created this revision. An entry can create several revisions. If `cutsEntry` is
+   * true, the replay stops within the entry, right after this revision, and cannot be continued.
    */
   | { readonly kind: "revision"; readonly revision: Revision; readonly cutsEntry?: boolean }
   /** The state after the last entry at or before this time. */
@@ -35,10 +35,11 @@ export function lastKnownCommittedIndex({ objects, notes }: ArchivedHistory): Lo
 }
 
 /**
- * Chooses which of an archive's cluster histories to restore. The history must match `clusterId`, if given, and be able
- * to contain `point`. A null point selects the history that has replaced all others.
+ * Chooses which of an archive's cluster histories to restore. The history must match `clusterId`, if given, and must be
+ * one to which `point` can belong. A null point selects the history that has replaced all others.
  *
- * Throws RaftKvError "failedPrecondition" unless exactly one of `clusters` fits. `known` lists the whole archive.
+ * Throws RaftKvError "failedPrecondition" unless exactly one of `clusters` fits. `known` lists all histories in the
+ * archive, and is used to check that a requested time is not ambiguous.
  */
 export function chooseHistoryToRestore(
   location: string,
@@ -133,8 +134,9 @@ function hasRunConcurrently(history: ArchivedHistory, later: ArchivedHistory): b
 }
 
 /**
- * Returns whether `child` may have created `revision` after it diverged from `parent`. A log entry adds at most one
- * revision, so any larger increase was skipped by a revision bump.
+ * Returns whether `child` may have created `revision` after it diverged from `parent`. A revision bump at the branch
+ * point can have skipped revisions. To find where the child's own revisions can begin, this counts back from its first
+ * restorable state to the branch point, assuming at most one revision per log entry.
  */
 function mayHaveMadeRevision(child: ArchivedHistory, parent: ArchivedHistory, revision: Revision): boolean {
   const [shared, first] = [findOriginMarker(child, parent)?.index ?? 0, child.spans[0]?.first];
@@ -193,8 +195,8 @@ export function candidateHistories(
       );
   }
   const writing = historiesActiveAt(clusters, point.timeMs, nowMs);
-  // Also include every cluster that ran alongside an active one. Such a cluster may lack objects for the requested time
-  // only because it was idle, or because they have expired.
+  // Also include every cluster that ran concurrently with one in `writing`. Such a cluster may have been running at the
+  // requested time although it has no objects for that time: it may have been idle, or its objects may have expired.
   const isBeside = (each: ArchivedHistory, other: ArchivedHistory): boolean =>
     hasRunConcurrently(each, other) ||
     (hasRunConcurrently(other, each) &&
@@ -236,8 +238,8 @@ function checkTimeIsUnambiguous(
 }
 
 /**
- * Returns when an origin marker was written, by the backup agent's clock. If that time is impossible, returns the
- * storage's modification time instead.
+ * Returns when an origin marker was written, by the backup agent's clock. If that clock was clearly wrong
+ * (`isImpossibleTime`), returns the marker's modification time in the storage instead.
  */
 function historyStartTimeMs({ timeMs, modifiedMs }: OriginMarkerName & ListedObject): number {
   return modifiedMs && isImpossibleTime(timeMs, modifiedMs) ? modifiedMs : timeMs;
@@ -278,8 +280,8 @@ interface HistoryActivity {
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly lastActiveAtMs: number;
   /**
-   * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because a restored
-   * cluster's snapshot has the timestamp of the original.
+   * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because the
+   * snapshot of a restored cluster still has a timestamp from the cluster that was backed up.
    */
   readonly hasEntriesByQueryTime: boolean;
   readonly isActiveSinceQueryTime: boolean;
@@ -347,7 +349,8 @@ export function spanCoversRestorePoint(
 export function chooseBaseSnapshot({ bases }: RestorableSpan, point: ArchivePoint): BaseObject {
   const isBefore = ({ index, revision, timeMs }: BaseObject): boolean => {
     if (point.kind === "entry") return index <= point.index;
-    // The revision must be strictly lower: a base at the same revision may have later changes of users and leases.
+    // The base's revision must be strictly lower. Users and leases can change without a new revision, so a base at the
+    // same revision may contain changes from after the restore point.
     return point.kind === "revision" ? revision < point.revision : timeMs <= point.timeMs;
   };
   return (bases.findLast(isBefore) ?? bases[0]) as BaseObject;

@@ -1,6 +1,6 @@
 /**
- * Verifies a replayed state against the state hashes in the archive (K6 in RULES.md). Only one hash is compared,
- * because hashing visits every key, and a state that has diverged stays different.
+ * Verifies a replayed state against the state hashes in the archive (K6 in RULES.md). Hashing visits every key, so only
+ * one hash is compared. That also detects earlier errors, because a state that has diverged stays different.
  */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import { readHash } from "./archive-objects.ts";
@@ -39,8 +39,8 @@ export async function verifyHashBeforePoint(
 
 /**
  * Verifies a replay that used log objects from release 0.3. Those objects have no running checksum, so entries of two
- * diverged logs could be mixed unnoticed. A second replay therefore runs on to the next stored state hash. Rejects with
- * RaftKvError "corruption" if the hash differs.
+ * diverged logs could be mixed unnoticed. To detect that, a second replay continues past the restore point to the next
+ * stored state hash. Rejects with RaftKvError "corruption" if the hash differs.
  */
 export async function verifyLegacyLog(context: HashCheckContext, replay: ArchiveReplay): Promise<void> {
   const { readContext, span, damaged } = context;
@@ -55,7 +55,8 @@ export async function verifyLegacyLog(context: HashCheckContext, replay: Archive
     damaged,
   );
   if (ahead === null) return;
-  // Copy `damaged`, so that damage after the restore point does not affect this restore.
+  // The second replay reads past the restore point. Give it a copy of `damaged`, so that damage that it finds there
+  // does not affect this restore.
   await compareFirstIntactHash({ ...context, damaged: new Map(damaged) }, ahead, hashes);
   replay.hashVerifiedIndex = Math.max(replay.hashVerifiedIndex, ahead.hashVerifiedIndex);
 }
@@ -91,7 +92,10 @@ function usableHashObjects({ history, span, damaged }: HashCheckContext): readon
     .filter(({ name, index }) => index <= span.last.index && !damaged.has(name));
 }
 
-/** Advances the replay to the first intact hash and compares the two, if the log reaches that hash. */
+/**
+ * Finds the first of `hashes` that is intact, replays the log up to its index, and compares it with the hash of the
+ * replayed state. Nothing is compared if the log does not reach that index.
+ */
 async function compareFirstIntactHash(
   { readContext: { store }, span, damaged }: HashCheckContext,
   replay: ArchiveReplay,

@@ -4,15 +4,17 @@ import { findOriginMarker } from "./choice.ts";
 import { lastKeyCount } from "./coverage-text.ts";
 
 /**
- * Checks whether the cluster archived in `own` started empty in place of a cluster that had keys, and returns the
- * catalogue of the last such cluster. Returns null if there is none, or if `own` has no base snapshot yet.
+ * Checks whether the cluster archived in `own` started empty and replaced a cluster that had keys. If so, returns the
+ * history of the replaced cluster, or the latest one if there are several. Returns null otherwise, and also if `own`
+ * has no base snapshot yet.
  */
 export function findHistoryLostToEmptyStart(
   all: readonly ArchivedHistory[],
   own: ArchivedHistory,
 ): ArchivedHistory | null {
   const base = own.spans[0]?.bases[0];
-  // More revisions than entries mean that the cluster started from a snapshot, such as one that etcdutl restored.
+  // If there are more revisions than log entries, the cluster did not start empty. It started from a snapshot, such as
+  // one that etcdutl restored.
   if (base === undefined || base.revision > base.index + 1) return null;
   const others = all.filter(({ clusterId }) => clusterId !== own.clusterId);
   if (others.some((other) => (findOriginMarker(own, other)?.index ?? 0) > 0)) return null;

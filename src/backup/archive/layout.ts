@@ -24,7 +24,7 @@ const ARCHIVE_FORMAT = 2;
 
 export interface HistoryName {
   readonly clusterId: string;
-  /** Numbers the diverged logs that are archived under one cluster id. Defaults to 1. */
+  /** The number of this history within its cluster. If the log diverges, the new history gets the next number. Defaults to 1. */
   readonly branch?: number;
 }
 
