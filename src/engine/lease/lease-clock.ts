@@ -151,7 +151,8 @@ export class LeaseExpiryManager {
     while (this.#revocationsInFlight < MAX_REVOCATIONS_IN_FLIGHT) {
       const time = times.takeExpired();
       if (time === null) break;
-      // Do not queue a second revocation of an id: it could hit a new lease that reuses the id.
+      // Skip a lease that an unapplied log entry already revokes. By the time that a second revocation is applied, a
+      // new lease could have the same id, and would be revoked by mistake.
       revoked ??= this.#pendingRevocations.leasesRevokedAfter(this.#machine.appliedIndex);
       if (revoked.has(time.lease.id)) {
         skipped.push(time);

@@ -14,8 +14,9 @@ export interface LeaseDeadline extends DeadlineItem {
 export interface TtlSaveSchedule extends DeadlineItem {
   readonly lease: LeaseRecord;
   /**
-   * How many times saving the remaining TTL was proposed, and how many of those saves a renewal has since cleared with
-   * a committed entry. If the two counts differ, the log may still hold a saved TTL.
+   * `proposedSaveCount` counts the proposals to save this lease's remaining TTL. `clearedSaveCount` counts how many of
+   * those saves were since cleared by a committed entry, after a renewal. If the two differ, the log may still hold a
+   * saved TTL.
    */
   proposedSaveCount: number;
   clearedSaveCount: number;

@@ -15,8 +15,8 @@ export interface AppliedCommand {
 type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 
 /**
- * Applying may be postponed to the next turn only for at least this many entries. Fewer are cheaper to apply than an
- * extra turn is to run.
+ * A batch of entries is postponed to the next turn only if it has at least this many. Applying a smaller batch at once
+ * costs less than running an extra turn.
  */
 const MIN_ENTRIES_TO_POSTPONE = 4;
 

@@ -11,8 +11,8 @@ import { maxCatchUpBytes } from "./maintenance/file-retention.ts";
 const READ_RETRY_DELAY_MS = 100;
 
 /**
- * Limits the size of one log read to this many seconds' worth of the transfer rate. Snapshot transfers share the same
- * rate limit, so a larger read would starve them.
+ * One log read is limited to the bytes that the transfer rate limit allows in this many seconds. Snapshot transfers
+ * share that rate limit, so a larger read would starve them.
  */
 const TRANSFER_SECONDS_PER_READ = 1 / 16;
 

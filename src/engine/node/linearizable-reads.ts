@@ -90,7 +90,7 @@ export interface LinearizableReadsDependencies {
 type ReadIndexCallback = (readIndex: LogIndex | null) => void;
 
 interface ReadGroup {
-  /** How many reads of this server wait for `readiness`. */
+  /** How many local reads wait for `outcome`. */
   localReadCount: number;
   readonly outcome: PromiseWithResolvers<ReadReadiness>;
   readonly readIndexCallbacks: ReadIndexCallback[];
@@ -178,7 +178,8 @@ export class LinearizableReads {
       (asker === undefined ? null : raft.readIndexWithoutHeartbeat(asker)) ??
       (await new Promise<LogIndex | null>((settle) => this.#joinNextGroup().readIndexCallbacks.push(settle)));
     if (asker !== undefined && readIndex !== null && raft.markAwaitedByFollower(asker.id, readIndex)) wake();
-    // Send the term only for a committed index. A new leader's read index is its no-op, which may never commit.
+    // The requester takes `indexTerm` as proof that the read index is committed, so send it only in that case. A new
+    // leader's read index is its no-op, which may never commit.
     const indexTerm =
       readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;
     return { kind: "readIndexReply", readIndex, ...(indexTerm === null ? {} : { indexTerm }) };
@@ -337,7 +338,10 @@ export class LinearizableReads {
     }
   }
 
-  /** Returns a function that waits again for a timed-out group's read index. Concurrent callers share one group. */
+  /**
+   * Creates the `resume` function for the reads in `late`, which timed out before their read index was applied. The
+   * function waits again for the same index. Reads that resume concurrently share one new group.
+   */
   #createResumeCallback(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
     let group: ConfirmedReadGroup | null = null;
     return () => {

@@ -37,7 +37,7 @@ const MIN_ZERO_COPY_CHUNK_FRACTION = 1 / 8;
 const MAX_SCAN_RECORDS = 512;
 const MAX_SCAN_BYTES = 2 * 1024 * 1024;
 
-/** Filler for a value that no member has. The original checksum is stored with it, so the filler is never served. */
+/** Filler bytes for a value that no member has. They fail the original value's checksum, so they are never served. */
 export interface LostValue extends ByteRange {
   readonly lost: DamagedValue;
 }
@@ -182,7 +182,7 @@ export class SegmentSet {
       this.readValue(id, target, at);
   }
 
-  /** Appends a version that is already in the version table. `value` may be retained, so it must not change. */
+  /** Appends a version that is already in the version table. Do not modify `value` later: large ones are not copied. */
   append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
     const handle = this.#activeHandle(isBase);
     const segment = this.#segmentAt(handle);
@@ -213,7 +213,7 @@ export class SegmentSet {
     return this.adopt(new ValueSegment(false));
   }
 
-  /** Lets `write` append deletions to the `reserved` segment (null: the active one). Returns the handle used. */
+  /** Calls `write` to append tombstones to segment `reserved`, or to the active one if null. Returns the handle used. */
   appendTombstones(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
     let handle = reserved ?? this.#activeHandle(false);
     if (reserved !== null && this.#sealIfFull(reserved)) handle = this.#insertBeside(reserved, 1);
@@ -367,7 +367,7 @@ export class SegmentSet {
     };
   }
 
-  /** Reads a value for GC, or returns null during its repair. Lost values are copied as is, to unblock checkpoints. */
+  /** Reads a value for GC; null while it awaits repair. A lost value is moved unverified, or it would block checkpoints. */
   #valueToMove(id: VersionId, victim: GcVictim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_FIELD));
     const damaged = this.#tryRead(id, value);
@@ -434,8 +434,8 @@ export class SegmentSet {
   }
 
   /**
-   * Returns the segment that takes over the victim's history. It comes directly before the victim, so that a checkpoint
-   * taken in the middle of a collection still has the changes in revision order.
+   * Returns the segment to which GC moves the victim's uncompacted changes. It is placed directly before the victim, so
+   * that a checkpoint taken in the middle of the collection still lists the changes in revision order.
    */
   #replacementOf(victim: GcVictim): number {
     if (victim.replacementHandle === -1)

@@ -171,8 +171,8 @@ export class Stamps {
   }
 
   /**
-   * Frees damaged stamp blocks of which no member has an intact copy. Backups fail while the store has a lost value,
-   * and users cannot delete a stamp block as they can a key.
+   * Frees the damaged stamp blocks of which no member has an intact copy. They would otherwise make backups fail
+   * forever: any lost value does so until it is deleted, and users can delete a key but not a stamp block.
    */
   freeLostBlocks(): void {
     for (const {

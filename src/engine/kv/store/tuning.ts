@@ -31,8 +31,8 @@ const thresholds = {
   /** Keys are deleted in batches of this size, so that their prefetched metadata is still in the CPU cache when it is used. */
   deletionBatchKeys: 32,
   /**
-   * Limits the changes that a watch collects from per-key version lists, as a multiple of `stepKeys`. The limit is
-   * needed because they are sorted without yielding.
+   * The maximum number of changes that a watch collects by walking its keys' version lists, as a multiple of
+   * `stepKeys`. The limit is needed because the collected changes are sorted without yielding.
    */
   chainChangesPerStepKey: 16,
   /** The number of blocks in the read-ahead cache. With the default block size, they take 5 MiB. */
@@ -48,8 +48,8 @@ const thresholds = {
   /** The Hash RPC prefetches and hashes keys in batches of this size. */
   hashRunKeys: 64,
   /**
-   * Sorting a range by value uses a radix sort, and reads the values in disk order, if there are at least this many.
-   * Smaller ranges use a plain merge sort.
+   * A sort by value of at least this many keys uses a radix sort, and reads the values in disk order. Fewer keys are
+   * sorted with a plain merge sort.
    */
   radixSortValues: 64,
   /** Values are compared in a loop up to this many bytes, and with `Buffer.compare` beyond that. */

@@ -119,7 +119,7 @@ export class ValueSegment {
   hasLostValues = false;
   /** The store's tracker of damaged values, which is notified when this segment is found damaged. */
   damageTracker: DamagedValues | null = null;
-  /** The revision of the segment's last change. Always 0 if `isBase`, because such segments hold no history. */
+  /** The revision of the segment's last change. Always 0 if `predatesHistory`, because such segments hold no history. */
   lastRevision: Revision = 0;
   /** The version of each record, or NO_VERSION for a dead one. */
   #versionIds: Uint32Array;

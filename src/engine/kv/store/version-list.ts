@@ -13,7 +13,7 @@ const PREFETCH_ROWS = 32;
 /** Long lists use a typed array, because a plain array takes twice the memory and leaves much more garbage as it grows. */
 export type VersionIds = VersionId[] | Uint32Array;
 
-/** A lazy list: its length is known, but `search` has yet to look up the versions. */
+/** A lazy list: its length is known, but its versions are not found until `lookUpVersions` runs. */
 interface LazyVersions {
   readonly length: number;
   readonly lookUpVersions: () => Steps<VersionList>;

@@ -135,8 +135,9 @@ export function* lazyRangeResult(
 }
 
 /**
- * Returns whether the scan can stop at the limit. If a request has a sort target but no sort order or filter, etcd
- * limits the keys first and sorts them afterwards.
+ * Returns whether the scan can stop at the request's limit, instead of reading the whole range to sort it. It can if
+ * the result is sorted by key. It also can if the request has no sort order and no revision filter, because etcd then
+ * applies the limit first and sorts only the remaining keys.
  */
 function canStopScanAtLimit(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasRevisionFilters(operation));

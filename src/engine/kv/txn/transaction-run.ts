@@ -344,8 +344,8 @@ function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<O
       return yield* readRange(run.store, operation, requireWriter(run).pendingRevision, run.workBudget);
     } catch (error) {
       if (error instanceof DamagedValue && error.isLossAccepted) {
-        // A value in the range is lost, so the sort cannot finish. Return the whole range unsorted instead. The
-        // transaction's writes then still apply, and only its response fails, on the lost value.
+        // A value in the range is lost, so the range cannot be sorted by value. Return the whole range in key order
+        // instead, so that the transaction's writes still apply. Only the response fails, when it reads the lost value.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
         return yield* readRange(run.store, unsorted, requireWriter(run).pendingRevision, run.workBudget);
       }

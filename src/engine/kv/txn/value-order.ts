@@ -60,8 +60,8 @@ export function* sortByValue(
 }
 
 /**
- * Returns the positions of the summaries in sorted order. Sorting may stop once the first `count` positions, and any
- * that tie with them, are final.
+ * Sorts the values' summaries, and returns their positions in sorted order. Only the first `count` positions, and any
+ * that tie with them, are guaranteed to be in order.
  */
 function* orderBySortKeys(
   summaries: Int32Array,
@@ -125,7 +125,8 @@ function* buildSortKeys(store: StoreReader, ids: VersionIds, pace: WorkBudget): 
 function writeSortKey(value: Buffer, length: number, pivot: Buffer, summaries: Int32Array, at: number): void {
   const shared = commonPrefixLength(value, pivot, Math.min(length, pivot.length));
   const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
-  // The rank is negative below the pivot and positive above it. A longer common prefix brings it closer to 0.
+  // The rank is negative if the value sorts before the pivot, and positive if it sorts after it. The longer the prefix
+  // that the value shares with the pivot, the closer the rank is to 0.
   summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
   for (let n = 0, word = 0; n < VALUE_BYTES_PER_SORT_KEY; n++) {
     word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);

@@ -67,9 +67,10 @@ export class LeaderCrashDetector {
   }
 
   /**
-   * Returns true if a heartbeat is overdue, or if the connection to the leader closed within the last few ticks. A
-   * refused connection then counts as a crash. The suspicion lasts several ticks, because delayed messages from a dead
-   * leader can make this member follow it again, and the crash must then be reported again.
+   * Returns whether a refused connection should be taken to mean that the leader has crashed. That is the case if a
+   * heartbeat is overdue, or if the previous connection closed within the last few ticks. One tick would not be enough:
+   * delayed messages from the dead leader can make this member follow it again, and the crash must then be reported
+   * again.
    */
   #isLeaderCrashSuspected({ disconnectedAtTick }: WatchedLeader): boolean {
     const { raft, raftOptions } = this.#dependencies;

@@ -75,10 +75,11 @@ export function haveLogsDiverged(a: LogHistory, b: LogHistory): boolean {
 
 /**
  * Returns whether a member must refuse to follow a leader. That is the case if their logs have diverged, or if the
- * leader has lost entries. A leader must have all of the member's committed entries, and all entries of its own term.
+ * leader has lost entries. The leader must have every entry that the member has committed, and every entry that the
+ * member holds from the leader's current term.
  *
- * An outdated summary of the leader can also lack entries. The result therefore proves a loss only if `leader` was read
- * after `member`.
+ * The leader can also seem to lack entries merely because its summary is outdated. The result therefore proves a loss
+ * only if the summary `leader` was taken after the summary `member`.
  */
 export function conflictsWithLeaderLog(member: LogHistory, leader: LogHistory): boolean {
   if (haveLogsDiverged(member, leader)) return true;

@@ -30,8 +30,8 @@ export class PeerReconnectDetector {
    */
   #reachablePeerCount = 0;
   /**
-   * Whether this member may campaign early while another candidate's election is undecided. It may do so once per
-   * leaderless period, because with slow disks, candidates could otherwise interrupt each other forever.
+   * Whether this member may campaign early while another candidate's election is undecided. It may do so only once
+   * until there is a leader again. Otherwise candidates with slow disks could interrupt each other forever.
    */
   #mayPreemptCandidate = true;
   #campaignDelayTicks: number;
@@ -73,9 +73,9 @@ export class PeerReconnectDetector {
   }
 
   /**
-   * Briefly delays this member's campaign, so that the candidate that started the new term can win. `tick` extends the
-   * delay if this member votes for the candidate. Otherwise the candidate's log is behind and it may lose, so a long
-   * wait would be wasted.
+   * Briefly delays this member's campaign, so that the candidate that started the new term can win. If this member
+   * votes for the candidate, `tick` extends the delay. If it does not, the candidate's log is behind and the candidate
+   * may lose, so the delay stays short.
    */
   #delayCampaignForNewTerm(term: Term): void {
     this.#term = term;

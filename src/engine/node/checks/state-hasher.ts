@@ -86,8 +86,8 @@ export class StateHasher {
 
   /**
    * Returns whether a CORRUPT alarm records a majority hash that differs from this process's hash at the same index.
-   * The alarm's member id is ignored, because a healthy replacement of the corrupt member has the same id and applies
-   * the same alarm.
+   * The alarm's member id cannot show whether this process is the corrupt one: a healthy replacement of the corrupt
+   * member has the same id, and also applies the alarm's log entry.
    */
   differsFromMajority(): boolean {
     const last = this.#lastHash;

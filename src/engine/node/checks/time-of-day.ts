@@ -1,7 +1,8 @@
 /**
- * Chooses the timestamp that a leader puts into entries (rule H5). One wrong timestamp makes nearby lookups by time
- * ambiguous, so members report their wall clocks in votes and replies. A leader whose clock is far from the voters'
- * median uses the median. With an even number of clocks, the earlier of the middle two counts.
+ * Chooses the timestamp that a leader puts into entries (rule H5). A single wrong timestamp makes it ambiguous which
+ * revision was current around that time, so the leader does not rely on its own clock alone. Members report their wall
+ * clocks in votes and replies, and a leader whose clock is far from the voters' median uses the median. With an even
+ * number of clocks, the median is the earlier of the middle two.
  *
  * Example: the leader's clock shows 13:00:00, and its followers' 12:00:00 and 12:00:01. Entries get 12:00:01.
  */
@@ -28,8 +29,8 @@ export class ClusterWallClock {
   /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #peerClockOffsetsMs = new Map<MemberId, number>();
   /**
-   * The clock offsets of the two peers on either side of the median. If this member's offset lies between these two,
-   * this member's clock is the median.
+   * The two middle clock offsets among the other voters. Clamping this member's own clock to these bounds gives the
+   * median of all voters' clocks.
    */
   #lowerMedianOffsetMs = -Infinity;
   #upperMedianOffsetMs = Infinity;

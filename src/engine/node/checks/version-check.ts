@@ -95,8 +95,8 @@ export class VersionCheck {
     // Wait until the pending membership change commits. If it removes a member that runs an old release, that removal
     // could still be undone.
     if (configurationIndex > commitIndex) return;
-    // Raise the cluster version only if every member keeps up with the log. A member that is stuck on the new release
-    // can then still be downgraded.
+    // Raise the cluster version only if every member keeps up with the log. A member that is stuck since its upgrade
+    // may have to be downgraded, which is impossible once the version has been raised.
     const needed = Math.max(noopIndex - 1, this.#commitIndexAtLastPoll);
     this.#commitIndexAtLastPoll = commitIndex;
     const sinceMs = clock.nowMs();

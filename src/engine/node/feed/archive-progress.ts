@@ -41,13 +41,13 @@ export interface ArchiveReport {
    * a restore.
    */
   readonly choice?: string;
-  /** Describes the states within the retention period that cannot be restored. */
+  /** Describes the points in time, within the retention period, to which the archive cannot restore the cluster. */
   readonly gaps?: string;
   /** How long ago the last successful restore verification began. */
   readonly proofAgeMs?: number;
-  /** Whether the agent has only just started, so that `archivedIndex` does not count yet. */
+  /** Whether the agent has only just started. Its `archivedIndex` is then not reliable yet, and is ignored for the lag. */
   readonly isUnsure?: boolean;
-  /** Set if the cluster started empty although the archive holds earlier data. It identifies that data. */
+  /** Identifies earlier data that the archive holds but the cluster lacks, because the cluster started empty. */
   readonly lostHistory?: string;
 }
 
@@ -87,7 +87,10 @@ interface TrackedArchive {
   /** When the writes after `archivedIndex` were applied, the oldest first. */
   unarchivedWritePeriods: WritePeriod[];
   report?: TimedReport;
-  /** Describes the states that cannot be restored from the archive. Backup agents of release 0.5 do not report this. */
+  /**
+   * The agents' description of the points in time to which the archive cannot restore the cluster. Backup agents of
+   * release 0.5 do not report this.
+   */
   gaps?: string | undefined;
   lastVerifiedAtMs?: number;
 }
@@ -158,7 +161,10 @@ export class ArchiveProgress {
     this.#registeredNames = names;
   }
 
-  /** Records when the user writes up to `index` were applied, to compute the lag. */
+  /**
+   * Records that all user writes up to `index` have now been applied. The backup lag is measured from this moment.
+   * `mayBeOlder` means that the writes may have been made earlier, as during log replay.
+   */
   recordWrite(index: LogIndex, mayBeOlder: boolean = false): void {
     this.#lastUserWriteIndex = index;
     if (this.#archives.size === 0) return;

@@ -106,7 +106,10 @@ export class LogFeed {
     if (this.#applyWaiters.size > 0) for (const wake of this.#applyWaiters) wake();
   }
 
-  /** Saves a summary of the current state, which `stateSummaryAt` can later return. It is also called for each snapshot. */
+  /**
+   * Saves a summary of the current state, which `stateSummaryAt` can later return. Called after every `feedMarkBytes`
+   * of applied entries, and for each snapshot.
+   */
   saveStateSummary(): void {
     this.#appliedClusterTimeMs = this.currentSummary.timeMs;
     this.#bytesSinceSummary = 0;

@@ -143,8 +143,8 @@ export class Capacity {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
     const shortage = this.limitBlockingNewKeys;
-    // During a NOSPACE alarm, let the state machine refuse the command. It can recognize a retry of a write that has
-    // already succeeded, which must not be refused.
+    // During a NOSPACE alarm, propose the command and leave the refusal to the state machine. The command may be a
+    // retry of a write that has already succeeded. The state machine recognizes such a retry, and does not refuse it.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !mayAddData(command))
       return null;
     if (command.kind === "standby") return this.fitsQuota(command.step) ? null : "quota";
@@ -186,8 +186,8 @@ export class Capacity {
 
   /**
    * Estimates the index's memory use, excluding the keys that the latest revision deleted. Compaction can free those
-   * keys only after another write. If they counted, a full store would refuse that write forever, even after all its
-   * keys were deleted.
+   * keys only after another write. If they were counted, a full store would refuse that write, and so stay full forever
+   * even though all its keys were deleted.
    */
   #indexBytesWithoutLastDeletion(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;

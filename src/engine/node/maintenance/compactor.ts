@@ -109,7 +109,8 @@ export class Compactor implements HistoryLimits {
     if (history.length <= revisions && history.retainedBytes <= bytes) return;
     // Wait until the last compaction's versions are freed, because they still count towards the history's size.
     if (this.#isCompacting || reclaimer.hasVersionsToFree) return;
-    // Compact at least the whole excess, which can be large if recent changes are big or a limit has dropped.
+    // Compact enough to bring the history back within both limits. That can be far more than the minimum fraction, if
+    // recent changes are big or a limit has dropped.
     const share = Math.max(
       MIN_COMPACTION_FRACTION,
       1 - bytes / history.retainedBytes,

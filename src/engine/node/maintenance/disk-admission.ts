@@ -41,13 +41,13 @@ export class DiskAdmission {
   /** Whether any follower reports low disk space. */
   #isAnyFollowerLowOnDisk = false;
   /**
-   * The least free disk space among the followers that this leader needs for a majority. Followers with more space are
-   * chosen first.
+   * The free disk space that enough followers have to form a majority with this leader. With five voters, for example,
+   * it is the second largest amount that a follower has recently reported.
    */
   #majorityFreeBytes = Infinity;
   /**
-   * The follower that should lead if this leader's disk fills up: the one with the most free space. Null if too few
-   * followers have space to form a majority.
+   * The follower that should lead if this leader's disk fills up: the one with the most free space. Null unless the
+   * followers that have enough free space form a majority of the voters.
    */
   #transferTarget: MemberId | null = null;
   #nextLeaderTransferAtMs = 0;

@@ -27,8 +27,8 @@ export const MAX_UPDATE_BYTES_ON_FULL_DISK = 64 * 1024;
 /** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
 export const MAX_NEW_KEY_BYTES_ON_FULL_DISK = 1024;
 /**
- * Small writes may use a part of the emergency disk reserve. This fraction of that part is kept for updates of existing
- * keys, so new keys cannot use it up.
+ * On a full disk, small writes get a budget from the emergency disk reserve. This fraction of the budget is only for
+ * updates of existing keys, so that new keys cannot use up all of it.
  */
 export const UPDATE_ONLY_RESERVE_FRACTION = 3 / 4;
 /** Low disk space never shrinks the history below this size, so that watches survive when another program fills the disk. */
@@ -39,7 +39,7 @@ export const DAMAGED_COPY_DISK_FRACTION = 0.1;
 export const LOW_DISK_WARNING_BYTES = 16 * MIB;
 
 /**
- * The fixed part of the emergency disk reserve, in units of `unitBytes`. It covers the log, the state file, and segment
+ * The fixed part of the emergency disk reserve, in units of `reserveUnitBytes`. It covers the log, the state file, and segment
  * data that is still buffered in memory.
  */
 const FIXED_RESERVE_UNITS = 2;
@@ -79,7 +79,8 @@ export interface DiskBudget {
 /** Divides the disk space between the reserve and new data. */
 export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget {
   const { freeBytes, reserveFileBytes, reserveUnitBytes } = disk;
-  // Cleanup needs a deletion record per key, a copy of up to two thirds of a segment, and space for two checkpoints.
+  // Freeing space on a full disk first takes space: a tombstone for each key, a copy of the live records of the segment
+  // being garbage-collected (up to two thirds of it), and two checkpoints.
   const bytes = disk.liveKeyBytes + (2 / 3) * disk.largestSegmentBytes + 2 * disk.checkpointBytes;
   const cleanupBytes = Math.min(
     MAX_CLEANUP_RESERVE_BYTES,

@@ -29,8 +29,8 @@ const MIB = 1024 * 1024;
 
 const DEFAULT_FILE_RETENTION: FileRetentionOptions = { budgetBytes: 512 * MIB, keepForCopyToolsMs: 10_000 };
 /**
- * Held files may take up this fraction of the store's size, if that exceeds their configured budget. A large store
- * needs more, because sending or copying it takes longer.
+ * The budget for held files is this fraction of the store's size, or the configured budget if that is larger. A large
+ * store needs a larger budget, because sending or copying the store takes longer.
  */
 const BUDGET_TO_SNAPSHOT_RATIO = 1 / 4;
 /** A follower up to this many checkpoints behind catches up from the log, even if a snapshot would be smaller. */
@@ -44,8 +44,8 @@ const REPAIR_BUDGET_FRACTION = 1 / 2;
 
 /**
  * Obsolete files are kept briefly in case an external tool is copying the data directory. A member cannot tell whether
- * one is, so these files get only a fraction of the free disk space. The log files among them are also limited to a
- * fraction of the budget for held files.
+ * such a copy is running, so these files may use only COPY_TOOL_FREE_DISK_FRACTION of the free disk space. The log
+ * files among them are also limited to COPY_TOOL_BUDGET_FRACTION of the budget for held files.
  */
 const COPY_TOOL_BUDGET_FRACTION = 1 / 4;
 const COPY_TOOL_FREE_DISK_FRACTION = 1 / 16;
@@ -162,8 +162,8 @@ export class FileRetention implements RetentionPolicy {
   }
 
   /**
-   * Returns which old log files to keep for backup archives and followers. An archive or follower has priority if its
-   * log position is known. If the position is unknown, the newest files are kept for it.
+   * Returns which old log files to keep for backup archives and followers. Those whose position in the log is known
+   * have priority. For the others, the newest files are kept as far as the budget allows.
    */
   #retentionForLogReaders(): readonly RetentionRequest[] {
     const { raft } = this.#node;
@@ -186,8 +186,8 @@ export class FileRetention implements RetentionPolicy {
           ),
         );
     }
-    // Keep the old log files while no leader is known. This member may be elected and need them for followers. It may
-    // also not have replayed the entries that register the backup archives yet.
+    // Keep the old log files while no leader is known. If this member is elected, its followers may need them. So may a
+    // backup archive that this member does not know yet, because it has not replayed the entry that registers it.
     if (raft.leaderId === null) unknown.push(logRetentionRequest(null, 1, Infinity, "newest"));
     // An archive or follower needs the log without gaps. Once the first file that it needs is deleted, the later files
     // are useless to it.
@@ -203,8 +203,8 @@ export class FileRetention implements RetentionPolicy {
       afterMs: this.nowMs() - keepForCopyToolsMs - this.#snapshotBytes / ASSUMED_COPY_BYTES_PER_MS,
     };
     const hold = { consumerName: null, neededFiles: needs, maxBytes, keepWhenOverBudget: "newest" } as const;
-    // Give old checkpoint files priority. They are small, and a tool that copies files in name order reaches them only
-    // after all segments.
+    // Give old checkpoint files priority. They are small, and they are needed longest: a tool that copies files in name
+    // order reaches them only after all segments.
     return [
       { ...hold, fileKinds: ["checkpoint"] },
       { ...hold, fileKinds: ["log"], maxBytes: Math.min(maxBytes, COPY_TOOL_BUDGET_FRACTION * budgetBytes) },

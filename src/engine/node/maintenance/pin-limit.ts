@@ -7,8 +7,8 @@ import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /**
- * Slow readers are cancelled when the store uses this fraction of its quota, memory or disk. It is above the threshold
- * for automatic compaction, and below that of etcd's quota alert.
+ * Slow readers are cancelled when the store uses this fraction of its quota, memory or disk. Automatic compaction
+ * starts at a lower fraction, and etcd's quota alert fires only at a higher one.
  */
 const EVICT_AT_USED_FRACTION = 0.92;
 
@@ -19,8 +19,9 @@ const EVICT_AT_USED_FRACTION = 0.92;
 const PINNABLE_FREE_SPACE_FRACTION = 1 / 4;
 
 /**
- * How much a full history may grow while a slow reader blocks its compaction, as a fraction of the history limit. A
- * single revision can exceed the limit, and watches need time to send it.
+ * How much further the history may grow while a slow reader blocks its compaction, as a fraction of the history limit.
+ * The reader is not cancelled as soon as the limit is reached, because a single revision can exceed the limit, and
+ * watches need time to send that revision.
  */
 const PINNED_HISTORY_GROWTH_FRACTION = 1 / 8;
 
@@ -48,8 +49,8 @@ export class SlowReaderEvictor {
   /** The pins of stores that a snapshot has replaced. */
   #replacedStorePins: Pins[] = [];
   /**
-   * The store's size at the moment when slow readers began to keep compacted versions from being freed. Null while no
-   * reader does so.
+   * The size of the history, and how full the store was, when a slow reader first prevented compacted versions from
+   * being freed. Null while no reader prevents that.
    */
   #historySizeAtPinStart: (HistorySize & { readonly usedShare: number }) | null = null;
   #versionsFreedWaiter: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;

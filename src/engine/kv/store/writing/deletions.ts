@@ -28,7 +28,7 @@ type OnDeleted = (former: VersionId) => void;
 
 /**
  * The deletions whose tombstones have yet to be written to the segment `segmentHandle`. Their change numbers are in
- * [next, end).
+ * [`nextToWrite`, `end`).
  */
 interface DeferredTombstones {
   nextToWrite: ChangeNumber;
@@ -107,8 +107,8 @@ export class KeyDeleter {
   }
 
   /**
-   * Adds tombstones to the in-memory index and history. `handle` is their provisional segment, until their records are
-   * written.
+   * Adds tombstones to the in-memory index and history. Until their records are written, they are provisionally
+   * assigned to the segment `handle`.
    */
   #addTombstonesToIndex(
     places: readonly IndexPosition[],

@@ -13,7 +13,10 @@ import type { WritableStore } from "./writable-store.ts";
 export class Reclaimer {
   readonly #store: WritableStore;
   readonly #keyDeleter: KeyDeleter;
-  /** How far freeing has progressed through the history. The versions that earlier changes replaced have been freed. */
+  /**
+   * The number of the next change in the history to process. For all earlier changes, the key version that the change
+   * replaced has already been freed.
+   */
   #freedUpToChange = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter) {
@@ -65,8 +68,8 @@ export class Reclaimer {
     ) {
       const id = history.versionIdOf(this.#freedUpToChange++);
       const former = versions.get(id, PREVIOUS_ID_FIELD);
-      // If a key changed twice in revision `end`, keep the first version too, because that revision stays in the
-      // history.
+      // Free the replaced version, unless it was itself written in revision `end`. That happens if a key changed twice
+      // in that revision, whose changes must all stay in the history.
       if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION_FIELD) < end)
         this.freePreviousVersion(id);
     }

@@ -130,9 +130,9 @@ export class StoreWriter {
   }
 
   /**
-   * Adds a key version to a store that is being loaded. `isChange` also adds it to the history. Such changes must
-   * arrive in revision order, and after any older version of their key. If the value is already on disk, pass a
-   * callback that sets its location as `value`.
+   * Adds a key version to a store that is being loaded. If `isChange` is true, the version is also added to the
+   * history. Such versions must arrive in revision order, and after any older version of their key. If the value is
+   * already on disk, `value` is a callback that records where it is.
    */
   restoreVersion(
     key: ByteString,
