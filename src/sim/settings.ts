@@ -44,12 +44,15 @@ export interface SimulationSettings {
   /** The share of the writes that are batches of a few keys. */
   readonly batchShare: number;
   /**
-   * The probability that a write through etcd's API is a compare-and-swap. Any other such write is a delete with
-   * probability `deleteShare`.
+   * The probability that a write through etcd's API is a compare-and-swap. If it is not, `deleteShare` is the
+   * probability that it is a delete.
    */
   readonly swapShare: number;
   readonly deleteShare: number;
-  /** The probability that any remaining write through etcd's API is a Put with `ignore_value`. */
+  /**
+   * The probability that a write through etcd's API is a Put with `ignore_value`, given that it is neither a
+   * compare-and-swap nor a delete.
+   */
   readonly touchShare: number;
   /** How long random faults happen before everything is healed. */
   readonly faultPhaseUs: number;
@@ -57,7 +60,7 @@ export interface SimulationSettings {
   readonly disk: DiskSettings;
   /** The mean time between two groups of random faults. */
   readonly faultEveryUs: number;
-  /** The number of random faults in one group, which start almost simultaneously. Many bugs need two or three faults at once. */
+  /** The number of random faults that start together, as one group. Many bugs need two or three faults at once. */
   readonly faultsAtOnce: number;
   readonly faults: readonly RandomFault[];
   /** The faults to inject one at a time, in this order, after the random faults have healed. If null, the seed chooses them. */
@@ -103,8 +106,8 @@ export interface SimulationSettings {
   readonly rangeClients: number;
   readonly maxValueBytes: number;
   /**
-   * The factor by which the lease clock is sped up. Only long leases have their remaining TTL checkpointed, and at
-   * normal speed a run is too short to test that.
+   * The factor by which the lease clock is sped up, to test TTL checkpoints. Only long leases are checkpointed, so at
+   * normal speed a run would end before the first checkpoint.
    */
   readonly leaseSpeed: number;
   /** The number of frontends. The clients share them. */

@@ -77,7 +77,10 @@ const CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW: readonly [ClientKind, ...ClientKind[]
   "etcdThroughFrontend",
   "etcdThroughFrontend",
 ];
-/** All client kinds. "ownRequestIds" needs an unlimited retry window, or servers could forget an id before its retry. */
+/**
+ * All client kinds. Use this list only with an unlimited retry window. With a smaller one, servers could forget a
+ * request id of an "ownRequestIds" client before the retry arrives.
+ */
 const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
   ...CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW,
   "ownRequestIds",

@@ -57,7 +57,10 @@ export interface CompareAndSwap extends Invocation {
 
 export type HistoryOperation = Put | Get | CompareAndSwap;
 
-/** Records operations as they are invoked. An operation without a result counts as unknown or unanswered. */
+/**
+ * Records operations as they are invoked. Until its outcome is recorded, a write counts as "unknown" and a get as
+ * "unanswered".
+ */
 export class OperationHistory {
   readonly #operations: HistoryOperation[] = [];
 

@@ -21,7 +21,7 @@ import { buildRegister, type RegisterAccess } from "./register-access.ts";
 
 export type Verdict =
   | { readonly kind: "linearizable" }
-  /** `explanation` has one line per element. */
+  /** The operations on `key` are not linearizable. `explanation` holds the lines of text that show why. */
   | { readonly kind: "violation"; readonly key: string; readonly explanation: readonly string[] }
   /** The search exceeded its step limit. Callers must treat this as a failure, because a violation has not been ruled out. */
   | { readonly kind: "undecided"; readonly key: string };
@@ -132,8 +132,8 @@ function operationAsOf(operation: HistoryOperation, until: number): HistoryOpera
 }
 
 /**
- * Explains why an operation cannot be linearized next. The second argument lists the remaining required operations by
- * completion time.
+ * Explains why an operation cannot be linearized next. The second argument lists the accesses that must still be
+ * linearized, sorted by completion time.
  */
 function explainWhyBlocked(
   access: RegisterAccess,

@@ -36,7 +36,10 @@ export interface DeadEnd {
   readonly remainingAccesses: readonly RegisterAccess[];
 }
 
-/** A step of the search: linearize an access next, or "leave", which allows the register's current value to be overwritten. */
+/**
+ * A step of the search. It is either the access to linearize next, or "leave", which allows the register's current
+ * value to be overwritten.
+ */
 type SearchMove = RegisterAccess | "leave";
 
 /** A state to which the search can return, to try another move. */
@@ -215,8 +218,8 @@ class LinearizationSearch {
   }
 
   /**
-   * Returns the candidates for the next write, one for each value that is still to be read. They are sorted by the
-   * earliest completion time of an operation on their value.
+   * Returns the candidates for the next write, one for each value that is still to be read. The most urgent value comes
+   * first, which is the one whose read or write completes earliest.
    */
   #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
@@ -274,7 +277,7 @@ class LinearizationSearch {
   }
 }
 
-/** Stores `access` under the value that it writes, unless `kept` has a write of that value which completes no later. */
+/** Updates `kept`, which maps each value to the write of that value that completes first. On a tie, the existing entry stays. */
 function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
   if (access.valueWritten === null) return;
   const first = kept.get(access.valueWritten);
@@ -289,8 +292,9 @@ function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access:
  */
 export class VisitedStates {
   /**
-   * The visited states. A key encodes the register's value and which completed operations are linearized. Its list has
-   * one bit set per visit, which shows the linearized operations that have an unknown outcome.
+   * The visited states. Each map key encodes the register's value and which completed operations are linearized. The
+   * map value has one bitmap for each visit with that key. The bitmap shows which of the operations with an unknown
+   * outcome were linearized.
    */
   readonly #optionalBitSetsByState = new Map<string, Uint32Array[]>();
   readonly #budget: StepBudget;
@@ -299,7 +303,7 @@ export class VisitedStates {
     this.#budget = budget;
   }
 
-  /** Adds a state. Returns false if it need not be searched. */
+  /** Records a state as visited. Returns false instead if an earlier visit makes it unnecessary to search this state. */
   addIfUnexplored(
     { linearizedRequiredBits, linearizedOptionalBits }: PendingAccesses,
     value: RegisterValue | null,

@@ -132,7 +132,10 @@ export class PendingAccesses {
     this.#budget.spend(steps);
   }
 
-  /** Returns whether a remaining write of `value` is invoked before the first remaining read of it completes. */
+  /**
+   * Returns whether `value` could be written again in time for the reads that still need it. For that, a remaining
+   * write of `value` must be invoked before the first of those reads completes.
+   */
   canBeWrittenBeforeRead(value: RegisterValue): boolean {
     if (value.pendingRequiredReadCount === 0) return true;
     if (value.pendingWriteCount === 0) return false;
@@ -165,8 +168,8 @@ export class PendingAccesses {
   }
 
   /**
-   * Appends an access to the linearization. Its invocation node is unlinked last, because `linearizeWhere` continues iterating
-   * from that node.
+   * Appends an access to the linearization. `linearizeWhere` continues from the `next` pointer of the invocation node.
+   * The completion node is therefore unlinked first, so that this pointer cannot lead to a removed node.
    */
   #linearize(pending: PendingAccess): void {
     if (pending.access.mustLinearize) pending.completionNode.remove();

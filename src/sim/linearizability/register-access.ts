@@ -96,8 +96,8 @@ function toRegisterAccess(operation: HistoryOperation, values: RegisterValueInte
   if (operation.kind === "put")
     return { ...access, valueRead: null, valueWritten: values.intern(operation.value) };
   if ("value" in outcome) {
-    // A compare-and-swap must not fail while reporting the expected value. Model such an answer as a read of a value
-    // that is never written, so that the check fails.
+    // A compare-and-swap that fails, yet reports that the key had the expected value, contradicts itself. Model such an
+    // answer as a read of a value that is never written, so that the check finds a violation.
     const isContradiction = operation.kind === "compareAndSwap" && outcome.value === operation.expectedValue;
     return {
       ...access,

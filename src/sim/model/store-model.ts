@@ -22,7 +22,7 @@ import { KeyHistory } from "./key-history.ts";
 import { applyModelAuthChange, type ModelAuthState } from "./users.ts";
 import type { Limit, LimitSubject } from "../../engine/kv/limits.ts";
 
-/** The value of etcd's AlarmType. */
+/** The number of NOSPACE in etcd's AlarmType enum. */
 export const NOSPACE_ALARM = 1;
 
 export interface ModelLease {

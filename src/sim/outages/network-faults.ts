@@ -97,7 +97,10 @@ function unusedIp({ site }: NetworkFaultContext): string {
   return `ip${site.environment.random.int(0, 2 ** 30)}`;
 }
 
-/** Breaks DNS for some members. After an address change DNS is only slowed, because members may need it to find each other. */
+/**
+ * Injects a DNS fault at some members. After an address change, members may need DNS to find each other, so every fault
+ * except "slow" is then skipped.
+ */
 function breakDns(context: NetworkFaultContext, fault: DnsFault): void {
   if (context.hasAddressChanged && fault !== "slow") return;
   for (const { host } of pickFromMajority(context))

@@ -59,7 +59,10 @@ async function machinesWithLeaderFirst(site: ClusterSite): Promise<readonly SimM
   return [...new Set([...leaders, ...site.machines])];
 }
 
-/** Silently drops a follower's connections. Its very next put must succeed, sooner than a peer message would time out. */
+/**
+ * Silently drops a follower's connections, then sends one put to that follower. The put must succeed in less time than
+ * the timeout of a message between members.
+ */
 async function checkBlackholedConnections(
   site: ClusterSite,
   clients: Clients,

@@ -9,7 +9,10 @@ export class Player {
   readonly recording: Recording;
   readonly #liveCluster: LiveCluster | null;
   #playheadMs = 0;
-  /** The recording time at which playback stops, and its speed in virtual milliseconds per second; null while paused. */
+  /**
+   * The playback in progress, or null while paused. It stops at the recording time `until`. `pace` is its speed, in
+   * virtual milliseconds per real second.
+   */
   #activePlayback: { readonly until: number; readonly pace: number } | null = null;
   speedMultiplier = 1;
 

@@ -107,7 +107,8 @@ export class PlaybackRecorder {
     // Reuse the recorded entries, unless the log now begins at an earlier index, as it can after a restart.
     let last = before !== null && before.baseIndex <= baseIndex ? before.lastEntry : null;
     let kept = entries[last ?? -1];
-    // Two logs are equal up to an entry with the same index and term (Raft §5.3).
+    // Walk back to the last recorded entry whose index and term match the server's log. All earlier entries then match
+    // too (Raft §5.3).
     while (kept !== undefined && kept.index > baseIndex) {
       if (kept.index <= lastIndex && entryAt(kept.index).term === kept.term) break;
       last = kept.previous;

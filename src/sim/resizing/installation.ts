@@ -11,7 +11,10 @@ import { StatefulSet } from "./stateful-set.ts";
 
 const MAX_FAULT_DURATION_MS = 6000;
 const RESIZE_TIMEOUT_MS = 60_000;
-/** Roughly the number of file operations in a bootstrap or a forced recovery. */
+/**
+ * `crashSoon` crashes a pod within this many file operations. A bootstrap or a forced recovery takes about as many, so
+ * the crash can hit any part of one.
+ */
 const MAX_FILE_OPS_BEFORE_CRASH = 90;
 
 export class StatefulSetInstallation {
@@ -79,7 +82,10 @@ export class StatefulSetInstallation {
     simDns.dnsOverrides.clear();
   }
 
-  /** Waits for the wanted size, and for every voter to serve all writes. Rejects with Violation. */
+  /**
+   * Waits until the cluster has the desired size, and every voter serves all acknowledged writes. Rejects with
+   * Violation on timeout, or if a check fails.
+   */
   async awaitDesiredSize(): Promise<void> {
     const { site, statefulSet, clients } = this;
     const before = this.#lastStableLeaderStatus;
@@ -121,7 +127,10 @@ export class StatefulSetInstallation {
     });
   }
 
-  /** Checks that no voter was removed needlessly. Compares ids, because a member that is removed and rejoins gets a new one. */
+  /**
+   * Checks that no voter was removed needlessly. It compares member ids, because a member that is removed and added
+   * again has the same address but a new id.
+   */
   #checkNoNeedlessRemoval(before: ServerStatus, after: ServerStatus): void {
     for (const { host, address } of this.site.machines.slice(
       0,

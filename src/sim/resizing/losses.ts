@@ -114,8 +114,9 @@ function toEmptyClusterOrder(order: string): string {
 }
 
 /**
- * Applies a suggested `recover=…` setting only after the missing volumes have returned. That stale setting must not
- * trigger a recovery at the next loss.
+ * Simulates an operator who acts too late. The pods lose their volumes and suggest a `recover=…` setting, but the
+ * volumes return before the operator applies it. That stale setting must not trigger a recovery when volumes are lost
+ * again.
  */
 async function requestStaleRecovery(
   installation: StatefulSetInstallation,

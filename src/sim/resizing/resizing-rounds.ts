@@ -76,7 +76,10 @@ const RESIZING_ACTIONS: Readonly<
     lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   },
 
-  /** Gives a pod an old volume back, from a former incarnation, a removed member or a replaced cluster. */
+  /**
+   * Remounts a volume that a pod lost earlier. The files on it belong to a former incarnation, a removed member or a
+   * replaced cluster.
+   */
   async volumeReturned(installation) {
     const { statefulSet, lostVolumes } = installation;
     const found = lostVolumes.entries().find(([pod]) => statefulSet.pods.includes(pod));

@@ -48,8 +48,8 @@ export async function loseMajorityWithoutPlatform(installation: StatefulSetInsta
 }
 
 /**
- * Restarts members with the --replace-cluster value that their logs suggest. Some get the flag late or never. Resolves
- * to that value once a write succeeds.
+ * Restarts members with the --replace-cluster value that their logs suggest. Some members get the flag late or never.
+ * Once a write succeeds, it resolves to the flag's value.
  */
 async function restartWithReplaceClusterFlag(
   installation: StatefulSetInstallation,

@@ -27,7 +27,7 @@ interface Call {
   readonly from: MemberId;
   readonly to: MemberId;
   readonly request: Request;
-  /** Whether the sender has stopped waiting, because it got the reply, was told of a loss, or crashed. */
+  /** Whether the sender has stopped waiting: it has received the reply, learned that no reply will come, or crashed. */
   isSettled: boolean;
 }
 
@@ -204,8 +204,9 @@ export class ManualCluster {
   }
 
   /**
-   * Gives a crashed server an empty disk, and returns the log position that it must reach before it votes again. All
-   * other members must have the same configuration, so that no leader can roll that configuration back.
+   * Gives a crashed server an empty disk, and returns the log position that it must reach before it votes again. The
+   * new disk gets the other members' configuration. They must all have the same one, so that no leader can roll it
+   * back.
    */
   replaceDisk(id: MemberId): LogPosition | null {
     assert(this.#crashedIds.has(id), `server ${id} is up`);
@@ -216,7 +217,7 @@ export class ManualCluster {
   }
 
   /**
-   * Returns a configuration that includes server `id` and that every other member in it currently uses. Returns null if
+   * Returns a configuration that includes server `id`, and that all of its other members currently use. Returns null if
    * there is none.
    */
   configurationAgreedByOthers(id: MemberId): Configuration | null {

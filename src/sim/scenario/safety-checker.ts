@@ -38,7 +38,7 @@ export class SafetyChecker {
     for (const server of servers) this.#checkLeaderCompleteness(server);
   }
 
-  /** Forgets how far a server was checked, because a restarted server applies the entries after its snapshot again. */
+  /** Makes the checks of server `id` start over, because a restarted server reapplies the entries that follow its snapshot. */
   onServerRestarted(id: MemberId): void {
     this.#appliedCountByServer.delete(id);
     this.#checkedLogFingerprints.delete(id);
@@ -116,8 +116,8 @@ export class SafetyChecker {
       entry.index === this.committedEntries.length + 1,
       `entry ${entry.index} is committed out of order`,
     );
-    // A server that abstains after losing its disk counts towards the majority. It may have acknowledged the entry
-    // before the loss, and it does not vote until its log has caught up.
+    // Count a server that abstains after losing its disk as if it still had the entry. It may have acknowledged the
+    // entry before the loss, and it does not vote until its log has caught up.
     const voters = votersOf(server.status.configuration);
     const durable = servers.filter(
       ({ id, disk }) =>

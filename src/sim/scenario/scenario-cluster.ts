@@ -42,11 +42,11 @@ export interface ScenarioObserver {
 class ElectionTimers {
   readonly #configuredTimeoutTicks: number[];
   readonly #elapsedTicks: number[];
-  /** The timeouts of the running timers. */
+  /** The timeout with which each server's election timer was last reset, indexed by server id. */
   readonly #runningTimeoutTicks: number[] = [];
   /**
-   * The server whose Raft core is running, so that a request for a new timeout resets the right timer. It is null
-   * during setup, when the servers request their timeouts in id order.
+   * The server whose Raft core is executing. A core does not identify itself when it asks for a new election timeout,
+   * so this field tells which timer to reset. It is null during setup, when the servers ask in id order.
    */
   executingServerId: MemberId | null = null;
   #createdServerCount = 0;

@@ -27,7 +27,7 @@
  * ## Commands
  *
  * IDS is one id or several, as in `0,2`; some commands accept `all`. LINK is FROM->TO, each IDS or `*`; FROM->TO:N is
- * the Nth message in flight there.
+ * the Nth message in flight on that link.
  *
  * Set up:
  *     cluster N [timeouts=15,…] [batch=N] [bytes=N] [window=N]

@@ -26,8 +26,8 @@ export const wipeSource: WriteLossFault = async (source, write) => {
 };
 
 /**
- * Makes the source lose writes. The standby must keep those writes and report that it needs --reload. Otherwise this
- * function rejects with Violation.
+ * Makes the source lose writes. Rejects with Violation unless the standby keeps those writes and reports that it needs
+ * --reload.
  */
 export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): Promise<void> {
   const { source, workload, checker } = pair;
@@ -67,8 +67,8 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
 }
 
 /**
- * Makes the rollback harder to detect. Repeated compactions at the source remove the revision that the standby would
- * compare, and raise the source's log index.
+ * Compacts the source, to make its loss of writes harder to detect. Compaction removes the revision at which the
+ * standby would compare the two clusters. Each compaction also raises the source's log index.
  */
 async function hideLossByCompaction({ source, workload }: SourceAndStandby): Promise<void> {
   source.traceOperatorAction("compacts the new history");

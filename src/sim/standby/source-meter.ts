@@ -12,7 +12,10 @@ import type { StandbyChecker } from "./standby-checker.ts";
 
 const MAX_SNAPSHOT_BURST = 4;
 const SUSTAINED_SNAPSHOT_INTERVAL_MS = 5000;
-/** The minimum size that an agent must assume for each missed revision when it estimates the backlog of a watch. */
+/**
+ * The check estimates a new watch's backlog as this many bytes for each revision that the watch starts behind the
+ * source. The estimate must not exceed the agent's backlog limit.
+ */
 const MIN_BACKLOG_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
 

@@ -40,16 +40,16 @@ export class StandbyChecker {
   acknowledgedWrites: { readonly timeMs: number; readonly revision: number }[] = [];
   readonly #source: ClusterSite;
   readonly #standby: ClusterSite;
-  /** Every key-value state that the source has ever had, including rolled-back ones, as text. */
+  /** Every state that the source's keys and values have ever had, serialized as text. Includes states that were rolled back. */
   readonly #seenSourceKeyStates = new Set([serializeVersions(1, [])]);
   /** Each state of keys, leases and users that the source has had while fenced. */
   readonly #sourceStatesWhileFenced = new Set<string>();
   /** Each lease that the source has had, with its TTL. */
   readonly #seenSourceLeases = new Set<string>();
   /**
-   * For each serialized set of keys, the lowest auth revision at which the source had it. `#maxAuthRevisionByUserState`
-   * holds the highest auth revision for each set of users. Comparing the two reveals a standby whose users are older
-   * than its keys.
+   * These two maps detect a standby whose users are older than its keys. The first maps each state of the keys to the
+   * lowest auth revision at which the source had that state. The second maps each state of the users to the highest
+   * such auth revision.
    */
   readonly #minAuthRevisionByKeyState = new Map<string, number>();
   readonly #maxAuthRevisionByUserState = new Map<string, number>();
@@ -164,8 +164,8 @@ export class StandbyChecker {
 
   #checkUsers(state: KvStateMachine, notes: StandbyNotes): void {
     if (notes.awaitsUsers || notes.hasFrozenUsers) return;
-    // The users may be stale if the connection to the source has failed. The agent still copies the revisions that it
-    // has already received, but cannot read the source's users again.
+    // Skip the check if the agent's connection to the source has failed. The standby's users may then be stale: the
+    // agent still copies the revisions that it has already received, but cannot read the source's users again.
     if (notes.sessionFault !== "") return;
     if (state.revision === this.standbyRevision && this.storedNotes?.awaitsUsers !== true) return;
     const users = serializeUsers(state);

@@ -124,7 +124,10 @@ export class TakeoverScenarios {
     await this.#clusters.waitForStandbyCatchUp();
   }
 
-  /** Makes changes that create no revision: a lease just before the source is fenced, and a user afterwards. */
+  /**
+   * Changes the source in ways that create no revision. Grants a lease just before the source is fenced, and adds a
+   * user afterwards.
+   */
   async #changeSourceWhileFenced(): Promise<void> {
     const { workload, checker } = this.#clusters;
     await workload.grantKeylessLease();
@@ -151,8 +154,9 @@ export class TakeoverScenarios {
       ),
     );
     const liftedMs = trueTimeMs(source.environment.timeline);
-    // `sealedMs` is the time at which the standby last matched the fenced source. Lifting the fence invalidates it. It
-    // must be reset to 0, or advance because the takeover has fenced the source again.
+    // `sealedMs` is the time at which the standby last matched the fenced source. Once the fence is lifted, the old
+    // value must not remain. It must either be reset to 0, or be replaced by a later time if the takeover has fenced
+    // the source again.
     const isNoticed = (): boolean =>
       checker.storedNotes?.sealedMs === 0 || (checker.storedNotes?.sealedMs ?? 0) > liftedMs;
     check("Takeover is safe", await source.pollUntil(isNoticed, DETECT_LIFTED_FENCE_TIMEOUT_MS), () => {
@@ -258,8 +262,9 @@ export class TakeoverScenarios {
     await this.#runTakeoverUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.isolatedHosts.clear();
-    // In this case two takeover attempts are needed, because the first refuses to proceed after a source member was
-    // unreachable. Each attempt waits a long time for the source to restart, so each gets its own timeout.
+    // If a source member was partitioned away and the operator does not confirm that the source has stopped, the first
+    // takeover attempt refuses to proceed, and a second is needed. Each attempt waits a long time to see whether the
+    // source restarts, so wait for the two attempts with separate timeouts.
     const first = this.#takeoverProcess;
     if (hidden !== null && !this.#operatorConfirmsStop)
       await this.#runTakeoverUntil(

@@ -85,7 +85,10 @@ async function answerPut(
   }
 }
 
-/** Returns whether the Put was refused because of an alarm. For a retry, the stored result of the first attempt counts. */
+/**
+ * Returns whether the Put was refused because of an alarm. If the Put is a retry, it returns whether the first attempt
+ * was refused.
+ */
 function isRefused(result: ApplyResult): boolean {
   return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
 }

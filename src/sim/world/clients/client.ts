@@ -379,7 +379,7 @@ export class SimClient {
     }
     if (answer === null || answer.kind !== "refused") operation.mayHaveHappened = true;
     const mustNotRetry = (this.#kind === "noIds" || this.#kind === "etcd") && operation.mayHaveHappened;
-    // Sometimes give up after a definite error, so that the checks verify that the write really had no effect.
+    // Sometimes do not retry a write that was definitely refused, so that the checks can verify that it had no effect.
     const isDeterred = this.#kind === "etcd" && random.chance(0.5);
     if (isWrite && (isDeterred || mustNotRetry || answer?.kind === "expired")) {
       this.#giveUp(operation);

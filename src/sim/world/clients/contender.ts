@@ -67,8 +67,8 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
   if (response === null) return queryElectionLeader(client);
   const [told] = response.messages(2);
   const key = checkLockOwnership(client, response, told?.bytes(2) ?? "", lease);
-  // Build the LeaderKey from the Campaign response. Proclaim and Resign then succeed only if the server returned the
-  // right revision.
+  // Copy the revision and lease of the LeaderKey from the Campaign response. This tests that response, because Proclaim
+  // and Resign fail if the revision is wrong.
   const leader = nestedField(
     1,
     [1, LOCK_NAME],
@@ -135,8 +135,8 @@ function checkLockOwnership(
   key: string,
   lease: LeaseId,
 ): string {
-  // The key may have won at any revision from the response header's onwards. As in etcd, the header of a Campaign
-  // response has the revision at which the call began.
+  // As in etcd, the header of a Campaign response has the revision at which the call began. The key may therefore have
+  // won at that revision or at any later one.
   const oldest = lockOwnersBetween(
     client,
     parseResponseHeader(response).revision,

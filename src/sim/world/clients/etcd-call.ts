@@ -56,8 +56,8 @@ export interface EtcdCallOptions {
   /** The ids by which servers recognise a retry of this call, as assigned by a frontend. */
   readonly routed?: RoutedCall | null;
   /**
-   * Selects the header format for the deduplication ids in `routed`. If undefined, the frontend's format is used.
-   * Otherwise the SDK's format is used, which also carries this revision.
+   * Selects the header that carries the deduplication ids in `routed`. If this field is undefined, the call uses a
+   * frontend's header. Otherwise it uses the SDK's header, which includes `sinceRevision` as well as the ids.
    */
   readonly sinceRevision?: number | null;
   /** Called when the server sends a response. Returns the callback to run when the response reaches the client. */
@@ -141,8 +141,8 @@ export function isUnknownOutcome({ message }: GrpcError): boolean {
 }
 
 /**
- * The gRPC statuses that injected faults can cause, which are therefore not compared with the model. Other checks catch
- * false reports of data loss.
+ * The gRPC statuses that injected faults can cause. An error with one of these statuses is not compared with the model.
+ * If a server reports data loss wrongly, other checks catch that.
  */
 const FAULT_INDUCED_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,

@@ -34,8 +34,8 @@ export class SimFrontend {
   }
 
   /**
-   * Assigns deduplication ids to a new call. The frontend may first restart and get a new router id. Calls in flight
-   * keep their old ids.
+   * Assigns deduplication ids to a new call. Sometimes it first simulates a restart of the frontend, which changes the
+   * router id. Calls in flight keep their old ids.
    */
   assignCallIds(): FrontendCallHandle {
     if (this.#random.chance(this.#restartChance)) this.#process = this.#newFrontendProcess();

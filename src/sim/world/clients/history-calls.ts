@@ -159,8 +159,8 @@ async function checkRevisionTimeLookup(client: DirectClient): Promise<void> {
   const isRight = model.statesFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
     if ("timeMs" in query && stampChecker.hasClockSteppedBack) {
-      // After clocks have jumped back, a lookup by time may fail. If it succeeds, the time must lie between the
-      // timestamps of the returned revision and the next one.
+      // After clocks have jumped back, a lookup by time may fail. If it returns revision R, the requested time must lie
+      // between the timestamps of R and R + 1.
       if (found.outcome !== "found") return true;
       const isLast = found.revision === at || stampChecker.revisionTimeMs(found.revision + 1) > timeMs;
       return isLast && found.timeMs <= timeMs;

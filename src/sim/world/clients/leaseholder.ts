@@ -51,8 +51,8 @@ export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId
     await sendAndCheckOperation(client, { kind: "transaction", compare: [], success, failure: [] });
     await renewAndQueryLease(client, lease);
     if (!random.chance(REVOKE_CHANCE)) continue;
-    // Sometimes continue without waiting, to provoke a race. The client revokes an expired lease and grants the same id
-    // again, and only then is the leader's revocation of the expired lease applied.
+    // Sometimes do not wait for the revocation, to provoke this race: the leader decides to revoke an expired lease,
+    // but before that is applied, the client revokes the lease itself and grants a new one with the same id.
     const revoked = sendAndCheckWrite(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
     if (random.chance(0.5)) await revoked;
   }
@@ -75,7 +75,7 @@ async function grantWithId(
 export async function grantWithAutoId(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
   const { appliedEntries } = client.cluster.checks.stateMachineChecker.model;
   const first = appliedEntries.length;
-  // To get the minimum TTL, ask for only 1 s. This checks that the server raises a shorter TTL to the minimum.
+  // If the caller wants the minimum TTL, ask for only 1 s, to check that the server raises it to the minimum.
   const answer = await client.call(
     leaseGrantRequest(NO_LEASE, ttlSeconds === SHORT_TTL_SECONDS ? 1 : ttlSeconds),
     {

@@ -22,7 +22,7 @@ const METHOD_BY_OPERATION = {
   transaction: "KV/Txn",
 } as const;
 
-/** Each of these lists has the values of an etcd enum, indexed by their numbers. */
+/** The next four lists mirror etcd's enums. The index of a name is its number in the enum. */
 export const SORT_ORDER_NAMES = ["none", "ascending", "descending"] as const;
 export const SORT_TARGETS = ["key", "version", "createRevision", "modRevision", "value"] as const;
 export const COMPARE_RESULT_NAMES = ["equal", "greater", "less", "notEqual"] as const;

@@ -92,8 +92,8 @@ export class RandomOperations {
   }
 
   /**
-   * Returns a random Put. `withOptions` is the probability that its value, lease and flags are all randomized.
-   * Otherwise it is a plain Put of a unique value.
+   * Returns a random Put. With probability `withOptions`, its value, lease and flags are all randomized. Otherwise it
+   * is a plain Put of a unique value.
    */
   put(key: ByteString = this.#random.pick(RANGE_WORKLOAD_KEYS), withOptions: number = 0.5): PutOperation {
     const random = this.#random;
@@ -170,7 +170,10 @@ export class RandomOperations {
     }
   }
 
-  /** Returns a slow transaction: it compares the values of all RANGE_WORKLOAD_KEYS `times` times, then puts one key. */
+  /**
+   * Returns a transaction that is slow to evaluate. It has `times` comparisons, each of which reads the values of all
+   * RANGE_WORKLOAD_KEYS. If they succeed, it puts one key.
+   */
   slowCompareTxn(times: number): TxnOperation {
     const comparison = {
       range: WORKLOAD_KEY_RANGE,

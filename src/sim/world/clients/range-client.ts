@@ -5,8 +5,8 @@ import { NO_REVISION_FILTERS, RandomOperations } from "./random-operations.ts";
 
 const MAX_THINK_TIME_US = 300_000;
 /**
- * The longest delay before each call of a concurrent group is sent. Most delays are much shorter, so reads often arrive
- * while the group's write is being applied.
+ * The client sends a write and several reads concurrently, each after a random delay of at most this length. Most
+ * delays are much shorter, so the reads often arrive while the write is being applied.
  */
 const MAX_CONCURRENT_CALL_DELAY_US = 30_000;
 const COMPACTION_CHANCE = 0.1;

@@ -34,8 +34,9 @@ interface StreamWatch {
 }
 
 /**
- * The offset of watch ids that the client chooses. The first two watches of a stream get the ids 0 and 1 from the
- * server. Later watches need explicit ids, because their requests may be reordered in transit.
+ * The watch ids that the client chooses begin above this number. The server assigns the ids of a stream's first two
+ * watches, 0 and 1. Later requests may be reordered in transit, so the client could not predict their ids, and chooses
+ * them itself.
  */
 const EXPLICIT_WATCH_ID_BASE = 100;
 

@@ -39,8 +39,9 @@ export class LimitChecker {
   readonly #cluster: SimCluster;
   readonly #model: StoreModel;
   /**
-   * The log position after which each limit must be enforced. It is the end of the leader's log when the leader was
-   * first seen to have applied the limit. Earlier entries may have been proposed without a quota check.
+   * For each limit, the log position after which it must be enforced. When this checker first sees that the leader has
+   * applied a limit, it records the end of the leader's log. Entries up to that position may have been proposed without
+   * a quota check.
    */
   readonly #enforcementStartByLimit = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
 
@@ -90,7 +91,10 @@ export class LimitChecker {
     };
   }
 
-  /** Checks that an admitted write stays within the quota, or adds nothing to a prefix that already exceeded it. */
+  /**
+   * Checks that an accepted write keeps the prefix within its quota. If the prefix was already over the quota, the
+   * write must not increase its usage.
+   */
   #checkWithinQuota(limit: Limit, entry: ModelEntry, modelStates: readonly ModelSnapshot[]): void {
     if (this.#dependsOnUncheckedPut(entry, modelStates[0]?.index ?? 0)) return;
     for (const quota of QUOTA_MEASURES) {
@@ -109,8 +113,8 @@ export class LimitChecker {
   }
 
   /**
-   * Returns whether the entry's transaction compares a key written by a concurrent Put that bypassed the leader's quota
-   * check. Only the simulator can propose a Put in that way.
+   * Returns whether the entry's transaction compares a key that an unchecked Put wrote between index `after` and the
+   * entry. An unchecked Put is one that bypassed the leader's quota check, which only the simulator can do.
    */
   #dependsOnUncheckedPut(entry: ModelEntry, after: LogIndex): boolean {
     const { comparedRanges } = effectOfAllBranches(entry.command);

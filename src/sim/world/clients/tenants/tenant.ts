@@ -42,8 +42,8 @@ export class Tenant extends DirectClient {
         : "authentication failed, invalid user ID or password";
     });
     check("Rights", found === null || possible.includes(found), () => `the login of ${user} gets ${found}`);
-    // Discard the token if authentication was disabled or re-enabled during the call, because it is then unknown which
-    // key signed it.
+    // Discard the token if authentication was disabled or re-enabled during the login. Enabling authentication
+    // invalidates earlier tokens, and the client cannot tell whether this token was issued before or after that.
     const { tokenEpoch } = this.model.currentState.authState;
     if (
       !(answer instanceof ProtoFields) ||
