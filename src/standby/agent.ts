@@ -38,8 +38,8 @@ const TAKEOVER_WRITER_TIMEOUT_MS = 15_000;
 const STARTUP_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_TIMEOUT_MS = 1000;
 /**
- * The agent assumes that it is being restarted in a loop if the rate limiter for logins at the source needs more than
- * this time to refill. Logins are limited because each adds an entry to the source's log.
+ * A starting agent assumes that it is in a crash loop if the stored `logEntriesMs` exceeds this value. That is the rate
+ * limiter's debt for calls that add an entry to the source's log, such as the login at each start.
  */
 const CRASH_LOOP_BUCKET_LEVEL_MS = 20_000;
 
@@ -89,8 +89,8 @@ export class StandbyAgent {
     // A supervisor may restart the agent after the takeover. Exit without an error, or the restarts would never end.
     if (isKnown && state?.isOpen === true) return;
     if (state?.isOpen === true) throw notEmptyError("has taken over, and is no standby any more");
-    // Skip the startup checks if the agent is being restarted in a loop, because each login adds an entry to the
-    // source's log.
+    // Skip the startup checks if the agent is being restarted in a loop. The checks may log in at the source, and each
+    // login adds an entry to the source's log.
     if (
       isKnown &&
       rateLimiterState &&
@@ -254,8 +254,8 @@ export class StandbyAgent {
       if (phase.name === "held") next.applyPhaseEvent({ kind: "parted", reason: phase.reason });
       else if (phase.name !== "sealed") next.applyPhaseEvent({ kind: "changed" });
     }
-    // The standby returns "misfit" if a copied key's revisions or version do not follow from the data that the standby
-    // has. So the two clusters differ.
+    // The error "misfit" shows that the two clusters differ. The standby returns it if a copied key's revisions or
+    // version are inconsistent with the data that it already has.
     if (hasErrorName(error, "misfit"))
       next.updateNotes({ comparison: { mismatchRevision: now.revision, mismatchAddress: "" } });
     await next.release({

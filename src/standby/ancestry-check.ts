@@ -17,7 +17,7 @@ import { lastChangedKeys } from "./continuation.ts";
 import { LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
-/** How many key versions are sampled on each side of the standby's current revision. */
+/** How many key versions are sampled from before the standby's current revision, and how many from after it. */
 const SAMPLED_KEY_COUNT = 256;
 /** This many keys fit into one response even if all have values of the maximum size. */
 const KEYS_PER_PAGE = 16;
@@ -51,8 +51,8 @@ export async function checkSnapshotAncestry(
   const { samples, lastCommonRevision } = await sampleSnapshotKeys(snapshot, writer);
   if (!(await samplesMatchStandby(samples, snapshot, writer))) return "other";
   const { keys, hasNewKey } = await keysChangedAfter(lastCommonRevision, writer);
-  // The standby has recent writes to these keys. If the snapshot has only an older version of one, the source has lost
-  // that write.
+  // The standby has a put after `lastCommonRevision` for each of `keys`. If the snapshot has only an older version of
+  // such a key, the source has lost that put.
   for await (const [{ key, version, modRevision }] of snapshot.versions())
     if (version > 0 && modRevision <= lastCommonRevision && keys.has(key.toString("latin1"))) return "other";
   return hasNewKey ? "unproven" : "kin";
@@ -94,14 +94,15 @@ async function samplesMatchStandby(
       .kvs;
     if (own === undefined || Number(own.create_revision) !== createRevision) return false;
     const isSame = Number(own.mod_revision) === modRevision && crc32(own.value) === valueChecksum;
-    // Each put needs a revision. More new puts than new revisions mean that the source has rewritten earlier history.
+    // Each put of a key raises its version by one, and needs its own revision. If the version has grown by more than
+    // the number of new revisions, the source has rewritten earlier history.
     const [puts, revisions] = [version - Number(own.version), modRevision - state.revision];
     if (!(revisions > 0 ? puts > 0 && puts <= revisions : isSame)) return false;
   }
   if (samples.length > 0) return true;
   if (!(await hasKeys(snapshot))) return (await countKeysAtRevision(standby, 0)) === 0;
-  // The snapshot shares no key with the standby. That is plausible only if all keys are short-lived, so check that the
-  // standby has no key that was created in the first half of its revisions.
+  // The snapshot shares no key with the standby. It can plausibly descend from the standby's data only if all keys are
+  // short-lived. So check that none of the standby's keys was created in the first half of its revisions.
   const old = {
     ...ALL_KEYS_REQUEST,
     max_create_revision: Math.ceil(state.revision / 2) + 1,
@@ -129,8 +130,8 @@ async function sampleSnapshotKeys(snapshot: SourceSnapshot, writer: StandbyWrite
   for await (const [head] of snapshot.versions()) {
     const { createRevision, modRevision, version, valueChecksum } = head;
     const key = head.key.toString("latin1");
-    // Keep only the key's newest version up to the standby's revision. Older ones can remain, because etcd removes
-    // compacted versions slowly.
+    // Among a key's versions up to the standby's revision, sample only the newest. The snapshot may still contain older
+    // ones, because etcd removes compacted versions slowly.
     if (modRevision <= revision) samples.delete(key);
     if (version === 0 || createRevision > revision || samples.has(key)) continue;
     common = Math.max(common, modRevision > revision ? createRevision : modRevision);

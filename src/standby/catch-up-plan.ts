@@ -18,8 +18,8 @@ import { invalidateAuthVersion, hasUsers } from "./users.ts";
 const DIVERGED_MESSAGE = "the source has another history than before, as after a restore";
 
 /**
- * How copying begins on a new connection: a watch delivers the revisions after `watchAfterRevision`, and `prepare` brings the
- * standby up to `watchAfterRevision`.
+ * How copying begins on a new connection. `initialTask` brings the standby up to `watchAfterRevision`, and a watch
+ * delivers all later revisions.
  */
 interface CatchUpPlan {
   readonly watchAfterRevision: Revision;
@@ -32,8 +32,9 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   if (writer.state.loads === 0)
     return planSnapshotCatchUp(context, (session) => loadSourceSnapshot(session, "first"));
   const isMember = (address: string): boolean => writer.notes.source.advertisedAddresses.includes(address);
-  // An unexpected cluster id usually suggests that the source was restored. But if this address is unknown and the
-  // operator listed it next to known members of the source, treat the address as a mistake.
+  // An unexpected cluster id is normally tolerated here, because the source may have been restored. The exception is an
+  // address that belongs to no known member, while other addresses in SOURCE do. The operator has probably listed that
+  // address by mistake.
   const isListedWithMembers = !isMember(source.address) && dependencies.source.addresses.some(isMember);
   await requireRecordedSource(
     dependencies,
@@ -45,8 +46,8 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   const latest = await latestRevision(source);
   if (latest !== writer.state.revision) await writer.saveNotes({}, { kind: "changed" });
   const verdict = await compareHistories(source, writer);
-  // Make sure that this is the real source. A copy, such as one restored for a drill, must not make the standby stop
-  // following or reload its data.
+  // Before acting on a mismatch, make sure that the connected cluster is the real source. A copy of the source, such as
+  // one restored for a drill, must not make the standby stop following or reload its data.
   if (verdict !== "continued") await requireRecordedSource(dependencies, source, writer.state, "stranger");
   if (verdict === "continued" ? await hasSourceLostAllUsers(context) : latest === 1)
     throw stopFollowing(writer, "the source has come back empty");
@@ -76,8 +77,8 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
   const { sourcePosition, meanRevisionBytes } = writer.notes.progress;
   const [own, now] = [writer.state.revision, await readSourcePosition(source)];
   writer.applyPhaseEvent({ kind: "continued" });
-  // If the source is still fenced for this standby, a takeover is unfinished. Record that again, because the record is
-  // lost whenever the standby stops following (phase "held").
+  // If the source is still fenced for this standby, a takeover is unfinished, so restore the phase "fenced". The
+  // standby loses that phase whenever it stops following (phase "held").
   if ((await corruptAlarmMemberIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
     writer.applyPhaseEvent({ kind: "fencing" });
   writer.updateNotes({ source: { addresses: dependencies.source.addresses } });

@@ -71,8 +71,8 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Takes the exclusive right to write to the standby from the agent named in `former`. From then on, the agent's
-   * progress is stored every second as a heartbeat. Rejects with RaftKvError.
+   * Makes this agent the standby's only writer, in place of the agent named in `former`. From then on, this agent
+   * stores its progress every second, as a heartbeat. Rejects with RaftKvError.
    */
   static async acquire(
     parts: FollowDependencies,

@@ -19,12 +19,15 @@ import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 
 /** The number of the standby's last revisions whose changes are compared with the source. */
 const COMPARED_REVISION_COUNT = 64;
-/** Several keys of each revision are compared, because different transactions can share one key, such as a counter. */
+/**
+ * How many keys of each revision are compared. One is not enough, because two different transactions can make the same
+ * change to one key, such as a counter.
+ */
 const COMPARED_KEYS_PER_REVISION = 4;
 /**
- * The time limit for comparing the standby's last revisions with the source. Large values or a rate limit can make this
- * slow. If the source has a new leader, it may have been restored from a backup. `otherLeader` therefore allows time
- * for all reads, even at a round trip of 50 ms.
+ * The time limit for comparing the standby's last revisions with the source, which is slow with large values or a rate
+ * limit. A source with a new leader needs a more thorough check, because it may have been restored from a backup.
+ * `otherLeader` is therefore long enough for all reads, even at a round trip of 50 ms.
  */
 const COMPARE_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 
@@ -70,8 +73,10 @@ export async function compareHistories(source: ClusterLink, writer: StandbyWrite
 }
 
 /**
- * Compares the standby's last changes with the source. If they match, resolves to "long", or to "short" if fewer than
- * `COMPARED_REVISION_COUNT` revisions were available.
+ * Compares the standby's last changes with the source, and resolves to:
+ * - "differs" if a change does not match.
+ * - "short" if they match, but fewer than `COMPARED_REVISION_COUNT` revisions were available.
+ * - "long" otherwise.
  *
  * The keys are read one by one, because a watch of these revisions would make etcd decode all later revisions too.
  */
@@ -88,7 +93,7 @@ async function compareLastChanges(
       ? null
       : await isKeyEqualAtRevision(source, writer, { key, revision });
     hasHitCompaction = isSame === null;
-    // If the change is compacted, compare the key at the standby's current revision instead.
+    // If the revision of this change has been compacted, compare the key at the standby's current revision instead.
     const outcome =
       isSame ?? (await isKeyEqualAtRevision(source, writer, { key, revision: writer.state.revision }));
     if (outcome === false) return "differs";

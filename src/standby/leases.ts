@@ -50,7 +50,8 @@ export function expireCachedTtls(
   toMs: number,
   minPeriodMs: number,
 ): void {
-  // The period grows only by doubling, because each change moves the refresh times of all leases.
+  // More leases need a longer period. Grow it by doubling so that it seldom changes, because each change moves the
+  // refresh times of all leases.
   let periodMs = Math.max(MIN_TTL_REFETCH_SPACING_MS, Math.ceil(minPeriodMs));
   while (periodMs < known.size * MIN_TTL_REFETCH_SPACING_MS) periodMs *= 2;
   for (const id of known.keys()) {

@@ -128,8 +128,8 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
   while (!comparison.isFinished) {
     try {
       await comparison.compareNextPage(revision);
-      // Extend the deadline in proportion to this attempt's running time. Time spent in earlier attempts earns no
-      // extension, so a comparison that keeps restarting is reported as overdue.
+      // Postpone the time at which this comparison is reported as overdue, in proportion to how long this attempt has
+      // run. Earlier attempts do not count, so a comparison that keeps restarting still becomes overdue.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARISON_GRACE_MS);
       const last = writer.notes.comparison;
       const dueMs =
@@ -154,8 +154,8 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
   }
   const isFirst = writer.notes.comparison.lastMatchAtMs === 0;
   log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
-  // Clear a recorded mismatch only if this comparison used the same source member. A match with another member does not
-  // disprove it.
+  // Clear a recorded mismatch only if it was found at the source member that was just compared. A match with one member
+  // does not disprove a mismatch with another.
   const isResolved = writer.notes.comparison.mismatchAddress === source.address;
   await writer.saveNotes({
     comparison: {

@@ -29,9 +29,9 @@ interface ProgressNotes {
   readonly sourceRevision: Revision;
   /** The standby has every revision that the source had at this time. */
   readonly upToDateAsOfMs: number;
-  /** The source's term, applied index, revision and database size at `currentMs`. */
+  /** The source's term, applied index, revision and database size at `upToDateAsOfMs`. */
   readonly sourcePosition: SourcePosition | null;
-  /** How far the standby was behind the source at the last measurement: the time since `currentMs`. */
+  /** How far the standby was behind the source at the last measurement: the time since `upToDateAsOfMs`. */
   readonly lagMs: number;
   /**
    * The source's applied index minus its revision. This difference never decreases, unless the source was restored from
@@ -55,7 +55,7 @@ interface ComparisonNotes {
   readonly lastMatchRevision: Revision;
   /** The revision at which the clusters were found to differ, or 0 if no difference is known. */
   readonly mismatchRevision: Revision;
-  /** The address of the source's member that differed. */
+  /** The address of the source member whose keys differed from the standby's. */
   readonly mismatchAddress: string;
   /** The time after which the next comparison is reported as overdue. */
   readonly nextOverdueAtMs: number;
@@ -67,7 +67,10 @@ interface UsersNotes {
    * "true 7".
    */
   readonly authVersion: string;
-  /** A hash of the copied users and roles, because a restored source can reach the same auth revision with other users. */
+  /**
+   * A hash of the copied users and roles. `authVersion` alone does not identify them, because a restored source can
+   * reach the same auth revision with different users.
+   */
   readonly digest: string;
   /**
    * Whether the source may have changed its users since they were last copied. While true, only root may read keys from

@@ -26,8 +26,9 @@ export type PhaseEvent =
   | { readonly kind: "changed" };
 
 /**
- * The next phase for each phase and event. An event that is not listed leaves the phase unchanged. Only
- * --source-is-lost lets a standby accept writes ("open") without a complete copy ("sealed").
+ * The next phase for each phase and event. An event that is not listed leaves the phase unchanged. A standby normally
+ * reaches "open" from "sealed", where its copy is complete. The other transitions to "open" are only for
+ * --source-is-lost.
  */
 const TRANSITIONS: Record<StandbyPhase["name"], Partial<Record<PhaseEvent["kind"], StandbyPhase["name"]>>> = {
   loading: { loaded: "following", loadGivenUp: "following", parted: "held" },

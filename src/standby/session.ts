@@ -196,8 +196,8 @@ export class FollowSession implements FollowContext {
    * Writes the remaining backlog to the standby after the connection has ended. If the source is lost, the backlog is
    * the only copy of its last revisions.
    *
-   * The source's users can no longer be checked. They are assumed to be unchanged unless there was a sign of a change.
-   * A standby with outdated users lets only root read, and that must not happen whenever a busy source fails.
+   * The source's users can no longer be checked, so they are assumed to be unchanged unless there was a sign of a
+   * change. Assuming the opposite would restrict the standby's reads to root every time that a busy source fails.
    */
   async #flushBacklog(): Promise<void> {
     const { writer } = this;
@@ -215,8 +215,8 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Measures and stores the lag every second. The linearizable reads also end the session if the source's member has
-   * lost its leader.
+   * Measures and stores the lag every second. Each measurement makes a linearizable read at the source. If the
+   * connected member has lost its leader, that read fails and ends the session.
    */
   async #measureLagPeriodically(): Promise<void> {
     const { writer, source } = this;

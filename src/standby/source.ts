@@ -94,7 +94,8 @@ async function connectToAny(
   const errors = (await asking).map(({ answer }) => answer).filter((answer) => answer instanceof RaftKvError);
   const why = errors.map(({ message }) => message).join("; ");
   const advice = "Check that it runs and has a leader, and check SOURCE, --source-cacert and --source-cert";
-  // During a takeover, a DNS name or a load balancer may already point to the standby.
+  // During a takeover, reaching the standby at a source address is not a permanent error. A DNS name or a load balancer
+  // may already have been switched to the standby.
   const isMoved = (error: RaftKvError): boolean =>
     cluster.remembered !== undefined && hasErrorName(error, "standby");
   throw (

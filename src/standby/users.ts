@@ -44,7 +44,7 @@ const UNVERIFIED_AUTH_VERSION_PREFIX = "doubted ";
 const AUTH_METRIC_CHECK_PAUSE_MS = 400;
 /**
  * The minimum pause between checks for changed users, if each check adds an entry to etcd's log. The agent's rate
- * limiter allows one entry a second, and `pollUsers` uses half of that.
+ * limiter allows one such call a second, and `pollUsers` uses half of that rate.
  */
 const AUTH_STATUS_CHECK_PAUSE_MS = 2000;
 
@@ -55,8 +55,8 @@ export const USERS_NOT_COPIED_MESSAGE =
  * Resolves to a text such as "true 7": whether the source has authentication enabled, and its auth revision. Resolves
  * to null if the auth revision cannot be read. Rejects with ClusterCallError.
  *
- * Without etcd's metrics, the query adds an entry to etcd's log. It is then made only if authentication is enabled or
- * `mayLog` is true.
+ * If etcd's metrics do not provide the auth revision, it must be read with AuthStatus. That call adds an entry to
+ * etcd's log, so it is made only if authentication is enabled or `mayLog` is true.
  */
 export async function readAuthVersion(
   context: ReadOnlyFollowContext,
@@ -158,7 +158,7 @@ export async function copyUsers(context: FollowContext, depth: UsersCheckDepth):
   const usersMark = await readAuthVersion(context, hadUsers || depth === "final");
   const awaitsUsers =
     (usersMark === null && writer.notes.users.isCopyPending) || (await haveUsersChanged(context, usersMark));
-  // Record stale users before the download, because the download may fail.
+  // Record whether the standby's users are stale before downloading a snapshot, because the download may fail.
   if (awaitsUsers || writer.notes.users.isCopyPending)
     await writer.saveNotes({ users: { isCopyPending: awaitsUsers } }, { kind: "changed" });
   if (usersMark === writer.notes.users.authVersion) return;
@@ -187,9 +187,9 @@ export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
 }
 
 /**
- * Copies the snapshot's users, unless they may have been changed while a fence disabled permission checks. `usersMark`
- * is the result of `readAuthVersion`. Read it before the download, so that the next check detects any change that the
- * snapshot missed.
+ * Copies the snapshot's users, unless they may have been changed while a fence disabled permission checks. The caller
+ * must get `usersMark` from `readAuthVersion` before it downloads the snapshot, so that the next check detects any
+ * change that the snapshot missed.
  */
 export async function copyUsersFromSnapshot(
   context: FollowContext,
@@ -238,8 +238,9 @@ export async function mayBeUnsafelyFenced(context: FollowContext): Promise<boole
 }
 
 /**
- * Returns from a takeover to the phase "following". If the source's users have changed while its fence suspended
- * permission checks, the standby stops copying users.
+ * Leaves an unfinished takeover, and returns to the phase "following". If the fence disabled the source's permission
+ * checks, anybody could have changed its users. In that case the standby stops copying users, unless they are proven to
+ * be unchanged.
  */
 export async function returnToFollowing(context: FollowContext): Promise<void> {
   const { writer } = context;

@@ -86,7 +86,8 @@ export class SimLeaderLink implements LeaderLink {
       );
       return endpoint !== null;
     };
-    // Deliver a duplicate only after the original was accepted. Otherwise a refused write could still take effect.
+    // If the network duplicates the request, deliver the copy only after the leader has accepted the original.
+    // Otherwise the sender could get a refusal while the copy takes effect.
     const isRepeatable = Promise.withResolvers<void>();
     let hasArrived = false;
     network.send(this.#ownId, to, null, () => {

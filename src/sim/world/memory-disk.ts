@@ -17,7 +17,7 @@ type UnsyncedChange =
   | { readonly kind: "name"; readonly path: string }
   /** Bytes in a sector of a file changed. */
   | { readonly kind: "sector"; readonly path: string; readonly sector: number }
-  /** The length of a file changed. If this change is lost, a file that has grown ends before its first lost sector. */
+  /** The length of a file changed. If a power loss drops this change, appended data survives only up to the first lost sector. */
   | { readonly kind: "length"; readonly path: string };
 
 /** Decides whether an unsynced change survives a power loss. It is called for the changes in a deterministic order. */
@@ -95,7 +95,7 @@ export class MemoryFile {
   copyDurableState(): MemoryFile {
     const copy = new MemoryFile();
     copy.metadata = this.metadata;
-    // The two files can share these bytes, because `overwrite` copies them first.
+    // The two files can share this buffer, because `overwrite` makes a copy before it changes any bytes.
     copy.#cachedBytes = copy.#durableBytes = this.#durableBytes.subarray(0, this.#durableSize);
     copy.#size = this.#durableSize;
     return copy;

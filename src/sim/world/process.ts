@@ -55,8 +55,8 @@ export class SimProcess implements Clock {
     let pending: (() => void) | null = action;
     const run = (): void => pending?.();
     this.#timeline.schedule(this.#remainingBlockedUs + (delayMs * 1000) / this.#clockRate, () => {
-      // Most timers are cancelled before they fire. Returning early skips the invariant checks that follow every
-      // action.
+      // Return early for a cancelled timer, to save the invariant checks that follow every action. Most timers are
+      // cancelled.
       if (pending === null) return;
       this.onTimerFired();
       this.#runOrQueue(run, this.#queuedTimers);

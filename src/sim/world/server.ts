@@ -98,7 +98,7 @@ export class SimServer implements PeerEndpoint {
   diskReserveUnitBytes: number | null = null;
   /** The server has new files and has not caught up yet. */
   #isCatchingUp = false;
-  /** A rebuild or a rejoin may have changed the files since the server last ran. */
+  /** Whether a rebuild or a rejoin was attempted since the server last ran. If so, its files may have changed. */
   #wasRepairAttempted = false;
   /** How many snapshots this server has installed from a leader. */
   installedSnapshotCount = 0;
@@ -150,7 +150,7 @@ export class SimServer implements PeerEndpoint {
     return this.#peerRequestHandler.hasPendingSnapshotChunk;
   }
 
-  /** Counts the unanswered client calls that the server accepted as leader. `untilUs` is a cutoff for reads only. */
+  /** Counts the unanswered client calls that the server accepted as leader, except reads accepted after `untilUs`. */
   countPendingClientCalls(untilUs: number): number {
     return this.#state.kind === "running" ? countUnansweredClientCalls(this.#state, untilUs) : 0;
   }
@@ -348,8 +348,8 @@ export class SimServer implements PeerEndpoint {
   /** Ends the process after a storage failure, as a real server does. After an I/O error, unsynced data may be lost too. */
   #onStorageFailure(error: unknown): void {
     if (error instanceof RetiredFilesError) {
-      // The cluster committed a rejoin of this server, so it rejects the old files. The server still has them because
-      // the rejoin was interrupted, and the next repair rebuilt the old files instead of replacing them.
+      // A rejoin of this server was committed, but interrupted before it replaced the server's files. The next repair
+      // then rebuilt the old files. The cluster rejects them, because they predate the rejoin.
       this.#trace("ends because its files are retired");
       this.kill();
       this.isDamaged = true;
@@ -371,7 +371,10 @@ export class SimServer implements PeerEndpoint {
     }
   }
 
-  /** Writes a marker file and waits for a repair. Without the marker, the next start would accept the files. */
+  /**
+   * Writes a file that marks the server's data as unusable, and leaves the server down until it is repaired. Without
+   * that file, the next start would accept the data.
+   */
   #markForRepair(mark: typeof markDamaged): void {
     // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
     mark(this.disk.directFileSystem, serverPaths(STATE_DIRECTORY, this.id)).catch(() => {});

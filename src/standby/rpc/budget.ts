@@ -23,7 +23,7 @@ const MIN_SNAPSHOT_COST_MS = 5000;
 const SNAPSHOT_BUDGET_BYTES_PER_MS = 1024;
 /**
  * The maximum burst of snapshot downloads, depending on whether the snapshot is needed to copy users or keys. Both
- * share one bucket, so the lower limit for users reserves one download for keys.
+ * kinds count against the same rate limit. The burst for users is smaller, so that one download remains for keys.
  */
 const MAX_BURST_SNAPSHOTS = { users: 3, keys: 4 } as const;
 /** The rate-limit cost of a snapshot download is multiplied by this factor for each preceding download that went unused. */
@@ -141,7 +141,7 @@ export class SourceRateLimiter {
     this.#addToBucket("readsMs", Math.min(ms, this.loadLimits.maxThrottleDelayMs));
   }
 
-  /** Returns how long a snapshot of this size must wait. */
+  /** Returns how long the agent must wait before it may download a snapshot of this size. */
   snapshotWaitMs(bytes: number, use: SnapshotPurpose): number {
     const credit = this.#unusedSnapshotCount > 1 ? 0 : MAX_BURST_SNAPSHOTS[use] - 1;
     return this.throttlesAllCalls

@@ -40,7 +40,7 @@ const ERROR_CODE_BY_CLASS: Partial<Record<ErrorClass["code"], ErrorCode>> = {
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
-  // An expired lease is worth a retry, because the agent reads the leases again after it reconnects.
+  // Retry a call that failed on an expired lease, because the agent reads the leases again after it reconnects.
   leaseExpired: "unavailable",
 };
 
@@ -55,7 +55,7 @@ export interface ClusterAccess {
   /** The cluster's addresses, each as "host:port". */
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
-  /** Resolves to the accounts to log in with, one after another, when a call is denied. */
+  /** Resolves to the accounts for logging in. When a call is denied, they are tried one after another. */
   readonly loadAccounts: () => Promise<readonly Account[]>;
   /** Limits the load on the cluster. This field and the fields below are set only for the source. */
   readonly budget?: SourceRateLimiter;
@@ -243,7 +243,7 @@ export class ClusterLink implements Disposable {
   }
 
   #authMetadataFor(path: string): Metadata {
-    // etcd refuses a login that comes with an invalid token.
+    // Send no token with a login, because etcd refuses the login if the token is invalid.
     const token = path === RPCS.authenticate.path ? null : this.#login.token;
     return token === null ? this.#access.dialer.credentials(this.address) : [["token", token]];
   }

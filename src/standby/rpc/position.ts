@@ -9,8 +9,8 @@ import { LINK_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 /** The minimum size assumed for a revision when estimating how many bytes a watch must catch up on. */
 const MIN_ASSUMED_REVISION_BYTES = 1024;
 /**
- * The size of missed revisions is estimated from their count, and checked against the growth of the source's database.
- * If the growth is unknown, the estimate is multiplied by this factor instead.
+ * The size of missed revisions is estimated from their count and from the growth of the source's database, and the
+ * larger estimate is used. If the growth is unknown, the estimate from the count is multiplied by this factor.
  */
 const BACKLOG_ESTIMATE_SAFETY_FACTOR = 4;
 
@@ -46,7 +46,7 @@ export function estimateBacklogBytes(
 ): number {
   if (revisions <= 0) return 0;
   const expected = revisions * Math.max(revisionBytes, MIN_ASSUMED_REVISION_BYTES);
-  // Database sizes cannot be compared between members, or across a compaction.
+  // The database's growth is unknown if the two sizes come from different members, or if a compaction has shrunk it.
   if (former?.member !== now.member || now.bytes < former.bytes)
     return BACKLOG_ESTIMATE_SAFETY_FACTOR * expected;
   return Math.max(expected, now.bytes - former.bytes);

@@ -8,9 +8,12 @@ import type { SourcePosition } from "../../net/wire/wire.ts";
 import { revisionByteLength, type RevisionChanges } from "./changes.ts";
 import { estimateBacklogBytes } from "./position.ts";
 
-/** The time that the watch has to deliver a revision that the source has reported. */
+/** Once a poll shows that the source has reached a revision, the watch must deliver that revision within this time. */
 const DELIVERY_TIMEOUT_MS = 1000;
-/** If a timer fires this much too late, the process was suspended, and the watch's backlog is unknown. */
+/**
+ * If a timer is late by more than this, assume that the process was suspended. How far its watch has fallen behind is
+ * then unknown.
+ */
 const MAX_TIMER_LATENESS_MS = 2000;
 /** The moving average of the revision size spans about this many revisions. */
 const MOVING_AVERAGE_REVISIONS = 64;

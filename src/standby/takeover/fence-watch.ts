@@ -17,8 +17,8 @@ export class FenceWatch {
   /** The standby's state as the agent last read it. */
   standbyState: StandbyState | null = null;
   /**
-   * Set when the source's fence is found lifted although a takeover had finished copying (phase "sealed"). The agent
-   * clears the flag.
+   * Becomes true if a poll finds that the source's fence was lifted after a takeover had finished copying (phase
+   * "sealed"). The agent resets it.
    */
   isFenceLifted = false;
 

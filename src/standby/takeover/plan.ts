@@ -148,7 +148,8 @@ async function planTextForUnreachableSource(
       : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
     throw new RaftKvError(error.code, `${error.message}. ${advice}`);
   }
-  // A majority that still runs could be accepting writes that this command cannot see.
+  // Refuse the takeover if a majority of the source's members still runs. They could be accepting writes that this
+  // command cannot see.
   if (
     2 * (await shutdownCheck.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
     members.length

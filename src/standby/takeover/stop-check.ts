@@ -2,8 +2,9 @@
  * Checks whether the source's members are stopped (rule Y5). A refused connection proves nothing if the address never
  * worked from this machine, so the ports are first probed while the source still runs.
  *
- * Example: a member's ports close at second 0, so without the operator's confirmation it counts as stopped at second
- * 30. If a supervisor restarts it at second 20, it must next stay down for 3 * 20 = 60 s.
+ * Unless the operator confirms the stop, a member counts as stopped only after its ports have been closed for 30 s.
+ * That time grows if the member comes back. For example, if a supervisor restarts it after 20 s, it must next stay down
+ * for 3 * 20 = 60 s.
  */
 import { isLocalAddress } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -24,8 +25,8 @@ const SHUTDOWN_DRAIN_MS = 15_000;
  */
 export const MIN_REQUIRED_DOWNTIME_MS = 30_000;
 /**
- * If a stopped member comes back, the downtime required of all members grows to this multiple of the time that it was
- * down. The factor exceeds 2 because the kubelet doubles its restart delay each time.
+ * If a stopped member comes back after a time T, every member must then stay down for this multiple of T to count as
+ * stopped. The factor exceeds 2 because the kubelet doubles its restart delay each time.
  */
 const REQUIRED_DOWNTIME_MULTIPLIER = 3;
 

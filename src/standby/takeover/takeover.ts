@@ -58,9 +58,9 @@ import {
 /** If the source is unreachable, the takeover first waits this long, so that the agent can report a lifted fence. */
 const AGENT_REPORT_WAIT_MS = 1500;
 /**
- * A takeover fails if a majority of the source's members runs for this long while the fence cannot be verified, because
- * the fence may have been lifted unnoticed. The limit allows for an election or a restart. There is no such allowance
- * if a majority may be running but no member can be reached.
+ * The longest time that a majority of the source's members may run without the takeover verifying the fence. Beyond it
+ * the takeover fails, because the fence may have been lifted unnoticed. The time is enough for an election or a
+ * restart. The limit counts as exceeded at once if a majority may be running but none of its members can be reached.
  */
 const MAX_UPTIME_SINCE_FENCE_CHECK_MS = 15_000;
 
@@ -144,8 +144,8 @@ export class Takeover implements Disposable {
       const { clock } = this.#dependencies;
       const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfRaftKvError);
       let now = await read();
-      // A second takeover command, run with --stopped, may have replaced this one as the standby's writer. Wait for its
-      // result. It may still be waiting for the source's members to finish shutting down.
+      // A second takeover command, run with --stopped, may have replaced this one as the standby's writer. Give that
+      // command time to finish, because it may still be waiting for the source's members to shut down.
       for (
         const endMs = clock.nowMs() + MIN_REQUIRED_DOWNTIME_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;

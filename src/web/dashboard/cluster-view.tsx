@@ -59,7 +59,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
           />
         ))}
       </div>
-      {/* Problems stand below the cards, so that a new one moves no button under the pointer. Narrow screens show them first. */}
+      {/* List problems below the cards, so that a new problem does not shift their buttons. Narrow screens list problems first. */}
       <ProblemList problems={problems.map(explained)} />
       {archives.map((archive) => (
         <p key={archive.name}>

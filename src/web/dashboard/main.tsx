@@ -58,7 +58,8 @@ function Dashboard() {
     if (status === null || rights === null) return error === null && <p class="muted">Connecting…</p>;
     const control = { mayManage: rights.mayManage && error === null, onClusterChanged: onChange };
     if (status.clusterId === "") return <NoCluster status={status} {...control} />;
-    // This key resets the views when the user or cluster changes, so that none keeps another user's data.
+    // Changing the `key` prop resets the views when the user or cluster changes, so that no view keeps another user's
+    // data.
     const key = `${status.clusterId} ${rights.user}`;
     if (view === "Keys") return <KeysView key={key} rights={rights} />;
     const shared = { status, rights, period: periodFromUrlHash(location.hash) };

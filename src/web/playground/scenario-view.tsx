@@ -19,7 +19,8 @@ export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
   );
   const list = useRef<HTMLOListElement>(null);
   useLayoutEffect(() => {
-    // scrollIntoView would also scroll the page, and on a phone move the diagram out of sight.
+    // Set scrollTop directly. scrollIntoView would also scroll the page, which on a phone moves the diagram out of
+    // sight.
     const element = list.current;
     const line = element?.querySelector<HTMLElement>("[aria-current]");
     if (!element || !line) return;

@@ -34,8 +34,8 @@ export class SimDns {
   }
 
   /**
-   * Returns the machine that currently has the address `ip`, or null if none does. An address that begins with "ip" is
-   * never a machine's initial address.
+   * Returns the machine that currently has the address `ip`, or null if none does. A machine's initial address equals
+   * its name. Addresses that begin with "ip" are spare, and belong to no machine until one moves there.
    */
   hostAt(ip: string): string | null {
     for (const [host, present] of this.changedIpByHost) if (present === ip) return host;

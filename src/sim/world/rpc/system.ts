@@ -87,8 +87,8 @@ function simulatedSystem(
       totalBytes: DISK_TO_LOG_FILE_SIZE_RATIO * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
-    // `directoryBytes` below reports 1 GiB instead of the real few kB. A member with a full disk discards its files and
-    // fetches a snapshot only if that frees enough space.
+    // A member with a full disk discards its files and fetches a snapshot only if that frees enough space. To make that
+    // possible, `directoryBytes` below reports 1 GiB instead of the real few kB.
     residentBytes: () => 0,
     anonymousBytes: () => 0,
     directoryBytes: async () => GIB,

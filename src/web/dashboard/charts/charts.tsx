@@ -70,7 +70,7 @@ export function Charts({
             what="figures"
             members={series.memberSeries.map((each) => ({ ...each, warnings: [each.warning] }))}
           />
-          {/* The key recreates the plots when the member count changes, because a plot has a fixed number of lines. */}
+          {/* The `key` prop recreates the plots when the member count changes, because a plot has a fixed number of lines. */}
           <div class="columns charts" key={series.memberSeries.length}>
             {shown.map(([title, kind]) => (
               <Chart

@@ -30,7 +30,7 @@ interface LiveChanges {
 interface LiveChangesOptions {
   readonly range: KeyRange;
   readonly isLive: boolean;
-  /** A counter that the caller increments to read the revision again. */
+  /** The caller increments this counter to make the hook read the store's current revision again, and restart its watch. */
   readonly reloadCount: number;
   readonly onTooManyChanges: () => void;
 }

@@ -13,7 +13,7 @@ export interface DisplayField {
   readonly content: string | (() => readonly DisplayField[]);
 }
 
-/** A message with more fields counts as malformed. */
+/** A message with more than this many fields counts as malformed. */
 const MAX_FIELDS = 100_000;
 
 type WireValue = ByteString | bigint;
@@ -97,8 +97,8 @@ function formatFieldValue(value: WireValue, shape: KubernetesFieldType | null): 
     return Number.isNaN(time.getTime()) ? "(not a time)" : time.toISOString().replace(".000", "");
   }
   if (typeof shape === "string") return textOrSize(value);
-  // Without a schema, strings and nested messages look alike. But nearly every message has an unprintable byte near its
-  // start.
+  // Without a schema, strings and nested messages look alike. Guess that the value is a message if it parses as one and
+  // has an unprintable byte near its start, as nearly every message does.
   const isMessage =
     shape !== null || (/[^ -~\x80-\xff]/.test(value.slice(0, 64)) && parseWireMessage(value).isWellFormed);
   return isMessage ? () => protobufFields(value, shape ?? {}) : textOrSize(value);

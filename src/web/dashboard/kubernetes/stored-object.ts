@@ -80,7 +80,7 @@ function parseProtobufObject(envelope: ByteString): KubernetesValue {
       textOrSize(bytesAtFieldPath(object, 1, 1)),
     ),
     format: `${escapeAndTruncate(apiVersion || "no version", MAX_TITLE_CHARS)}, ${parseWireMessage(envelope).isWellFormed ? "" : "malformed "}protobuf`,
-    // Without a kind, the value may be a damaged Secret.
+    // Treat a value without a kind as secret too, because it may be a damaged Secret.
     isSecret: kind === "Secret" || kind === "",
     fields: () =>
       protobufFields(object, { ...COMMON_FIELDS, ...FIELDS_BY_KIND.get(`${apiVersion} ${kind}`) }),

@@ -82,7 +82,7 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
 }
 
 /**
- * An input for choosing a minute. Its value is set only when `atMs` changes, and not on every render. Otherwise each
+ * An input for choosing a minute. Its value is set only when `selectedMinuteMs` changes, and not on every render. Otherwise each
  * background refresh of the page would erase a half-typed time.
  */
 function MinutePicker({ selectedMinuteMs }: Pick<Period, "selectedMinuteMs">) {
@@ -116,7 +116,7 @@ function TopLoadTables({ selectedMinuteMs, onSetLimit }: TopLoadTablesProps) {
     () => fetchTopLoad(selectedMinuteMs),
     selectedMinuteMs === null ? LIVE_LOAD_POLL_MS : HISTORICAL_LOAD_POLL_MS,
   );
-  // Each poll reorders the rows, so the user can pause the tables to read or copy a row.
+  // The user can pause the tables to read or copy a row, because each poll reorders the rows.
   const [paused, setPaused] = useState<typeof latest>(null);
   const top = paused ?? latest;
   if (top === null || error !== null) return <Alert error={error} />;
