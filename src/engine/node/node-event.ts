@@ -25,7 +25,7 @@ export type NodeEvent =
   /** An old log file cannot be read. The member's own state does not depend on it. */
   | { readonly kind: "heldFileDamaged"; readonly path: string }
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
-  /** `readers` watches, ranges or backups were cancelled, because they had pinned compacted revisions. */
+  /** Watches, range reads or backups were cancelled, because they had pinned compacted revisions. `readers` is their number. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
   /** This leader steps down because it cannot serve requests, and the other members can form a majority without it. */
   | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
@@ -47,7 +47,7 @@ export type NodeEvent =
       readonly index: LogIndex;
       readonly hashes: readonly string[];
     }
-  /** "diskShort": the disk is nearly full, not counting the emergency reserve. "diskHasRoom": that shortage has ended. */
+  /** "diskShort": little disk space is free apart from the emergency reserve. "diskHasRoom": that shortage has ended. */
   | { readonly kind: "diskShort" | "diskHasRoom"; readonly reserveBytes: number }
   /** The disk is full, so writes are blocked. A "diskHasSpace" event follows when they resume. */
   | { readonly kind: "diskFull"; readonly why: string }

@@ -60,7 +60,7 @@ export interface SnapshotOptions {
 
 /** The limits for files that a checkpoint has replaced (storage/retention/retention-rule.ts). */
 export interface FileRetentionOptions {
-  /** The disk space that held files may use while the store is small. */
+  /** The disk space that held files may use. A large store gets a larger budget, in proportion to its size. */
   readonly budgetBytes: number;
   /** How long replaced files are kept so that an external tool can finish copying a small store. 0 disables this. */
   readonly keepForCopyToolsMs: number;
@@ -101,7 +101,7 @@ export interface NodeDependencies {
   readonly timeOfDay?: () => number;
   readonly transport: Transport;
   readonly storage: Storage;
-  /** Tracks free disk space. The storage must have been opened with this object's `whenFull`. */
+  /** Tracks free disk space. The storage's `whenFull` handler must call `waitToRetryWrite` on this same object. */
   readonly diskSpace: DiskSpace;
   /** The reserved disk space. Without it, the member accepts writes until its disk is full. */
   readonly reserve?: DiskReserve | undefined;

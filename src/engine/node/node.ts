@@ -2,9 +2,9 @@
  * The driver of the core. Every input to the core (a message, a tick, a proposal …) requests a turn, which runs when the
  * event loop has read everything that is ready. Each turn takes one batch of effects from the core and does this:
  *
- *   1. Send requests and replies. The core only includes what does not depend on the next step.
- *   2. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
- *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
+ *   1. Send requests and replies. The core holds back any message that depends on the writes of step 2.
+ *   2. Write: hand entries, term and vote to the persister, which starts one fsync for all queued writes.
+ *   3. Apply: install a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
  *      If steps 1 and 2 started I/O, a large batch is applied in the next turn, so that it does not delay that I/O.
  *   4. Run housekeeping, if the state has changed or it was requested (housekeeping-schedule.ts): answer reads, begin a snapshot.
  *
@@ -54,7 +54,7 @@ import { encodeProposal } from "../kv/commands/proposal.ts";
 import { Maintenance } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
 
-/** How long a leader that stops waits for its successor. */
+/** How long a stopping leader waits for its leadership transfer to finish. */
 const SHUTDOWN_TRANSFER_TIMEOUT_MS = 500;
 
 export class Node {
@@ -136,8 +136,8 @@ export class Node {
       },
       () => {
         this.#stepRaft((raft) => raft.handleProcessPause());
-        // Tick at the normal rate after a process pause. An idle node sleeps through several ticks, and a pause
-        // discards them, so a node that is paused often would lose most of its ticks.
+        // Leave idle mode after a process pause. An idle node sleeps for several ticks at a time, and a pause discards
+        // all ticks of that sleep. An idle node that is paused often would thus lose most of its ticks.
         this.#housekeepingSchedule.recordActivity();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),
@@ -319,7 +319,7 @@ export class Node {
 
   #tickCore(): void {
     const hasEffects = this.#raft.tick();
-    // A server that cannot campaign emits no Raft event when its leader times out, so trigger housekeeping here.
+    // The core emits no event if it loses its leader and cannot campaign, so request housekeeping here.
     if (hasEffects && this.#raft.leaderId === null) this.wake();
     if (this.#housekeepingSchedule.tick() || hasEffects) this.requestTurn();
   }

@@ -55,8 +55,8 @@ export interface SnapshotChunkReply {
 export interface ReadIndex {
   readonly kind: "readIndex";
   /**
-   * The id and term of the requesting follower, which count towards the leader's quorum for this read. Release 0.1
-   * omits the field.
+   * The id and term of the requesting follower. They let the leader count this follower towards the quorum that
+   * confirms the read. Release 0.1 omits the field.
    */
   readonly asker?: ReadRequester;
   /**
@@ -73,7 +73,7 @@ export interface ReadIndexReply {
    * confirm that it is the leader.
    */
   readonly readIndex: LogIndex | null;
-  /** The term of the entry at `readIndex`, if it is committed. Release 0.1 omits it. */
+  /** The term of the entry at `readIndex`. It is sent only if that entry is committed, and never by release 0.1. */
   readonly indexTerm?: Term;
 }
 
@@ -103,7 +103,7 @@ export interface FetchValuesReply {
   readonly kind: "fetchValuesReply";
   /** The values in request order. A value is empty if the member has no intact copy. */
   readonly values: readonly Uint8Array[];
-  /** Whether the member may yet find a requested value, because a file is unreadable or still being searched. */
+  /** Whether the member may still have a missing value, in a file that it cannot read now or has not finished searching. */
   readonly mayHaveMore?: boolean;
   readonly revision: Revision;
   readonly compactedRevision: Revision;

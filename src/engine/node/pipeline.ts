@@ -28,7 +28,7 @@ const LOW_LATENCY_TTL_MS = 500;
  */
 const THROTTLED_APPEND_INTERVAL_MS = 5;
 
-/** A link that delivers a large batch within this time counts as high-bandwidth for the same duration. */
+/** If a link delivers a large batch within this time, it counts as high-bandwidth for the next BANDWIDTH_WINDOW_MS. */
 const BANDWIDTH_WINDOW_MS = 250;
 
 const MESSAGES_PER_ROUND_TRIP = 100;

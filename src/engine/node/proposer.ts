@@ -25,7 +25,7 @@ export class Proposer {
   readonly #wallClock: ClusterWallClock;
   readonly #pendingWrites: PendingProposals<ApplyResult>;
   readonly #configurationChanges = new PendingProposals<null>(Infinity, Infinity);
-  /** The last change of users or roles that this server has proposed. */
+  /** The log position of the last change to users or roles that this server has proposed. */
   #lastAuthChange = LOG_ORIGIN;
 
   constructor(node: NodeContext, admission: DiskAdmission, time: ClusterWallClock) {

@@ -26,7 +26,7 @@ import type { NodeContext } from "./node-parts.ts";
  * which entries are committed.
  */
 const COMMIT_SAVE_INTERVAL_MS = 100;
-/** One in this many saves of the commit index also fsyncs the on-disk record of the log's last entry. */
+/** Every Nth save of the commit index also fsyncs the end mark, the file that records the position of the log's last entry. */
 const COMMIT_SAVES_PER_FSYNC = 10;
 /** The delay between two requests for a read index. */
 const READ_INDEX_RETRY_MS = 50;
@@ -62,7 +62,7 @@ export class StartupReadBarrier {
     return this.#context.machine.appliedIndex >= this.#maxServedIndex;
   }
 
-  /** Resolves when everything is applied that was known to be committed at the start, or when the node halts. */
+  /** Resolves when the node has applied all entries that were known to be committed at startup, or when it halts. */
   get whenReplayed(): Promise<void> {
     return this.#replayDone.promise;
   }
@@ -99,7 +99,7 @@ export class StartupReadBarrier {
     this.#replayDone.resolve();
   }
 
-  /** Saves the commit index at a clean stop, after applying has ended and the log is written. */
+  /** Saves the commit index at a clean stop. Call it once the node has stopped applying entries and has written its log. */
   async saveOnShutdown(): Promise<void> {
     const { machine, raft } = this.#context;
     await this.#commitIndexWrite;

@@ -2,7 +2,7 @@ import type { Clock, Timer } from "../../base/clock.ts";
 
 /** If a timer fires this late, the process is assumed to have been paused: suspended, swapped out or starved of CPU. */
 const PROCESS_PAUSE_THRESHOLD_MS = 50;
-/** The longest idle sleep, which bounds the delay of the other checks that run on ticks. */
+/** The longest time that an idle node sleeps. The driver's periodic checks also run on ticks, so this bounds their delay. */
 const MAX_SLEEP_MS = 200;
 /** The tolerance for floating-point errors in elapsed time. Without it, a due tick could be left for the next timer. */
 const ROUNDING_TOLERANCE_MS = 1e-6;
@@ -10,9 +10,9 @@ const ROUNDING_TOLERANCE_MS = 1e-6;
 /**
  * Turns a monotonic clock into ticks for the Raft core.
  *
- * Time during which this process was paused produces no ticks, because the peers' messages may be waiting unread in its
- * sockets (rule E11). If every timer is late, every second timer produces one tick, so that a slow process still
- * advances.
+ * A timer that fires very late means that the process was paused. The paused time produces no ticks, because they could
+ * start an election while the leader's messages wait unread in the sockets (rule E11). On a slow process every timer
+ * may be that late, so the second of two consecutive late timers does produce one tick.
  *
  * An idle node sleeps through ticks on which nothing would happen, and runs them all when it wakes.
  */
@@ -79,7 +79,8 @@ export class Ticker {
       this.#ticksToSleep(Math.ceil(PROCESS_PAUSE_THRESHOLD_MS / tickMs)),
       MAX_SLEEP_MS / tickMs,
     );
-    // Include the ticks already slept in the planned sleep, or the elapsed time would look like a pause of the process.
+    // When a sleep is cut short, its planned length must still cover the ticks that have already passed. Otherwise the
+    // timer would appear to be late, which is taken for a process pause.
     const slept = Math.min(this.#plannedSleepTicks, Math.ceil((nowMs - this.#tickedUntilMs) / tickMs));
     this.#plannedSleepTicks = Math.floor(Math.max(1, wanted, slept));
     const dueMs = this.#tickedUntilMs + this.#plannedSleepTicks * tickMs;

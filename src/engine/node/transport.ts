@@ -18,8 +18,8 @@ export interface Transport {
   /** Sends queued requests now, instead of at the end of the turn. */
   flush?(): void;
   /**
-   * Sets the other members and their addresses. Requests to former members are not sent any more; those that were sent
-   * are still settled.
+   * Sets the other members and their addresses. No further requests are sent to former members, but requests that are
+   * already in flight still get their `settle` call.
    */
   setPeers(peers: Configuration): void;
   /**

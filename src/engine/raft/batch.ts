@@ -1,12 +1,12 @@
 /**
  * The effects that the core asks of the driver, one batch per turn. Raft is only safe if the driver keeps this order:
  *
- *   1. Send `requests` and `replies` at once, in parallel with step 2. Nothing in them claims that `diskWrites` is
+ *   1. Send `requests` and `replies` at once, in parallel with step 2. None of them depends on `diskWrites` being
  *      durable.
- *   2. Make `diskWrites` durable, complete and in order, then call Raft.persisted(sequence). The votes and append replies
- *      that had to wait for it come in a later batch.
- *   3. Replace the state with `install`, if set, then apply `committed`. These entries are durable on a majority of the
- *      servers, but perhaps not yet on this one. Report the progress with Raft.applied.
+ *   2. Write all of `diskWrites` in order, sync them, and call `Raft.reportPersisted(sequence)`. The votes and append
+ *      replies that had to wait for these writes come in a later batch.
+ *   3. Replace the state with `snapshotToInstall`, if set, then apply `committed`. These entries are durable on a
+ *      majority of the servers, but perhaps not yet on this one. Report the progress with `Raft.reportApplied`.
  */
 import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import type { RaftEvent } from "./event.ts";
@@ -89,12 +89,12 @@ export interface Batch {
   readonly diskWrites: (PendingDiskWrites & { readonly sequence: number }) | null;
   /** The position of a received snapshot that the driver must now load into the state machine, or null. */
   readonly snapshotToInstall: LogPosition | null;
-  /** The outcomes of calls of Raft.read, one for each. */
+  /** The outcomes of read index requests. Each request that `Raft.requestReadIndex` accepted gets one. */
   readonly readOutcomes: readonly ReadIndexOutcome[];
   /** The newly committed entries, contiguous with those of earlier batches. */
   readonly committed: readonly Entry[];
   /**
-   * Ranges of log entries that the driver must read from disk. It passes the result of each read to Raft.fetched, at
+   * Ranges of log entries that the driver must read from disk. It passes the result of each read to `Raft.handleFetched`, at
    * any later time.
    */
   readonly logFetches: readonly LogFetch[];

@@ -1,9 +1,11 @@
 import type { LogIndex } from "./entry.ts";
 
 /**
- * Measures how far a follower lags behind (dissertation §4.2.1). In each round it receives everything that the log held
- * when the round began; the next round begins at once. A follower whose last round took less than an election timeout
- * can become a voter: waiting for it would delay a commit no longer than an election does.
+ * Measures how far a follower lags behind, by timing rounds of replication (dissertation §4.2.1). A round ends when the
+ * follower has every entry that the leader had at the round's start. The next round begins at once.
+ *
+ * A follower can become a voter if its last round took less than an election timeout. Waiting for such a follower
+ * delays a commit no longer than an election would.
  */
 export class CatchUpTracker {
   #roundEndIndex: LogIndex;

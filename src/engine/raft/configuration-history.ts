@@ -57,7 +57,7 @@ export class ConfigurationHistory {
     return this.#configurations.findLast((version) => version.index <= index)?.configuration ?? [];
   }
 
-  /** Adds the configurations among entries that were appended to the log. */
+  /** Records any configuration entries in `entries`, which were just appended to the log. */
   append(entries: readonly Entry[]): void {
     for (const { index, payload } of entries) {
       // Skip configurations older than the initial one. A server whose disk was replaced starts with the current
@@ -68,14 +68,14 @@ export class ConfigurationHistory {
     }
   }
 
-  /** Removes the configurations at `from` and after it, as the log does. */
+  /** Removes the configurations from log index `from` on, when the log is truncated there. */
   truncate(from: LogIndex): void {
     this.#configurations = this.#configurations.filter(
       (version) => version === this.#first || version.index < from,
     );
   }
 
-  /** Forgets the configurations that were replaced before `index`, the position of a snapshot. */
+  /** Forgets the configurations that are older than the one in effect at `index`, the index of a new snapshot. */
   compact(index: LogIndex): void {
     const inEffect = this.#configurations.findLastIndex((version) => version.index <= index);
     this.#configurations = this.#configurations.slice(Math.max(0, inEffect));

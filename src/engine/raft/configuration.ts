@@ -25,7 +25,7 @@ export type ConfigurationChange =
 
 /** Why a change was refused. Nothing was changed. */
 export type ChangeRefusal =
-  /** This leader's no-op is not committed yet, or too few voters of the new configuration hold it. Retry soon. */
+  /** This leader's no-op entry is not committed yet, or has reached too few voters of the new configuration. Retry soon. */
   | "notReady"
   /** The previous change is not committed yet. */
   | "inProgress"
@@ -45,7 +45,7 @@ export type ChangeRefusal =
   | "notCaughtUp"
   /** The server to remove is the only voter. */
   | "lastVoter"
-  /** No majority of the new voters responds, so nothing could be committed any more. */
+  /** The leader cannot reach a majority of the new configuration's voters, so nothing could be committed after the change. */
   | "noQuorum";
 
 /** The maximum cluster size. More members only slow a cluster down, and the limit also catches a mistyped member count. */

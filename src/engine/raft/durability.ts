@@ -66,8 +66,8 @@ export class DurabilityTracker {
   }
 
   /**
-   * Replaces the log by a snapshot. Entries up to `commitIndex` are part of the snapshot, so they stay durable while it
-   * is installed. Later entries may differ from it.
+   * Queues a write that replaces the log with a snapshot. Entries up to `commitIndex` are part of the snapshot, so
+   * their durability is unaffected. Later entries may conflict with the snapshot, so they no longer count as durable.
    */
   installSnapshot(snapshot: LogPosition, commitIndex: LogIndex): void {
     this.#pendingWrites.push({ kind: "install", snapshot });

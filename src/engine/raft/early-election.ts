@@ -31,8 +31,8 @@ export function delayRetryForRival(state: RaftState): void {
 }
 
 /**
- * Stops retrying an early election while this candidate waits for votes. If the voters' disks are slow, a retry would
- * not help.
+ * Suspends the retries of an early election while this candidate waits for votes. The votes may be late only because
+ * the voters' disks are slow, and then a new election would not help.
  */
 export function suspendElectionRetry(state: RaftState): void {
   if (state.earlyElection !== null) state.earlyElection.preVoteRetryTick = Infinity;

@@ -56,7 +56,10 @@ export function handlePeerReconnected(state: RaftState): void {
   campaign(state);
 }
 
-/** Retries an early election. A pre-candidate asks at every tick, because peers may notice the leader's crash later. */
+/**
+ * Retries an early election. A pre-candidate requests pre-votes again at every tick, because a peer that denied one may
+ * have noticed the leader's crash since.
+ */
 function tickEarlyElection(state: RaftState): boolean {
   const { earlyElection, role } = state;
   if (earlyElection === null) return false;
@@ -164,8 +167,8 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
 
 /**
  * Campaigns at once when a rival with a longer election timeout asks for a pre-vote, because the shorter timeout makes
- * this server the preferred leader. It does so only once per term, because the rival may be the only server that
- * reaches a majority.
+ * this server the preferred leader. This happens only once per term, so that the rival can still win if it is the only
+ * server that can reach a majority.
  */
 function preemptRival(state: RaftState): void {
   if (hasLiveLeader(state)) return;

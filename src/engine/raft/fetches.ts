@@ -1,6 +1,6 @@
 /**
  * Fetches log entries that are no longer cached in memory (log.ts). The core does no I/O, so it asks the driver for
- * them, and the driver answers with Raft.fetched. Only committed entries leave the cache, so even a late answer is
+ * them, and the driver answers with `Raft.handleFetched`. Only committed entries leave the cache, so even a late answer is
  * correct (rule S7).
  *
  * Example: a leader has compacted its log up to entry 500, and caches the entries from 900 on. A follower reconnects

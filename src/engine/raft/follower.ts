@@ -16,7 +16,7 @@ export function handleAppendEntries(state: RaftState, rpc: RpcId, request: Appen
     return;
   }
   storeEntries(state, request);
-  // Entries after the last one of this request may still differ from the leader's, so they are not committed yet.
+  // Commit no further than this request's last entry, because later entries in this log may differ from the leader's.
   const lastVerified = previous.index + request.entries.length;
   state.commitTo(Math.min(request.leaderCommit, lastVerified));
   const { currentTerm: term, diskFull } = state;

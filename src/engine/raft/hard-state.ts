@@ -58,14 +58,14 @@ export function hardStateAfterRejoin(entry: LogPosition, id: MemberId): HardStat
   return { currentTerm: entry.term, votedFor: id, abstainsUntil: entry };
 }
 
-/** Returns the state of a server that has lost the end of its log. `end` is its last acknowledged entry. */
+/** Returns the hard state of a server that has lost the tail of its log. `end` is the last entry that it had acknowledged. */
 export function hardStateAfterLostLogTail(before: HardState, end: LogPosition): HardState {
   return mayStopAbstaining(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
 }
 
 /**
- * Returns a hard state that keeps server `id` from voting again in any term up to `term`, because it may have lost
- * those votes.
+ * Returns the hard state for server `id` when it may have forgotten its votes in terms up to `term`. The new state
+ * keeps it from voting a second time in those terms.
  */
 export function hardStateAfterLostVotes(before: HardState, term: Term, id: MemberId): HardState {
   if (term > before.currentTerm) return { ...before, currentTerm: term, votedFor: id };

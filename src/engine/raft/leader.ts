@@ -144,8 +144,9 @@ function lastIndexOf(request: AppendEntries): LogIndex {
 /**
  * Sends every follower the entries that it lacks, within the in-flight limit. Called once per turn.
  *
- * Non-voters get only committed entries. After the leader fails, a candidate whose log contains a non-voter's promotion
- * may need that server's vote. If the non-voter had the longer log, it would deny that vote.
+ * Non-voters get only committed entries, so that they cannot block an election. Suppose that the leader fails while it
+ * promotes a non-voter. A candidate that has the promotion entry may need that server's vote, and the server would deny
+ * the vote if its log were longer than the candidate's.
  */
 export function replicate(
   state: RaftState,
@@ -244,12 +245,12 @@ export function sendFetchedEntries(
 }
 
 /**
- * Returns whether replication to a follower can be delayed: none of its clients is waiting, and the other voters form a
- * quorum without it. Two kinds of voters do not count towards that quorum:
+ * Returns whether replication to follower `peer` can be delayed: none of its clients is waiting, and the other voters
+ * form a quorum without it. Two kinds of voters do not count towards that quorum:
  *
- *   - A voter that lacks committed entries, so that a slow voter does not keep delaying commits.
- *   - A voter with a longer election timeout than this follower. This follower is the preferred next leader, but
- *     the voter's longer log would win an election.
+ *   - A voter that lacks committed entries. Relying on such a slow voter would keep delaying commits.
+ *   - A voter with a longer election timeout than `peer`. The shorter timeout makes `peer` the preferred next leader,
+ *     but if its log fell behind that voter's, it would lose the election.
  */
 function canDelayReplication(
   state: RaftState,
@@ -302,8 +303,8 @@ export function handleAppendEntriesReply(
   progress.hasDiskSpace = !reply.diskFull;
   progress.hasWatchers = reply.isWatched === true;
   progress.electionTimeoutMs = reply.electionTimeoutMs;
-  // Resume replication, unless the follower's disk is full or it may have rejected a snapshot. In those cases it stays
-  // paused until the next heartbeat.
+  // Resume replication, unless the follower's disk is full or its next entry is compacted. In the second case the
+  // follower may have just rejected a snapshot. In both cases, a pause lasts until the next heartbeat.
   if (progress.hasDiskSpace && progress.nextIndex > state.log.base.index) progress.paused = false;
   const firstLost = reply.success ? null : progress.firstLostAckedIndex(request, reply);
   if (firstLost !== null) {
@@ -319,8 +320,9 @@ export function handleAppendEntriesReply(
     // The condition above ignores a stale rejection, whose entries the follower has since acknowledged in another
     // request.
     progress.backOff(nextIndexAfterRefusal(state, request, reply));
-    // The follower may have lost acknowledged entries that this leader has compacted. Heartbeats cannot check for such
-    // entries, so send a snapshot.
+    // A conflict at or before `matchIndex` suggests that the follower has lost acknowledged entries. Normally a
+    // heartbeat at `matchIndex` confirms the loss. That is impossible if this leader has compacted that entry, so send
+    // a snapshot.
     const { matchIndex } = progress;
     if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
       progress.replicationFailedAtIndex = progress.nextIndex;
@@ -334,7 +336,7 @@ export function handleAppendEntriesLost(state: RaftState, to: MemberId, request:
   const finished = progress.finishAppend(request);
   if (finished === "other" || (finished === "inflight" && lastIndexOf(request) <= progress.matchIndex))
     return;
-  // Resend from the start of the lost request. Earlier requests may still have arrived.
+  // Resend only from the start of the lost request, because the requests before it may have arrived.
   progress.backOff(Math.min(progress.nextIndex, request.prevLogIndex + 1));
   progress.paused = true;
 }

@@ -1,13 +1,13 @@
 /**
  * Membership changes, one server at a time (dissertation chapter 4). A leader refuses a change until
  *
- *   M1  its no-op is committed. Otherwise an earlier leader's uncommitted change could come back beside this one, and
+ *   M1  its no-op is committed. Otherwise an earlier leader's uncommitted change could take effect as well as this one, and
  *       the two majorities might not overlap (Ongaro, "bug in single-server membership changes", raft-dev, July 2015).
  *   M2  the previous change is committed, so that configurations differ by one server at most.
  *
  * A configuration is in effect as soon as it is in the log, and final when it is committed. A new server starts as a
- * non-voter and is promoted once it has caught up (rule M5). A leader that removes itself continues until that is committed,
- * without counting itself, and then transfers leadership to another server (rule M4).
+ * non-voter and is promoted once it has caught up (rule M5). A leader that removes itself keeps leading until the removal is committed,
+ * without counting itself in the quorum, and then transfers leadership to another server (rule M4).
  */
 import { unreachable } from "../../base/assert.ts";
 import {

@@ -83,7 +83,7 @@ export interface AppendEntriesReply {
   readonly term: Term;
   /** The log matches at prevLogIndex, and all entries up to the last one of the request are durable. */
   readonly success: boolean;
-  /** Where the follower's log differs. null on success, and when the refusal has another reason. */
+  /** Where the follower's log differs from the leader's. Null unless the request was rejected for a log mismatch. */
   readonly conflict: Conflict | null;
   /** The follower has no free disk space, so it cannot become leader. */
   readonly diskFull: boolean;
@@ -95,7 +95,7 @@ export interface AppendEntriesReply {
    * follower's driver adds this field.
    */
   readonly electionTimeoutMs?: number | undefined;
-  /** Health reports that help the leader detect its own faults (node/checks/follower-report.ts). The core ignores both. */
+  /** These two fields help the leader detect its own faults (node/checks/follower-report.ts). The core ignores them. */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
   /** The follower's free disk space, if it is low. Only the drivers use it (node/maintenance/disk-admission.ts). */

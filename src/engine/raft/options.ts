@@ -20,7 +20,7 @@ export interface RaftOptions {
    * caps the entries applied per turn, because a single entry may hold thousands of writes.
    */
   readonly maxBatchBytes: number;
-  /** How many AppendEntries with entries may be outstanding to one follower. */
+  /** The maximum number of outstanding AppendEntries requests to one follower. Only requests that carry entries count. */
   readonly maxInflight: number;
   /**
    * If set, a batch of entries that is not full waits while another AppendEntries is in flight or the follower is
@@ -33,7 +33,10 @@ export interface RaftOptions {
    * delay heartbeats.
    */
   readonly maxCommittedPerBatch: number;
-  /** The memory for applied entries that lagging followers may need. If absent, the whole log stays in memory. */
+  /**
+   * The memory limit for caching applied entries, which lagging followers may still need. If absent, the whole log
+   * stays in memory.
+   */
   readonly windowBytes?: number;
   /** Returns a random whole number from min to max, both included. */
   readonly randomInt: (min: number, max: number) => number;

@@ -20,7 +20,7 @@ export interface PersistentState {
   readonly log: SavedLog;
   /** The position of the newest snapshot, or LOG_ORIGIN if there is none. */
   readonly snapshot: LogPosition;
-  /** The configuration in the snapshot. Without a snapshot, the one that the server was created with. */
+  /** The configuration in the snapshot or, if there is no snapshot, the configuration that the server was created with. */
   readonly configuration: Configuration;
   /**
    * The log index from which `configuration` applies if there is no snapshot. By default it applies from the start. It
@@ -28,11 +28,11 @@ export interface PersistentState {
    * beginning.
    */
   readonly configurationFrom?: LogIndex;
-  /** An entry of the log that is known to be committed. */
+  /** The index up to which the log is known to be committed. */
   readonly commitIndex?: LogIndex;
 }
 
-/** Returns the terms of all entries, in a new object. */
+/** Returns the terms of all entries of the log, as a new `TermRuns`. */
 export function termsOf({ base, older, entries }: SavedLog): TermRuns {
   const terms = new TermRuns(base);
   if (older !== undefined) terms.extend(older.terms);
@@ -40,7 +40,7 @@ export function termsOf({ base, older, entries }: SavedLog): TermRuns {
   return terms;
 }
 
-/** Returns all entries that have a configuration. */
+/** Returns all configuration entries of the log. */
 export function configurationsOf({ older, entries }: SavedLog): readonly Entry[] {
   return [...(older?.configurations ?? []), ...entries.filter(isConfiguration)];
 }

@@ -23,7 +23,7 @@ export class Progress {
   /** The next entry to send, always after matchIndex. */
   nextIndex: LogIndex;
   state: "probe" | "replicate" | "snapshot" = "probe";
-  /** Outstanding AppendEntries with entries. */
+  /** The outstanding AppendEntries requests that carry entries. Heartbeats are not included. */
   readonly #inflight: AppendEntries[] = [];
   /** The outstanding AppendEntries of state `probe`, or null. */
   inflightProbe: AppendEntries | null = null;
@@ -35,8 +35,8 @@ export class Progress {
   /** A log index from which replication has failed, or 0. While `nextIndex` equals this index, the follower needs a snapshot. */
   replicationFailedAtIndex: LogIndex = 0;
   /**
-   * Whether replication to this follower is paused until the next heartbeat, so that a follower that is down or refuses
-   * everything costs little.
+   * Whether replication to this follower is paused until the next heartbeat. The pause avoids constant retries to a
+   * follower that is down or rejects every request.
    */
   paused = false;
   /** The highest commit index that the follower can derive from the requests sent to it so far. */
@@ -50,8 +50,8 @@ export class Progress {
   /** When the leader began to replicate to this follower. */
   readonly createdAtTick: number;
   /**
-   * The commit index when this member was added. Replies to requests with a lower commit index are ignored, because
-   * they come from a removed member that had the same id.
+   * The leader's commit index when this member was added. A request that carries a lower commit index was sent to an
+   * earlier, removed member with the same id, so its reply is ignored.
    */
   commitIndexWhenAdded: LogIndex = 0;
   /**
@@ -60,8 +60,8 @@ export class Progress {
    */
   ackedHeartbeatRound = -1;
   /**
-   * The arrival order of this follower's reply to its latest heartbeat round. Reads are confirmed with the followers
-   * that replied first.
+   * Ranks the followers that acknowledged the same heartbeat round: a lower number means an earlier reply. The leader
+   * sends the heartbeats for reads to the followers that replied first.
    */
   heartbeatAckOrder = 0;
   readonly catchUpTracker: CatchUpTracker;
@@ -81,7 +81,7 @@ export class Progress {
     this.catchUpTracker = new CatchUpTracker(nextIndex - 1, nowTick);
   }
 
-  /** How many AppendEntries with entries are outstanding. */
+  /** The number of outstanding AppendEntries requests that carry entries. */
   get inflightCount(): number {
     return this.#inflight.length;
   }
@@ -146,8 +146,8 @@ export class Progress {
     this.matchIndex = Math.max(this.matchIndex, index);
     this.nextIndex = Math.max(this.nextIndex, this.matchIndex + 1);
     if (this.state === "snapshot") return;
-    // Keep probing if `index` does not reach the entries of the outstanding probe. That happens when a heartbeat is
-    // answered first.
+    // A reply to a heartbeat may arrive before the reply to the outstanding probe. `index` then covers none of the
+    // probe's entries, so stay in the probe state.
     const isBeforeProbe = this.inflightProbe !== null && index <= this.inflightProbe.prevLogIndex;
     if (!isBeforeProbe && this.matchIndex + 1 === this.nextIndex) this.#enterState("replicate");
   }

@@ -231,7 +231,7 @@ export class Raft {
 
   /**
    * Requests the index that a server must have applied to answer a linearizable read (reads.ts). The outcome comes in
-   * `reads` of the next batch or a later one.
+   * `readOutcomes` of the next batch or a later one.
    */
   requestReadIndex(id: ReadId): ReadRequestResult {
     return requestRead(this.#state, id);
@@ -247,7 +247,10 @@ export class Raft {
     return transferLeadership(this.#state, to);
   }
 
-  /** Gives up leadership, even if a transfer fails, and does not campaign for a few election timeouts. */
+  /**
+   * Gives up leadership. With "transfer", this server tries a leadership transfer first, and steps down if that fails.
+   * In both cases it does not campaign for a few election timeouts.
+   */
   resignLeadership(how: "transfer" | "stepDown"): void {
     resignLeadership(this.#state, how);
   }
@@ -261,7 +264,10 @@ export class Raft {
       .map(([id, { matchIndex }]) => ({ id, matchIndex }));
   }
 
-  /** Records a commit that the leader reported outside AppendEntries. It takes effect once the log has the entry. */
+  /**
+   * Records that the entry at `position` is committed, when the leader reports this in a message other than
+   * AppendEntries. The commit index advances once this log has that entry.
+   */
   learnCommitted(position: LogPosition): void {
     const state = this.#state;
     if (position.index <= state.commitIndex || state.role.kind === "leader") return;
@@ -270,8 +276,11 @@ export class Raft {
   }
 
   /**
-   * Records that a follower's clients are waiting for the entry at `index`, so that its replication is not delayed. The
-   * caller's reply tells the follower about the commit. Returns true if the entry has yet to be sent.
+   * Records that a follower's clients are waiting for the entry at `index`, so that replication to this follower is not
+   * delayed. Returns true if the entry has yet to be sent.
+   *
+   * The follower learns that the entry is committed from the driver's reply to its forwarded write or ReadIndex
+   * request.
    */
   markAwaitedByFollower(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
@@ -321,8 +330,8 @@ export class Raft {
   }
 
   /**
-   * On a leader, the last entry that all reachable followers hold, or will hold after the snapshot that they are being sent.
-   * Infinity if there are none.
+   * On a leader, the last log index that all reachable followers hold. A snapshot that is still being sent counts as
+   * received. Infinity if no follower is reachable.
    */
   get minFollowerMatchIndex(): LogIndex {
     const { role } = this.#state;

@@ -30,8 +30,9 @@ export function isMajorityReachable(
 }
 
 /**
- * Returns the last entry that all reachable followers hold durably, or will hold after the snapshot that they are being sent;
- * Infinity if there are none. Followers whose next entry was discarded do not count.
+ * Returns the last log index that all reachable followers hold durably. A snapshot that is still being sent counts as
+ * received. A follower is ignored if the leader has compacted the next entry that it needs. Returns Infinity if no
+ * follower remains.
  */
 export function minFollowerMatchIndex(state: RaftState, leader: LeaderRole): LogIndex {
   const promised = reachableFollowers(state, leader).map(
@@ -88,8 +89,8 @@ export function rankedTransferTargets(state: RaftState, leader: LeaderRole): rea
 
 /**
  * Returns whether enough followers have disk space to form a majority without this leader. A follower counts only if it
- * has stored the leader's whole log. Otherwise the remaining entries might fill its disk too, since all disks often
- * fill up together.
+ * has stored the leader's whole log. The members' disks often fill up together, so a lagging follower might run out of
+ * space while it catches up.
  */
 export function othersHaveDiskSpace(state: RaftState, leader: LeaderRole): boolean {
   const able = rankedTransferTargets(state, leader).filter(

@@ -50,7 +50,10 @@ export class ReadRounds {
     progress.heartbeatAckOrder = this.#replyCount;
   }
 
-  /** Removes and returns the reads that waited for `round` or an earlier one, which a majority has confirmed. */
+  /**
+   * Removes and returns the reads that wait for `round` or an earlier round. Call it once a majority has acknowledged
+   * `round`.
+   */
   confirm(round: number): readonly ReadIndexOutcome[] {
     const firstLeft = this.#pending.findIndex((pending) => pending.round > round);
     const done = this.#pending.splice(0, firstLeft < 0 ? this.#pending.length : firstLeft);

@@ -1,19 +1,21 @@
 /**
  * Linearizable reads without a log entry and without a clock (ReadIndex, dissertation §6.4):
  *
- *   1. The leader takes as readIndex its commitIndex when the read arrives, but at least the index of its no-op. Before
- *      the no-op is committed, a new leader may not know everything that was committed earlier (rule L2).
+ *   1. When a read arrives, the leader picks a read index: its commitIndex, or the index of its no-op if that is
+ *      higher. Before the no-op is committed, a new leader may not know everything that was committed earlier (rule
+ *      L2).
  *   2. It sends a heartbeat to enough voters for a majority. This begins a read round (read-rounds.ts). A server that
  *      replies in this term has not voted in a later one. Once a majority has replied, no later leader can have
  *      committed anything before the read arrived (rule L1).
- *   3. Any server that has applied the log up to readIndex may answer the read (rule L4).
+ *   3. Any server that has applied the log up to the read index may answer the read (rule L4).
  *
- * A round serves all reads that wait when it begins. Rounds overlap only if the voters have high latency. Asking only a majority instead
- * of everyone raised throughput by about 20 % with three servers. If a request was lost or a server has died, the read does not fail:
- * every regular heartbeat is a new round as well, and goes to all voters.
+ * A round serves all reads that are waiting when it begins. Rounds overlap only if the voters have high latency. Asking
+ * only a majority gives about 20 % more throughput with three servers. If a request is lost or a server has died, the
+ * read does not fail: every regular heartbeat is a new round as well, and goes to all voters.
  *
- * A follower that asks for a read index names its term. The request counts as that follower's heartbeat reply, because
- * it was sent after the reads arrived. So with up to three voters, its reads need no round (rule L6).
+ * A follower that asks for a read index includes its term. The request counts as that follower's heartbeat reply,
+ * because it was sent after the reads arrived. With up to three voters, the follower and the leader are a majority, so
+ * its reads need no round (rule L6).
  */
 import type { ReadId } from "./batch.ts";
 import type { LogIndex, MemberId, Term } from "./entry.ts";
@@ -61,7 +63,7 @@ export function advanceReadRounds(state: RaftState, leader: LeaderRole, due: rea
   if (leader.readRounds.isAwaitingReplies && !isDue) return;
   leader.readRounds.beginRound();
   sendReadHeartbeats(state, leader);
-  // A leader that is the only voter has confirmed the round already.
+  // If this leader is the only voter, the new round needs no replies, so its reads can be confirmed at once.
   confirmReads(state, leader);
 }
 

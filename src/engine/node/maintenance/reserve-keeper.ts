@@ -5,7 +5,10 @@ import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-po
 
 const MEASURE_INTERVAL_MS = 1000;
 const LOW_DISK_MEASURE_INTERVAL_MS = 100;
-/** Measure again after writing this fraction of the available space, because several members may share a disk. */
+/**
+ * The free disk space is measured again once this member has used this fraction of it. Counting this member's writes is
+ * not enough, because several members may share a disk.
+ */
 const REMEASURE_FREE_SPACE_FRACTION = 1 / 16;
 
 type ReserveKeeperContext = Pick<
@@ -18,7 +21,7 @@ export class ReserveKeeper {
   readonly #reserve: DiskReserve;
   #measurementInProgress: Promise<void> | null = null;
   #nextMeasurementAtMs = 0;
-  /** The available space and the size of the segments at the last measurement. */
+  /** The available disk space and the total size of the segments, both as of the last measurement. */
   #lastMeasuredAvailableBytes = Infinity;
   #lastMeasuredSegmentBytes = 0;
   #isStopped = false;

@@ -43,8 +43,9 @@ export class StoreMaintenance {
   }
 
   /**
-   * Runs one step of background work: frees compacted versions, collects garbage, and writes segments. Freeing is safe
-   * at the start of a turn, because callers have by then read or pinned the previous turn's results.
+   * Runs one step of background work: frees compacted versions, collects garbage, and writes segments. It runs at the
+   * start of a turn. By then, requests have read or pinned the results of the previous turn, so no version that they
+   * still need is freed.
    *
    * `owesCheckpoint` means that garbage-collected segments cannot be deleted until the next checkpoint. If disk space
    * is low, garbage collection waits for that checkpoint.
@@ -96,8 +97,9 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether the values that `ignore_value` puts have copied in memory exceed MAX_COPIED_VALUE_CHUNKS, so that applying must
-   * pause. It is false while a write waits to be retried on a full disk, because applying later entries may free space.
+   * Whether applying must pause because puts with `ignore_value` have copied more than MAX_COPIED_VALUE_CHUNKS chunks
+   * of values into memory. It is false while a segment write waits to be retried on a full disk, because applying later
+   * entries may free space.
    */
   get #exceedsCopiedValueLimit(): boolean {
     if (this.#segmentWriteInProgress === null) return false;

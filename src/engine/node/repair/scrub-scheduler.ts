@@ -1,7 +1,8 @@
 /**
- * Schedules the background integrity checks of a member's files, and reports their repairs. Segments
- * (storage/values/scrubber.ts) are checked separately from the other files (storage/file-scrubber.ts), because checking
- * them can take hours. Most other damaged files are repaired by taking a new checkpoint. The member keeps voting and
+ * Schedules the background integrity checks of a member's files, and reports their repairs. Checking the segments
+ * (storage/values/scrubber.ts) can take hours, so the other files have a separate check (storage/file-scrubber.ts).
+ *
+ * Most damage to those other files is repaired by taking a new checkpoint. Meanwhile the member keeps voting and
  * serving, because its state in memory is intact.
  */
 import { isDiskFull } from "../../../base/errors.ts";

@@ -69,7 +69,7 @@ export class ValueRepair {
   readonly #onSegmentRepaired: () => void;
   #segments: SegmentSet | null = null;
   readonly #attemptTimes = new WeakMap<DamagedValue, RepairAttemptTimes>();
-  /** The members with a request in flight. */
+  /** The members that have been asked for copies and have not replied yet. */
   readonly #awaitedMembers = new Set<MemberId>();
   /** Each peer's last reported applied index, and when it last changed. This shows whether a lagging peer is making progress. */
   readonly #peerApplyProgress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
@@ -273,21 +273,23 @@ export class ValueRepair {
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
     if (ahead.length === 0) return;
-    // Stop this node, so that it is rebuilt from peers that have applied the blocked entry. If those peers are a
-    // majority, do not wait for an unreachable member that might have a copy: it may never return.
+    // Stop this node, so that it is rebuilt from the peers that have applied the blocked entry. Normally the value must
+    // be known to be lost. But if the repair is overdue and those peers are a majority, stop even though an unreachable
+    // member might have a copy, because that member may never return.
     const voters = votersOf(raft.status().configuration);
     if (isLost || (isOverdue && hasMajority(voters, new Set(ahead)))) fail(damaged);
   }
 
-  /** Returns whether a peer that has replied without the value is not worth asking again. */
+  /** Returns whether a peer's reply that it lacks the value is final, so that asking again would not help. */
   #isReplyConclusive(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.identity.modRevision)
       return (
         clock.nowMs() - (this.#peerApplyProgress.get(from)?.sinceMs ?? Infinity) >= PEER_PROGRESS_TIMEOUT_MS
       );
-    // If the peer has compacted further, keep waiting, because that compaction may also discard the damaged value here.
-    // But do not wait if applying is blocked, because this member would never reach the compaction.
+    // If the peer has applied a newer compaction, keep waiting: once this member applies it too, the damaged value may
+    // be discarded and need no repair. But do not wait if a damaged value blocks this member from applying the log,
+    // because it would never reach that compaction.
     return (
       reply.compactedRevision <= machine.store.compactedRevision || machine.blockingDamagedValue !== null
     );

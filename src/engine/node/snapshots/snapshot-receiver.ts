@@ -3,7 +3,7 @@
  *
  *   1. Append each chunk to a file.
  *   2. When the file is complete: make it durable, check it, and read the state.
- *   3. Pass an InstallSnapshot request to the core. If the core installs the snapshot, the driver takes over the state.
+ *   3. Pass an InstallSnapshot request to the core. If the core installs the snapshot, the driver loads its state.
  *
  * Nothing changes before step 3. So a crash, a broken transfer or a damaged file leaves this server as it was (rule S4).
  *

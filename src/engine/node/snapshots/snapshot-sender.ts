@@ -109,7 +109,7 @@ export class SnapshotSender {
     }
   }
 
-  /** Sends a snapshot that is fully written but not yet activated, because activating it needs a write to the full disk. */
+  /** Sends a snapshot that is fully written, but that the storage cannot make its current one while the disk is full. */
   async #sendPreparedSnapshot(transfer: Transfer): Promise<InstallSnapshotReply | null> {
     const source = await this.#node.storage.openPreparedSnapshot();
     if (source === null) return null;

@@ -1,10 +1,11 @@
 /**
  * Staggers the voters' snapshots, which would otherwise all be due at the same entry (rule S8). Log indexes are divided
- * into slots, assigned round-robin with a gap after each. A voter snapshots slightly early, in its own slot, so the log
- * never exceeds the threshold and no coordination is needed.
+ * into slots. Every second slot is unused, and the others go to the voters in turn. A voter takes its snapshot in its
+ * own slot, shortly before the log reaches the snapshot threshold. So the log never exceeds the threshold, and no
+ * coordination is needed.
  *
- * Example: with 3 voters and a threshold of 8,192 entries, a round has 1,024 indexes. Starting from an empty log, the
- * voters snapshot at about 7,168, 7,510 and 7,851.
+ * Example: with 3 voters and a threshold of 8,192 entries, the slots repeat every 1,024 indexes. Starting from an empty
+ * log, the voters snapshot at about 7,168, 7,510 and 7,851.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/status.ts";

@@ -34,8 +34,8 @@ const ENTRY_OVERHEAD_BYTES = 64;
 
 /**
  * A snapshot is due when the log has grown by this fraction of the last snapshot file's size, because larger snapshots
- * cost more. After IDLE_AFTER_MS without a new entry, the lower fraction applies: a shorter log saves memory and speeds up
- * the next start.
+ * cost more. After IDLE_AFTER_MS without a new entry, IDLE_LOG_TO_SNAPSHOT_RATIO applies instead: a shorter log saves
+ * memory and speeds up the next start.
  */
 const LOG_TO_SNAPSHOT_RATIO = 1 / 2;
 const IDLE_LOG_TO_SNAPSHOT_RATIO = 1 / 8;
@@ -46,8 +46,8 @@ const RECLAIM_CHECKPOINT_INTERVAL_MS = 1000;
 const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
- * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size, or of one segment
- * if the store is smaller. `keepsWhenQuiet` disables this.
+ * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size. For this rule, a
+ * store counts as at least one segment. `keepsWhenQuiet` disables the rule.
  *
  * A server is nearly idle if its log grew by less than QUIET_GROWTH_TO_SEGMENT_RATIO of a segment in QUIET_PERIOD_MS.
  */
@@ -57,7 +57,7 @@ const QUIET_PERIOD_MS = 5000;
 
 const MAX_SNAPSHOT_WAITERS = 64;
 
-/** A call of `takeNow`. */
+/** A caller of `takeNow` that is waiting for its snapshot. */
 interface SnapshotWaiter {
   /** The snapshot must cover this entry. */
   readonly index: LogIndex;
@@ -113,7 +113,10 @@ export class SnapshotTaker {
     this.#appliedBytes += byteLength + ENTRY_OVERHEAD_BYTES;
   }
 
-  /** Called when the values of a damaged segment have moved. The current checkpoint may still name that segment. */
+  /**
+   * Called when a damaged segment has been repaired by moving its values elsewhere. The current checkpoint may still
+   * list the damaged segment.
+   */
   recordSegmentRepair(): void {
     this.#segmentRepairCount += 1;
   }
@@ -286,7 +289,7 @@ export class SnapshotTaker {
 
   /**
    * Returns whether to take a checkpoint and discard the log because disk space is low. Entries that followers still
-   * need survive this, so it is repeated periodically even without new entries.
+   * need are not discarded. To free those later, the checkpoint is repeated periodically even without new entries.
    */
   #shouldDropLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
@@ -312,7 +315,10 @@ export class SnapshotTaker {
     return this.#compactionIndexForRepair(machine.appliedIndex) !== null;
   }
 
-  /** Whether the current checkpoint has damage that a new one would not have. */
+  /**
+   * Whether the current checkpoint is damaged, or may list a damaged segment that has since been repaired. A new
+   * checkpoint fixes both.
+   */
   get #isCheckpointDamaged(): boolean {
     if (!this.#takesCheckpoints) return false;
     const namesDamagedSegment = this.#segmentRepairCount > this.#repairCountAtSnapshot;
@@ -324,8 +330,8 @@ export class SnapshotTaker {
   }
 
   /**
-   * Returns whether an idle server should drop its whole log. Every entry must be applied and replicated, because the
-   * last log file can be deleted only together with its last entry.
+   * Returns whether an idle server should drop its whole log. It waits until every entry is applied and replicated,
+   * because the last log file cannot be deleted while any of its entries is needed.
    */
   #shouldDropIdleLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
@@ -384,8 +390,10 @@ export class SnapshotTaker {
   }
 
   /**
-   * Writes the snapshot, and resolves once it is the current one, or to null if it was abandoned. If the server stops
-   * after the Raft core has compacted its log, the file is kept, because the pending "compact" write refers to it.
+   * Writes the snapshot. Resolves to its info once the storage has switched to it, or to null if it was abandoned.
+   *
+   * If the server stops after the Raft core has compacted its log, the snapshot file is kept, because the pending
+   * "compact" write refers to it.
    */
   async #write(
     position: LogPosition,
@@ -478,8 +486,8 @@ export class SnapshotTaker {
 }
 
 /**
- * Returns whether a failed snapshot can be retried. A damaged value can fail only a snapshot in the old format 4,
- * because checkpoints do not read values.
+ * Returns whether a failed snapshot can be retried: the cause is a full disk or a damaged value. Only snapshots in the
+ * old format 4 can fail on a damaged value, because checkpoints do not read values.
  */
 function isRetryableError(error: unknown): error is RaftKvError {
   return isDiskFull(error) || error instanceof DamagedValue;
