@@ -210,9 +210,9 @@ export class RaftState {
   /**
    * Becomes a follower, and adopts `term` if it is higher than the current term (Raft figure 2).
    *
-   * One call raises the term by at most MAX_TERM_INCREASE. If `term` is still higher afterwards, the caller must refuse
-   * the request. Such a term is not simply ignored, because servers whose terms are far apart would then ignore each
-   * other forever.
+   * One call raises the term by at most MAX_TERM_INCREASE. If that does not reach `term`, the caller must refuse the
+   * request. The partial increase lets servers whose terms are far apart converge, instead of ignoring each other
+   * forever.
    */
   stepDown(term: Term, reason: StepDownReason): void {
     if (term > this.#currentTerm) this.enterTerm(Math.min(term, this.#currentTerm + MAX_TERM_INCREASE));

@@ -13,13 +13,17 @@ export interface RaftStatus {
   readonly commitIndex: LogIndex;
   /** The first entry that the log still holds. Earlier ones were discarded, because the snapshot replaces them. */
   readonly firstLogIndex: LogIndex;
-  /** The first log index that is cached in memory. Earlier entries are applied, except during startup replay. */
+  /**
+   * The first log index that is cached in memory. All earlier entries have been applied, unless the log is still being
+   * replayed after a restart.
+   */
   readonly firstCachedIndex: LogIndex;
   readonly lastLogIndex: LogIndex;
   /** The highest log index that is durable on this server. */
   readonly durableIndex: LogIndex;
   /**
-   * On a leader, the index of its no-op, otherwise null. A leader that has applied it has the latest committed state.
+   * On a leader, the index of its no-op entry; otherwise null. Once the leader has applied that entry, its state
+   * includes everything that earlier leaders committed.
    */
   readonly noopIndex: LogIndex | null;
   /** The position of the newest snapshot; 0 if there is none. */

@@ -3,12 +3,14 @@
  *
  *   1. The leader accepts no more proposals. It waits until its whole log is committed and held by the successor, so
  *      that no client is left without an answer.
- *   2. It sends TimeoutNow, again with every heartbeat. The successor campaigns at once (handleTimeoutNow in
+ *   2. It sends TimeoutNow, and repeats it with every heartbeat. The successor campaigns at once (handleTimeoutNow in
  *      election.ts), and its higher term makes this leader step down.
- *   3. If the successor refuses, or an election timeout has passed since step 1, the leader gives up and continues.
+ *   3. If the successor refuses, or an election timeout has passed since step 1, the leader aborts the transfer, and
+ *      normally keeps leading (see `abortTransfer`).
  *
- * Reads go on meanwhile, since each read confirms the leadership. A transfer also starts automatically if
- * the leader has no free disk space while the others have, it was removed, or it cannot serve (rules P6, M4, E13).
+ * Reads continue during a transfer, since each read confirms the leadership. A transfer starts automatically in three
+ * cases: the leader's disk is full while other members have space (rule P6), the leader was removed (rule M4), or it
+ * cannot serve requests (rule E13).
  */
 import { memberOf } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";
@@ -126,7 +128,7 @@ function sendTimeoutNow(state: RaftState, transfer: LeaderTransfer): void {
   state.send(transfer.to, request);
 }
 
-/** Gives up a transfer that takes too long. Begins one if this leader cannot write and the others can. */
+/** Aborts a transfer that takes too long. Starts a transfer if this leader cannot write to its disk and the other members can. */
 export function tickTransfer(state: RaftState, leader: LeaderRole): void {
   const { transfer } = leader;
   if (transfer === null) {

@@ -1,6 +1,6 @@
 /**
- * Scans a running member's files, except its segments, for damage, and tracks the damaged files until they are replaced
- * (rule P13). Each can be replaced from the member's memory:
+ * Checks all files of a running member except its segments, and tracks the damaged files until they are replaced
+ * (rule P13). Each file can be replaced from the member's memory:
  *
  *   state file, checkpoint    The next checkpoint replaces both.
  *   log file                  It gets no more entries, and is deleted once a checkpoint covers it.
@@ -20,7 +20,10 @@ import { canReadIntact } from "./read-outcome.ts";
 import { unusableFileError, corruptFileError } from "./refusal.ts";
 import type { EndMark } from "./log/end-mark.ts";
 
-/** Chunks are small because decoding the log blocks client requests, and is far slower than a checksum. */
+/**
+ * Chunks are small because checking the log means decoding it. That is far slower than computing a checksum, and blocks
+ * client requests.
+ */
 const CHUNK_BYTES = 128 * 1024;
 const MAX_ENTRIES_PER_CHUNK = 512;
 
@@ -59,7 +62,7 @@ export class FileScrubber {
   readonly #dependencies: ScrubberDependencies;
   readonly #rewritableFiles: RewritableFile[] = [];
   #damagedFiles: readonly FileAwaitingRepair[] = [];
-  /** The damaged files of which a copy is being set aside, by path. */
+  /** The writes in progress that save a copy of a damaged file, by the damaged file's path. */
   readonly #damagedCopiesBeingSaved = new Map<string, Promise<void>>();
   #currentScan: AsyncGenerator<void> | null = null;
 
@@ -152,7 +155,7 @@ export class FileScrubber {
     for (const chunks of [this.#checkCheckpoint(), this.#checkLog()]) {
       for await (const bytes of chunks) {
         unpausedBytes += bytes;
-        // A large entry is followed by several pauses, to keep the average read rate.
+        // Yield once per CHUNK_BYTES read. A large entry thus causes several pauses, which keeps the average read rate.
         for (; unpausedBytes >= CHUNK_BYTES / 2; unpausedBytes -= CHUNK_BYTES) yield;
       }
     }
@@ -205,7 +208,7 @@ export class FileScrubber {
     }
   }
 
-  /** Reads all log files, and yields the size of each chunk. The log itself reports unreadable entries. */
+  /** Reads all log files, and yields the size of each chunk. `log.read` reports unreadable entries through `log.onDamage`. */
   async *#checkLog(): AsyncGenerator<number> {
     const { directory, log } = this.#dependencies;
     const { logFiles, lastIndex } = log;

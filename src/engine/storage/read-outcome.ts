@@ -1,4 +1,4 @@
-/** The four outcomes of reading a member's file. Only damage proves that the bytes on the disk are wrong (rule P4). */
+/** The four outcomes of reading a member's file. Only "damaged" proves that the bytes on the disk are wrong (rule P4). */
 import { RaftKvError } from "../../base/errors.ts";
 import { ReplacedDirectoryError } from "./fs/pinned-file-system.ts";
 
@@ -13,7 +13,7 @@ export interface ReadFault {
      * as empty.
      */
     | "unreadable"
-    /** The file is valid, but of another cluster, member or format. It is never changed. */
+    /** The file is valid, but is from another cluster or member, or has another format. Such a file is never modified. */
     | "foreign";
   readonly error: RaftKvError;
 }

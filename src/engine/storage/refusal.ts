@@ -2,8 +2,8 @@
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 
 /**
- * The advice in corruption errors. It asks for a current copy, because an older one lacks acknowledged entries or the
- * last vote.
+ * The advice that is appended to corruption errors. It asks for an up-to-date copy of the member's files, because an
+ * older copy may lack acknowledged entries or the latest vote.
  */
 export const RESTORE_COPY_ADVICE = "Restore a copy that is up to date, or a backup.";
 

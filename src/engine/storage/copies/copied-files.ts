@@ -41,7 +41,7 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
   // Changed file attributes are ambiguous: they can come from `cp -a`, or from a chown of the original files. Copying
-  // does not damage the state file, so if it is damaged, treat the files as the originals.
+  // does not damage the state file, so if that file is damaged, assume that these are the originals.
   if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null
@@ -49,8 +49,8 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
 }
 
 /**
- * Finds a consistent set of files in a copied data directory, without changing anything. Resolves to null if the copy
- * is damaged, meaning that it lacks more data than writes during the copying can explain.
+ * Finds a consistent set of files in a copied data directory, without changing anything. A copy may lack data that the
+ * member wrote while it was being copied. If it lacks more than that, it counts as damaged, and the result is null.
  */
 export async function findCandidateInCopy(
   fs: FileSystem,
@@ -85,8 +85,9 @@ function canCopyingExplainShortLog(
 ): boolean {
   if (copy.wasStoppedCleanly) return false;
   if (copy.kind === "copy") return true;
-  // The files may only have been chowned, not copied. So accept the short log only if there is no sign of damage: a
-  // torn record, a reboot, a missing log file, or a log modified after the end mark.
+  // Only file attributes have changed, so these may be the original files after a chown. Accept the short log only if
+  // there is no sign of damage: no torn record, no reboot, no missing log file, and no log file modified after the end
+  // mark.
   const name = state.log.at(-1) ?? "";
   const modifiedMs = (each: string): number => fs.metadataOf(`${directory}/${each}`)?.modifiedAtMs ?? 0;
   return (
@@ -98,9 +99,9 @@ function canCopyingExplainShortLog(
 }
 
 /**
- * Makes a recovered set of files the member's current state. The end mark file is rewritten last, because its old
- * contents identify the directory as a copy; after a crash, the recovery then runs again. The caller must hold the data
- * directory's lock.
+ * Makes a recovered set of files the member's current state. The end mark file is rewritten last. Until then it still
+ * identifies the directory as a copy, so a recovery that is interrupted by a crash runs again. The caller must hold the
+ * data directory's lock.
  */
 export async function adoptCandidate(
   fs: FileSystem,

@@ -14,12 +14,18 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { END_MARK_FILE, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
-/** A copy tool finishes a small file within this time of creating it, even on a busy machine. */
+/**
+ * The longest time that a copy tool is assumed to need between creating a small file and last writing to it, even on a
+ * busy machine.
+ */
 const MAX_SMALL_FILE_COPY_MS = 250;
 
 export interface Provenance {
   readonly kind: "original" | "copy" | "touched";
-  /** Whether this is the member's original directory. Files that were copied back into it may then be mixed with newer ones. */
+  /**
+   * Whether the directory itself is the member's original one. If files were copied back into the original directory,
+   * they may be mixed with newer files.
+   */
   readonly isOriginalDirectory: boolean;
 }
 
@@ -34,8 +40,10 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
 
 /**
  * Detects copied files by comparing the directory's fingerprint with `recorded`, the one stored in the end mark file.
- * Release 0.4 stored no fingerprint. Its files count as a copy if the end mark was last modified before, or just after,
- * its creation time.
+ *
+ * Release 0.4 stored no fingerprint, so the end mark's timestamps decide instead. A member keeps rewriting the original
+ * long after creating it. In a copy, the modification time is either just after the creation time, or before it if the
+ * tool preserves timestamps.
  */
 export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
   if (recorded === undefined) {

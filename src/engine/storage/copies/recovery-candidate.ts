@@ -46,8 +46,8 @@ export interface RecoveryCandidate {
   /** Whether a partial record follows the last entry. */
   readonly hasTornWrite: boolean;
   /**
-   * Whether the last log file was cut off: it ends inside a record, and the member's own writes cannot have produced
-   * its size.
+   * Whether the last log file was cut off: it ends inside a record, at a file size that normal writing cannot produce
+   * (`isPossibleLogFileSize`).
    */
   readonly isLastLogFileTruncated: boolean;
   /**
@@ -55,7 +55,7 @@ export interface RecoveryCandidate {
    * reads the file's padding.
    */
   readonly hasHoleInLog: boolean;
-  /** The earliest entry after `last` that another file proves to have existed; Infinity if there is none. */
+  /** The earliest entry after `lastPosition` that another file proves to have existed; Infinity if there is none. */
   readonly firstKnownMissingIndex: LogIndex;
 }
 
@@ -123,8 +123,8 @@ async function buildCandidate(
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   const { logFileNames: log, entries, ...chain } = await readLogChainAfter(directory, base);
-  // A candidate without log files may be incomplete: a member keeps the log file that contains the checkpoint's last
-  // entry, unless that entry is the last in the file.
+  // Reject a candidate that has no log files but should have some. A member keeps the log file that contains the
+  // checkpoint's last entry, unless that entry is the last in the file.
   const lacksLog = state.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
   if (log.length === 0 && (name === state.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList
@@ -145,7 +145,10 @@ async function buildCandidate(
   };
 }
 
-/** Resolves to the name of the checkpoint that an interrupted --force-new-cluster may have left after `last`, or to null. */
+/**
+ * An interrupted --force-new-cluster may leave a checkpoint of the new cluster at the index after `last`. Resolves to
+ * that checkpoint's file name, or to null if there is none.
+ */
 async function findForcedClusterCheckpoint(
   { fs, directory, fileNames, state }: CandidateSearchContext,
   last: LogPosition,
@@ -182,7 +185,7 @@ async function readLogChainAfter(directory: CandidateSearchContext, base: LogPos
   let name = fileNames.findLast((each) => isLogFile(each) && lastIndexImpliedBy(each) <= base.index);
   while (name !== undefined && fileNames.includes(name) && !chain.logFileNames.includes(name)) {
     const bytes = await readRequiredFile(fs, `${path}/${name}`);
-    // An empty file was copied right after its creation, so it is not damaged.
+    // An empty log file is not damage: it was copied just after the member created it. The log ends here.
     if (bytes.length === 0 && lastIndexImpliedBy(name) === chain.lastPosition.index) break;
     let part: ReturnType<typeof readIntactPart>;
     try {

@@ -44,7 +44,7 @@ export async function makeDirectoryDurably(fs: FileSystem, path: string): Promis
   const parent = dirname(path);
   if ((await fs.listDirectory(path)) === null) {
     if (await isDirectoryMissing(fs, parent)) await makeDirectoryDurably(fs, parent);
-    // The process that created the parent may have died before it made the name durable.
+    // The parent exists, but the process that created it may have died before it synced the parent's directory entry.
     else await syncParent(fs, parent);
   }
   await fs.makeDirectory(path);

@@ -21,7 +21,7 @@ export class VanishedFileError extends RaftKvError {
   }
 }
 
-/** What a file system records about a file. It outlasts a rename, a reboot, and a snapshot of the volume. */
+/** The metadata that a file system records about a file. It is preserved by a rename, a reboot, and a snapshot of the volume. */
 export interface FileMetadata {
   /** An identifier that differs between a file and its copy. */
   readonly id: string;

@@ -39,7 +39,7 @@ export interface FileMeter {
 /** The limit on attempts to lock a file that keeps being replaced. */
 const MAX_LOCK_ATTEMPTS = 10;
 
-/** Errors that may be over a moment later: no free space, quota exceeded, no free descriptor in this process or system. */
+/** Errors that may be temporary: no free space, quota exceeded, or no free descriptor in this process or the system. */
 const RESOURCE_ERRNOS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
 
 /**
@@ -82,7 +82,7 @@ export class OsFileSystem implements FileSystem {
     try {
       return readFileSync("/proc/sys/kernel/random/boot_id", "latin1").trim();
     } catch {
-      // Without Linux's boot id, a random id makes every crash count as a power loss.
+      // Linux's boot id is unavailable. A random id never matches a saved one, so every crash counts as a power loss.
       return crypto.randomUUID();
     }
   }
@@ -339,7 +339,7 @@ class ReopenableReadFile implements ReadFile {
     this.size = size;
   }
 
-  /** Opens the file again for this read, because the cached descriptor may be closed meanwhile. */
+  /** Uses a descriptor of its own, because the pool may close the cached one during an asynchronous read. */
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
     const { path } = this.#file;
     const file = new OsReadFile(
@@ -461,7 +461,7 @@ function tryLockWithSqlite(path: string): Database | null {
   }
 }
 
-/** Returns the result of `run`. Converts an error with `asError`; `what` begins its message. */
+/** Returns the result of `run`. If `run` fails, converts the error with `asError`, and prefixes its message with `what`. */
 async function withErrorContext<T>(what: string, run: () => Promise<T>, asError = asRaftKvError): Promise<T> {
   try {
     return await run();
@@ -484,7 +484,7 @@ async function nullOnErrno<T>(
   }
 }
 
-/** Converts a system error to "diskFull" or "io". Not for sync errors, because a failed sync must never be retried. */
+/** Converts a system error to "diskFull" or "io". Never use it for a sync: "diskFull" is retried, and a sync must not be. */
 function asRaftKvError(what: string, error: unknown): RaftKvError {
   return RESOURCE_ERRNOS.has(errnoOf(error))
     ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })

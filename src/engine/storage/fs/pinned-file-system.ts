@@ -38,7 +38,8 @@ export function directoryBoundFileSystem(
   const checked = async <T>(call: () => Promise<T>): Promise<T> => {
     requireInPlace();
     const result = await call();
-    // Check again: after a mount during the call, the result may come from another volume's file.
+    // Check again, because a volume may have been mounted over the directory during the call. The result could then
+    // come from a file on that volume.
     requireInPlace();
     return result;
   };

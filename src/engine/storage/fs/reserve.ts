@@ -10,7 +10,10 @@ import { truncateOpenFile, removeFile } from "./removal.ts";
 /** The name must not change, because earlier releases delete this file by name when they erase a member. */
 const RESERVE_FILE_NAME = "reserve";
 const MIB = 1024 * 1024;
-/** The reserve frees only a fraction of `unitBytes` at a time, because another program may take any space that is left free. */
+/**
+ * The reserve shrinks in steps of `sizingUnitBytes` divided by this number. The steps are small because another program
+ * may take any freed space that the member does not use.
+ */
 const SHRINK_STEPS_PER_UNIT = 4;
 const RANDOM_FILL_BYTES = 256 * 1024;
 /**
@@ -35,8 +38,8 @@ export class DiskReserve {
   readonly sizingUnitBytes: number;
   /**
    * The file operations that have failed on a full disk and are being retried. The reserve does not grow while there
-   * are any. An operation may keep failing because the disk is out of inodes, and the reserve would then be refilled
-   * and drained in an endless loop.
+   * are any. Otherwise an operation that free space cannot help, as when the disk is out of inodes, would drain each
+   * refill in an endless loop.
    */
   readonly callsAwaitingSpace = new Set<object>();
   readonly #fs: FileSystem;

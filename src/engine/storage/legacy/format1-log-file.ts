@@ -25,7 +25,7 @@ export interface Format1RequestIds {
   readonly routerRetried?: boolean;
 }
 
-/** Keys and values are text, not bytes. `writes` has each key followed by its value. */
+/** A log entry of format 1. Its keys and values are text, not bytes. In `writes`, keys and values alternate. */
 export type Format1Entry = LogPosition &
   Format1RequestIds &
   (
@@ -55,7 +55,10 @@ type Line = Format1Entry & { readonly synced?: LogIndex; readonly nextIndex?: Lo
 
 const NEWLINE = 0x0a;
 const ENTRY_KINDS: ReadonlySet<string> = new Set(["noop", "configuration", "put", "putMany"]);
-/** The header is synced before any entry is appended, so a file above this size once had a complete header. */
+/**
+ * The maximum size of a header. A larger file has entries, so its header cannot be a torn write: the header is synced
+ * before any entry is appended.
+ */
 const MAX_HEADER_BYTES = 512;
 
 /** Returns whether a crash interrupted the write of the file's header. */

@@ -15,13 +15,16 @@ import type { ServerIdentity } from "../identity.ts";
 export interface Format1State {
   readonly identity: ServerIdentity;
   readonly hardState: HardState;
-  /** An entry that was durable, so a log without it is damaged. */
+  /** An entry that is known to have been durable. A log that lacks it is damaged. */
   readonly knownDurableEntry: LogPosition | null;
   /** The position of a leader's snapshot that was about to replace the log. */
   readonly installingSnapshot: LogPosition | null;
 }
 
-/** A file lists the members in one of these two fields. `servers` are voters at the addresses in config.ini. */
+/**
+ * A format 1 file lists the members in either `members` or `servers`. `servers` has only ids: all of them are voters,
+ * and their addresses are in config.ini.
+ */
 interface MemberFields {
   readonly servers?: readonly MemberId[] | undefined;
   readonly members?: Configuration | undefined;

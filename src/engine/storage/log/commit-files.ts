@@ -19,8 +19,9 @@ import { removeFile } from "../fs/removal.ts";
 
 export const COMMIT_HINT_FILE = "commit-hint";
 /**
- * The file in which a clean stop records the commit index. It is named like an unfinished snapshot, so that an older
- * release deletes it at startup. Such a release could otherwise commit further entries and leave the file outdated.
+ * The file in which a clean stop records the commit index. It is named like an unfinished snapshot, so that older
+ * releases delete it at startup. If the file survived a downgrade, it would become outdated as soon as the older
+ * release committed more entries.
  */
 export const CLEAN_STOP_FILE = "snapshot-9999999999999999.jsonl.tmp";
 

@@ -36,11 +36,14 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
  * must wait until it is written. Below this limit, each padding doubles the file's size.
  */
 const MAX_PADDING_BYTES = 128 * 1024;
-/** Padding is worth its cost only if it has room for this many appends of the current size. */
+/**
+ * A log file is padded only if the padding would hold this many appends of the size just written. Otherwise padding is
+ * not worth its cost.
+ */
 const MIN_APPENDS_PER_PADDING = 8;
 /**
- * The disk's block size and the size limit of a log file are both multiples of this. A file size that is a multiple of
- * it is therefore no sign of truncation.
+ * A log file can legitimately end at a disk block boundary or at its size limit. Both are multiples of this number, so
+ * any such multiple is accepted as a normal file size, and not taken for truncation.
  */
 const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */

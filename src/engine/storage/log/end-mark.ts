@@ -34,7 +34,10 @@ export interface EndMarkFields extends LogPosition {
   /** The CRC-32 of the cluster id. */
   readonly cluster: number;
   readonly bootId: string;
-  /** The directory's fingerprint, which reveals a copy (copies/origin.ts). Release 0.4 wrote none. */
+  /**
+   * A fingerprint of the directory's file metadata. If it no longer matches at startup, the files may be a copy
+   * (copies/origin.ts). Absent in files of release 0.4.
+   */
   readonly origin?: string;
 }
 
@@ -86,8 +89,8 @@ export class EndMark {
   }
 
   /**
-   * Opens the end mark, and records that the log is durable up to `end`. The mark is synced at once, because after a
-   * power loss its old content could wrongly indicate a clean stop.
+   * Opens the end mark, and records that the log is durable up to `end`. The mark is synced at once. Otherwise a power
+   * loss could bring back the previous mark, which may wrongly say that the member stopped cleanly.
    */
   static async open(
     fs: FileSystem,

@@ -65,7 +65,7 @@ export interface LogFileContent {
   readonly entryOffsets: number[];
   /** Where the last entry ends, in bytes. */
   readonly entriesEndOffset: number;
-  /** The size of a torn write after `end`; usually 0. */
+  /** The size of a torn write after `entriesEndOffset`; usually 0. */
   readonly tornBytes: number;
   /** The number of NULs that pad the end of the file. */
   readonly paddingBytes: number;

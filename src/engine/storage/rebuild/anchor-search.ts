@@ -21,7 +21,7 @@ const ANCHORS_PER_SIDE = 2;
 /** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
 const MAX_ANCHORS = 16;
 const MAX_OFFSETS_PER_CHECKSUM = 8;
-/** Up to this length, different values have different checksums. */
+/** For values of up to this many bytes, the length and the CRC-32 identify the value uniquely. */
 const MAX_UNIQUE_CRC_VALUE_BYTES = 4;
 /** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
@@ -42,7 +42,8 @@ export class LostValueSearch {
   readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, NeighbourAnchor>>;
 
   constructor(allNames: readonly ValueIdentity[]) {
-    // Search for equal values only once. Otherwise the work would be quadratic in the number of equal values.
+    // Several wanted values may have the same content, so search for each content only once. Otherwise the work would
+    // be quadratic in the number of duplicates.
     const names = [...new Map(allNames.map((name) => [lengthAndChecksumKey(name), name])).values()];
     this.#wantedByChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
     this.#anchors = new Map(names.map((name) => [name, new Map()]));

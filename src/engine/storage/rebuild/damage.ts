@@ -39,8 +39,8 @@ export class NeedsRebuildError extends RaftKvError {
 }
 
 /**
- * Stops a member that runs on outdated files: since these were last used, the member has rejoined its cluster with
- * other files.
+ * The error that stops a member which runs on the files of an earlier incarnation. The member has since rejoined its
+ * cluster with new files.
  */
 export class RetiredFilesError extends RaftKvError {
   constructor(id: MemberId) {
@@ -111,7 +111,7 @@ export async function unmarkDamaged(fs: FileSystem, files: ServerPaths): Promise
   if (isMarkedDamaged(fs, files)) await removeFile(fs, `${files.directory}/${DAMAGE_MARKER_FILE}`, "noData");
 }
 
-/** Resolves to whether a member has run with these files, and its state file is damaged or missing. */
+/** Resolves to true if the state file is damaged, or is missing although other files show that a member has run here. */
 export async function hasDamagedStateFile(
   fs: FileSystem,
   { stateFile, directory }: ServerPaths,
@@ -119,7 +119,8 @@ export async function hasDamagedStateFile(
   const names = (await fs.listDirectory(directory)) ?? [];
   if (names.some(isFormat1DataFile)) return false;
   const bytes = await fs.readFile(stateFile);
-  // A snapshot alone does not show that the state file was lost: an interrupted restore leaves one too.
+  // A missing state file counts as lost only if other files show that the member has run. A snapshot alone does not
+  // show that, because an interrupted restore also leaves a snapshot without a state file.
   if (bytes === null)
     return (
       names.some(isLogFile) ||

@@ -57,7 +57,8 @@ export function readFragment(name: string, file: Buffer): LogFragment {
   let readableEnd = bytes.indexOf("\n") + 1;
   const header = JSON.parse(decodeTextRecord(bytes, 0, readableEnd - 1) ?? "null");
   if (header?.firstIndex === lastIndex + 1) fragment.terms.set(lastIndex, header.previousTerm);
-  // If a record ends before the first newline, the header's newline is lost. Scan from the start then.
+  // If a record terminator comes before the first newline, then the header has lost its newline, and the one found is
+  // part of a record. In that case, scan for records from the start of the file.
   if (bytes.subarray(0, readableEnd).includes(RECORD_TERMINATOR)) readableEnd = 0;
   const seen: LogPosition[] = Array.from(fragment.terms, ([index, term]) => ({ index, term }));
   for (
@@ -87,8 +88,8 @@ function couldBeFromOneLog(positions: readonly LogPosition[]): boolean {
 }
 
 /**
- * Filters the files of one log, given in order. Drops files that mix records of different logs, and entries whose index
- * belongs to a later file.
+ * Removes misplaced entries from the fragments of one log, which must be in log order. A file is dropped entirely if it
+ * mixes records of different logs. An entry is dropped if its index is at or after the start of the next file.
  */
 export function withoutMisplacedEntries(log: readonly LogFragment[]): readonly KnownEntries[] {
   return log.flatMap(({ entries, terms, hasConflictingEntries }, at) => {

@@ -16,9 +16,9 @@ import { encodeStateFile, readStateCopy } from "../state-file.ts";
 import { hasDamagedStateFile } from "./damage.ts";
 
 /**
- * A member that has lost its state file advances its term by this much, so that it cannot vote twice in one term. It
- * takes the old term from an unsynced copy of the file, which may lack the last updates before a power loss. No cluster
- * holds this many elections in so short a time.
+ * A member that has lost its state file advances its term by this much, so that it cannot vote twice in one term. The
+ * member takes its old term from the state file's copy. That copy is not synced, so a power loss may have dropped its
+ * last updates. No cluster holds this many elections in the short time by which the copy can lag.
  */
 const LOST_STATE_TERM_BUMP = 1000;
 

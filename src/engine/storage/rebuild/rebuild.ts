@@ -130,8 +130,8 @@ export async function resetFilesForRejoin(
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
   await removeFile(fs, `${files.directory}/${RETIRED_MARKER_FILE}`, "noData");
   await beginSetAside(fs, files, state);
-  // Delete the copy of the old state file. Its term may be higher than the new one, if the member campaigned without
-  // success before it rejoined.
+  // Delete the copy of the old state file. If the member campaigned without success before it rejoined, that copy may
+  // have a higher term than the new state file.
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
@@ -144,8 +144,8 @@ async function openDonor(source: FileSource, name: string, { identity }: ServerS
 }
 
 /**
- * Reads a donor's log files twice, and keeps what both reads agree on. A running member may replace entries between two
- * chunks, which would mix two logs.
+ * Reads each of a donor's log files twice, and keeps the prefix on which both reads agree. Files are read in chunks,
+ * and a running donor may replace entries between two chunks. A single read could therefore mix old and new entries.
  */
 async function readLogFragments({ source, state }: Donor): Promise<readonly LogFragment[]> {
   const fragments: LogFragment[] = [];
@@ -186,8 +186,9 @@ async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogS
       (each) => each !== donor && donorSnapshotIndex(each) === donorSnapshotIndex(donor),
     );
     const copies = (await Promise.all(alike.map(readDonorSnapshot))).filter((copy) => copy !== null);
-    // `rebuildFrom` assumes that the snapshot and segments of `localMember` are already on this disk. That is not true
-    // of a repaired snapshot, so pass a clone of the donor, which is treated as a peer.
+    // If the donor is `localMember`, `rebuildFrom` assumes that its snapshot and segments are already on this disk. A
+    // repaired snapshot is not, so pass a clone of the donor. The clone is a different object, and is therefore treated
+    // as a peer.
     for (const mended of snapshotRepairCandidates(bytes, copies))
       if (await rebuildFrom(rebuild, { ...donor }, mended, suffix)) return true;
   }
@@ -230,7 +231,7 @@ async function rebuildFrom(
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
   if (donor !== localMember) await beginSetAside(fs, files, state);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
-  // Record the new end of the log, because the snapshot may have replaced the entry that was last before.
+  // Rewrite the end mark, because the snapshot may have replaced the entry that the mark records as the log's last.
   await (await EndMark.open(fs, files.directory, identity.clusterId, entries.at(-1) ?? position)).close();
   return true;
 }

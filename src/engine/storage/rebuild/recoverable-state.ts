@@ -100,7 +100,8 @@ export async function readRecoverableState(
       name,
       bytes.subarray(0, sizeWithoutTornWrite(path, bytes, clusterId ?? "", id)),
     );
-    // If the log was synced beyond the last readable entry, the rest of the file is not a torn write, so read it too.
+    // If the log was synced beyond the last readable entry, then what looks like a torn write is really damage. Search
+    // that part of the file for entries too.
     fragments.set(name, untorn.lastIndex < (synced?.index ?? 0) ? readFragment(name, bytes) : untorn);
   }
   if ((snapshot.clusterId ?? clusterId) !== clusterId)
@@ -148,7 +149,10 @@ function logFilesFromIndex(index: LogIndex, names: readonly string[]): readonly 
   );
 }
 
-/** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
+/**
+ * Returns the index at which the log ended before the damage. Returns null if that is unknown, because the log may have
+ * had entries after the last readable one.
+ */
 export function lastIndexBeforeDamage({
   state,
   logFragments,
@@ -169,9 +173,9 @@ async function readSnapshotHeader(source: FileSource, name: string | null): Prom
 }
 
 /**
- * Finds the newest snapshot of this member's cluster, as identified by `clusterId` or by the last log file. The
- * directory may also have older snapshots (retention/retention-rule.ts), and one of another cluster from
- * --force-new-cluster.
+ * Finds the newest snapshot of this member's cluster. The snapshot's cluster id must equal `clusterId`, or the id in
+ * the header of the last log file. The directory may also contain older snapshots (retention/retention-rule.ts), and
+ * --force-new-cluster may have left a snapshot with another cluster id.
  */
 async function newestSnapshot(
   source: FileSource,
@@ -191,7 +195,10 @@ async function newestSnapshot(
   return { name: null };
 }
 
-/** Returns whether other files were written after the state file, whose term and vote may then be outdated. */
+/**
+ * Returns whether the log or snapshot files show that the state file is an old version. Its term and vote may then be
+ * outdated.
+ */
 function isStateFileOutdated(
   { hardState: { currentTerm }, snapshot, log }: ServerState,
   names: readonly string[],
@@ -208,8 +215,8 @@ function isStateFileOutdated(
 }
 
 /**
- * Returns the size of a log file without a torn write at its end. Returns the full size if the file is corrupt, because
- * a torn write cannot be identified then.
+ * Returns the size of a log file, not counting any torn write at its end. Returns the full size if the file is corrupt,
+ * because a torn write cannot be identified then.
  */
 function sizeWithoutTornWrite(path: string, bytes: Buffer, clusterId: string, serverId: MemberId): number {
   try {

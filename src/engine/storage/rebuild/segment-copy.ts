@@ -2,7 +2,10 @@
 import { crc32 } from "node:zlib";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 
-/** Copies that differ in more ranges than this are not combined: each range doubles the work and the chance of a false match. */
+/**
+ * Two damaged copies are merged only if they differ in at most this many ranges. Each range doubles the number of
+ * combinations to try, and so the chance that a wrong one passes the checksum.
+ */
 const MAX_DIFF_RANGES = 6;
 /** When two copies of a file are compared, differences that are closer together than this are merged into one range. */
 const DIFF_MERGE_DISTANCE_BYTES = 8;

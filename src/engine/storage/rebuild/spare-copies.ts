@@ -96,8 +96,8 @@ export class SpareCopyFinder {
     if (this.#foundCopies.values().reduce((sum, { length }) => sum + length, 0) > MAX_CACHED_COPY_BYTES)
       this.#foundCopies.clear();
     if (this.#cachedMisses.size > MAX_CACHED_MISSES) this.#cachedMisses.clear();
-    // `clearCachedMisses` replaces the set. If it runs during this search, the outdated misses go into the old set and
-    // are discarded.
+    // Keep a reference to the current set of misses. If `clearCachedMisses` replaces the set during this search, the
+    // search's outdated misses go into the old set, and are discarded with it.
     const absent = this.#cachedMisses;
     const hasReadAll =
       aside !== null &&
@@ -139,8 +139,8 @@ export class SpareCopyFinder {
         }
       }
     }
-    // Also try the keys files of the same name in other directories. If an operator restores a single values file, it
-    // is set aside without its keys file.
+    // Pair each remaining values file with keys files of the same name from other directories. A values file that an
+    // operator has restored on its own is set aside without its keys file.
     for (const path of unindexed)
       for (const keys of keysFiles.filter(({ name }) => name === keysFileNameFor(path)))
         await this.#searchSegment(keys, path, wanted).catch(failed);
@@ -232,8 +232,8 @@ function keysFileNameFor(valuesPath: string): string {
 }
 
 /**
- * Returns a map key that matches a record even if the record's key bytes are damaged. It includes the revision, because
- * many equal values may share one checksum.
+ * Returns the string under which a value is looked up in a map. It omits the value's key, so that a record with a
+ * damaged key still matches. It includes the revision, because many equal values may share one checksum.
  */
 function revisionAndChecksumKey({ modRevision, valueChecksum }: ValueIdentity): string {
   return `${modRevision} ${valueChecksum}`;

@@ -87,9 +87,9 @@ export interface ForceNewClusterResult {
 }
 
 /**
- * Performs --force-new-cluster on a stopped server's files. Passes on any error of `forcing.check`, and can fail in the
- * same ways as `openServerStorage`. Also rejects with RaftKvError "diskFull", or with "invalidArgument" if
- * `forcing.bump` is too large.
+ * Performs --force-new-cluster on a stopped server's files. Rejects if `forcing.checkBeforeRewrite` rejects, and can
+ * fail in the same ways as `openServerStorage`. Also rejects with RaftKvError "diskFull", or with "invalidArgument" if
+ * `forcing.revisionBump` is too large.
  */
 export async function forceNewClusterOnDisk(
   fs: FileSystem,
@@ -214,7 +214,7 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump:
     throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
   }
   if (bump > 0) store.restoreRevisions(revision, revision);
-  // The attributes of the lost members stay, so that no new member gets one of their ids.
+  // Keep the attributes of the lost members, so that their ids count as used and are not given to new members.
   const members = new Map(old.clusterInfo.members);
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
   // The new cluster skips one log index, at which the former cluster may have a real entry. Add a no-op of term 0 to

@@ -17,9 +17,9 @@ import { hasNewerUnlistedSnapshot } from "./surviving-files.ts";
 
 export interface FormerHistory {
   /**
-   * Whether the lineages must be shown to match before the files are discarded. False if the files belong to the
-   * running cluster and are not marked as diverged. That cluster's majority has every committed entry, unless its disks
-   * were rolled back.
+   * Whether the files may be discarded only if their lineage is shown to match the running cluster's. No such proof is
+   * needed if the files belong to the running cluster and are not marked as diverged. A majority of that cluster then
+   * has every committed entry, unless its disks were rolled back.
    */
   readonly requiresLineageMatch: boolean;
   /**
@@ -32,9 +32,8 @@ export interface FormerHistory {
 }
 
 /**
- * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. If it is
- * null, the lineages must match whichever cluster the files belong to. Rejects with RaftKvError if the directory cannot
- * be read.
+ * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. If it is null,
+ * the result always has `requiresLineageMatch` set. Rejects with RaftKvError if the directory cannot be read.
  */
 export async function readFormerHistory(
   fs: FileSystem,

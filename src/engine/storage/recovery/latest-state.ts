@@ -22,8 +22,8 @@ export interface LatestReadableState {
    */
   readonly state: ServerState;
   /**
-   * Set if the state file lists a snapshot that is newer than the chosen files, but cannot be loaded. Describes why it
-   * cannot.
+   * The reason why the snapshot that the state file lists cannot be loaded, if that snapshot is newer than the chosen
+   * files. Otherwise null.
    */
   readonly snapshotDamage: string | null;
 }
@@ -93,7 +93,8 @@ async function* readableFileSets(
     const [newest] = snapshotNamesNewestFirst((await fs.listDirectory(directory)) ?? []);
     for await (const found of recoveryCandidates(fs, directory, named, { stopsAtDamage: true })) {
       yield found;
-      // Stop here: an older snapshot reaches no later entry, and would load a long log into memory.
+      // Stop after the newest snapshot. An older one cannot recover more entries, and would load a long log into
+      // memory.
       if (found.state.snapshot === newest) return;
     }
   } catch (error) {

@@ -125,7 +125,8 @@ export async function clearLeftoverFiles(
   files: ServerPaths,
   { names, areSafeToDelete, collected = [] }: LeftoverFiles,
 ): Promise<void> {
-  // The previous process may have been killed between replacing the state file and making its name durable.
+  // Make the state file durable before removing the files that it does not list. The previous process may have been
+  // killed after it replaced the state file, but before it synced the directory.
   await fs.syncDirectory(files.stateDir);
   if (!areSafeToDelete) return setAside(fs, files, names);
   if (collected.length > 0) await setAsideGarbageFiles(fs, files, collected);
@@ -134,8 +135,8 @@ export async function clearLeftoverFiles(
 }
 
 /**
- * Resolves to whether a log or snapshot file belongs to this cluster, and to false if it predates --force-new-cluster.
- * Rejects if it is from an unrelated cluster or another server.
+ * Resolves to true if a log or snapshot file belongs to this cluster, and to false if it belongs to the cluster from
+ * before a --force-new-cluster. Rejects if it is from an unrelated cluster or another server.
  */
 async function isOfThisCluster(fs: FileSystem, path: string, { identity }: ServerState): Promise<boolean> {
   const file = await fs.openRead(path);
@@ -153,9 +154,9 @@ async function isOfThisCluster(fs: FileSystem, path: string, { identity }: Serve
 }
 
 /**
- * Rejects if a log file that the state file does not list continues the log in the current term, because the state file
- * must then be outdated. An interrupted truncation also leaves unlisted files, but their entries always have an earlier
- * term.
+ * Checks the log file `name`, which the state file does not list. Rejects if it extends the log with entries of the
+ * current term or a later one, because the state file must then be outdated. An interrupted truncation also leaves
+ * unlisted files, but their entries always have an earlier term.
  */
 async function throwIfUnlistedFileExtendsLog(
   fs: FileSystem,

@@ -64,7 +64,7 @@ export type EntryFilter = (entry: Entry) => boolean;
 export const ALL_ENTRIES: EntryFilter = () => true;
 
 /**
- * Reads and verifies all log files. Damage at the very end of the log is reported in `lostEnd`. Rejects with
+ * Reads and verifies all log files. Damage at the very end of the log is reported in `lostTail`. Rejects with
  * RaftKvError "corruption" for any other damage, and with "failedPrecondition" for a file of another member, cluster or
  * format.
  */
@@ -75,8 +75,9 @@ export async function recoverLog(
   snapshot: LogPosition,
   keeps: EntryFilter,
 ): Promise<RecoveredLog> {
-  // Read the synced position before the log. `raftkv inspect` also reads running members, and in the other order a
-  // concurrent append would look like lost entries.
+  // Read the synced position first, and the log second, because `raftkv inspect` also reads the files of running
+  // members. In the other order, an append between the two reads would put the synced position ahead of the log, which
+  // looks like lost entries.
   const synced = await readSyncedEnd(fs, directory, state);
   const name = state.log.at(-1);
   const path = name === undefined ? stateFile : `${directory}/${name}`;
@@ -100,8 +101,8 @@ export async function recoverLog(
   const lack = isShort
     ? `. It is readable up to entry ${log.lastPosition.index}, but was synced up to entry ${synced.index}`
     : "";
-  // Do not trust a synced position that is behind the log's last entry. The later entries may have been acknowledged by
-  // an older release, which does not record that position.
+  // A synced position that is behind the log's last entry does not show what was acknowledged. An older release, which
+  // does not update that position, may have acknowledged the later entries.
   const acknowledged =
     synced?.coversAllAcks === true && !isLessUpToDate(synced, log.lastPosition) ? synced : null;
   const lostEnd: LostLogTail = {
@@ -212,8 +213,8 @@ function joinLogFiles(
 }
 
 /**
- * Checks that the log has the snapshot's last entry. Returns an error if the log ends earlier, and throws it for any
- * other mismatch.
+ * Returns null if the log has the snapshot's last entry. Returns a corruption error if the log ends before that entry.
+ * For any other mismatch, the error is thrown instead.
  */
 function checkLogReachesSnapshot(
   path: string,

@@ -8,9 +8,9 @@ import type { RecoveredLog } from "./log-recovery.ts";
 const READ_SLICE_BYTES = 1024 * 1024;
 
 /**
- * Loads the end of the log into memory for the Raft core at startup. That covers all entries after `commitIndex`, and
- * at least the last entry and the last `windowBytes` bytes. The caller passes only the membership changes in
- * `found.entries`. Rejects with RaftKvError.
+ * Loads the end of the log into memory for the Raft core at startup. It loads all entries after `commitIndex`, but at
+ * least the last entry and the last `windowBytes` bytes. `found.entries` must contain only the log's membership
+ * changes. Rejects with RaftKvError.
  */
 export async function loadRecentEntries(
   log: DiskLog,

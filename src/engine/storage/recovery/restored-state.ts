@@ -13,7 +13,10 @@ import type { InitialServerState } from "../server-storage.ts";
 import type { ServerIdentity } from "../identity.ts";
 import type { SnapshotInfo } from "../snapshot/snapshot-stream.ts";
 
-/** Revisions are exact up to 2^53. Bumping may use half of that range, which leaves the rest for writes. */
+/**
+ * The highest revision that --bump-revision may produce. JavaScript's integers are exact up to 2^53, so this leaves
+ * half of the range for later writes.
+ */
 export const MAX_BUMPED_REVISION = 2 ** 52;
 
 export const REVISION_ROLLBACK_WARNING =

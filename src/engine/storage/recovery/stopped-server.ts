@@ -43,7 +43,7 @@ export interface StoppedServer {
   readonly entries: readonly Entry[];
   /** The end of the log. */
   readonly lastPosition: LogPosition;
-  /** Describes the entries that the log has lost after `last`; null if it has lost none. */
+  /** Describes the entries that the log has lost after `lastPosition`; null if it has lost none. */
   readonly lostLogTailMessage: string | null;
   /** Why the state file was not used; null if it was. */
   readonly stateFileDamage: string | null;
@@ -139,8 +139,8 @@ export async function applyWholeLog(
     if (unsupported !== null) throw unsupported;
     await spillValues();
   }
-  // Users and roles are also saved in a separate file, which may be ahead of this server's log. Use whichever has the
-  // higher auth revision, or the log's if the file is damaged.
+  // Users and roles are also saved in a separate file, which may be ahead of this server's log. Use that file's users
+  // if it is intact and has a higher auth revision than the replayed log.
   const saved = await loadLatestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
   return { state: { ...machine.state, auth }, skippedTransactions: leftOut };

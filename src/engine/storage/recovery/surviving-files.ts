@@ -1,7 +1,10 @@
 /**
  * Reads the files of a stopped server, even if its state file is damaged or outdated, or the directory was copied while
- * the server was writing. The result may lack the server's latest vote, which neither a new cluster nor a backup needs.
- * Nothing is written, so the server cannot start from this result and vote twice.
+ * the server was writing.
+ *
+ * The result may lack the server's latest vote. That is safe because it is used for a new cluster or a backup, and
+ * neither needs the vote. This module writes nothing, so the server cannot restart with that vote forgotten, and vote
+ * twice.
  */
 import {
   raftKvErrorOrRethrow,
@@ -71,7 +74,7 @@ export async function readSurvivingFiles(
   const leftOvers = { names: other.leftOvers.names, areSafeToDelete: other.leftOvers.names.length === 0 };
   const why = withoutAdvice(found.message);
   return load({ ...other, leftOvers }, why).catch(async (error: unknown) => {
-    // The state file's copy may list a missing segment too. Fall back to the newest files that are readable.
+    // Like the state file, its copy may list a segment that is missing. Fall back to the newest readable files.
     const latest = isCorruptionError(error) ? await readNewestReadableFiles(fs, files) : null;
     if (latest === null || isLessUpToDate(lastPosition(latest), lastPosition(other))) throw error;
     return load(latest, why);

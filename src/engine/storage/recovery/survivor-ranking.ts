@@ -7,7 +7,7 @@ export interface LogEnd {
 }
 
 export interface SurvivorRankCriteria {
-  /** The last entry that can be read. Entries that a log has lost do not count. */
+  /** The last readable entry of the member's log, even if the log once had later entries. */
   readonly last: LogEnd;
   readonly damagedValues: number;
   /** False if the member has lost the end of its log, has other damage, or has not caught up after a rejoin. */

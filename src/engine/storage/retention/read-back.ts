@@ -17,7 +17,10 @@ export class ReadBackVerifier {
   /** The verified prefix of each file, by path. It stays valid because segments are append-only. */
   #verifiedPrefixes = new Map<string, SizeAndChecksum>();
 
-  /** `onError` returns whether it has marked the file as damaged. */
+  /**
+   * `onError` is called when a file fails verification. It returns true if it has marked the file as damaged. If it
+   * returns false, `verifyStep` rejects with the error.
+   */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
     this.#fs = fs;
     this.#tryHandleError = onError;

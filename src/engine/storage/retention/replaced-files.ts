@@ -85,7 +85,7 @@ export class ReplacedFiles {
   }
 
   /**
-   * Takes over log files that a compaction has dropped. Their entries are readable through `read` as soon as this is
+   * Takes over log files that a compaction has dropped. Their entries are readable through `readLogEntries` as soon as this is
    * called. Rejects with file system errors.
    */
   async addLogFiles(logFiles: readonly LogFile[]): Promise<void> {
@@ -96,7 +96,8 @@ export class ReplacedFiles {
         this.#oldLogFile(name, terms.lastIndex, entriesEndOffset, nowMs),
       ),
     );
-    // Delete empty log files at once, because the next log file reuses the name.
+    // Delete empty log files at once. A log file is named after its first index, so the next one would get the same
+    // name.
     for (const { name, entryOffsets } of logFiles)
       if (entryOffsets.length === 0) await removeFile(this.#fs, this.#pathOf(name), "covered");
   }
