@@ -148,7 +148,7 @@ function voteRequest({ id, log, options }: RaftState, term: Term, preVote: boole
 export function handleRequestVote(state: RaftState, rpc: RpcId, request: RequestVote): void {
   if (request.preVote) {
     if (electionTimeoutAdvantageMs(state, request) > 0 && outranksCandidate(state, request))
-      preemptRival(state);
+      preemptRival(state, request);
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
     state.outgoingReplies.push({ rpc, reply });
@@ -170,8 +170,10 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
  * this server the preferred leader. This happens only once per term, so that the rival can still win if it is the only
  * server that can reach a majority.
  */
-function preemptRival(state: RaftState): void {
+function preemptRival(state: RaftState, rival: RequestVote): void {
   if (hasLiveLeader(state)) return;
+  // Ignore an outdated request, and one from a removed server. Campaigning could interrupt an election in progress.
+  if (rival.term <= state.currentTerm || !state.configurations.voters.includes(rival.candidateId)) return;
   if (state.earlyElection !== null || state.lastRivalPreemptionTerm === state.currentTerm) return;
   state.lastRivalPreemptionTerm = state.currentTerm;
   beginEarlyElection(state);

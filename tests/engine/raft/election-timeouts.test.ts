@@ -109,3 +109,14 @@ test("E16: the successor of a transfer denies a rival with a longer timeout whil
   server.tick(9);
   expect(server.status).toMatchObject({ role: "candidate", currentTerm: 2 });
 });
+
+test.each([
+  ["is no member", 7, 3],
+  ["asks for a term that has begun", 0, 2],
+])("E16, M4: a rival that %s does not make a server interrupt an election", (_, rival, term) => {
+  const server = started();
+  server.answerTo(requestVote(2, 2, [2, 1]));
+  server.answerTo({ ...requestVote(term, rival, [0, 0], { preVote: true }), electionTimeoutMs: 5000 });
+  expect(server.status).toMatchObject({ role: "follower", votedFor: 2 });
+  expect(server.drainOutbox()).toEqual([]);
+});
