@@ -275,10 +275,17 @@ function executeTransaction(
   const isReady = isSerializable(operation)
     ? access.prepareSerializableRead(reader, needs)
     : access.prepareLinearizableRead(reader, needs);
-  return isReady.then(() => {
-    if (!isSerializable(operation)) requireNotStandby(context);
-    return executeRead(context, call, operation, revisionOfRetriedRead(request));
-  });
+  return isReady.then(
+    () => {
+      if (!isSerializable(operation)) requireNotStandby(context);
+      return executeRead(context, call, operation, revisionOfRetriedRead(request));
+    },
+    (error: unknown) => {
+      if (reader !== call || callerForReadOnlyTxn(context, call, operation) === call) throw error;
+      // This member learned during the wait that authentication is enabled, but the transaction needs no login.
+      return executeTransaction(context, call, request, operation);
+    },
+  );
 }
 
 /**

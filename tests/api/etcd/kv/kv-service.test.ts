@@ -5,6 +5,7 @@ import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
 import { txnRequestAtRevision } from "../../../../src/api/etcd/kv/repeated-read.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../../../src/net/requests/request-limits.ts";
+import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import { kvService } from "../../../../src/api/etcd/kv/kv-service.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import {
@@ -146,4 +147,35 @@ test.each<[string, Buffer, object | string]>([
   if (typeof expected === "string")
     expect([error?.message, proposed]).toEqual([expect.stringContaining(expected), []]);
   else expect([error, proposed]).toMatchObject([null, [expected]]);
+});
+
+test.each([
+  ["without keys needs no login", encodeMessage([]), undefined],
+  [
+    "with a key needs a login",
+    encodeMessage([[2, encodeMessage([[1, KEY]])]]),
+    "etcdserver: user name is empty",
+  ],
+])("if a member learns of authentication while a transaction waits, one %s", async (_, request, refusal) => {
+  const rights = { isAuthEnabled: false, userOf: () => "" };
+  const catchUp = async ({ connection }: ServerCall) => {
+    rights.isAuthEnabled = true;
+    if (connection !== null) throw etcdError("user name is empty");
+  };
+  const context = {
+    machine: machineAfter([]),
+    headers: new ResponseHeaders("c", 0, () => 1),
+    queue: new TurnQueue(),
+    requestLimits: DEFAULT_REQUEST_LIMITS,
+    rights,
+    clock: new VirtualClock(),
+    access: {
+      registerLeaderHandler: () => {},
+      prepareLinearizableRead: catchUp,
+      prepareSerializableRead: catchUp,
+    },
+  };
+  const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
+  const { error } = await callOnce(newClient(port), "/etcdserverpb.KV/Txn", request);
+  expect(error?.message).toBe(refusal);
 });
