@@ -6,6 +6,8 @@ import { longTest } from "../long-test.ts";
 const SEEDS = {
   193666575: "two damaged members block each other for good, below cluster version 4",
   775922947: "a rebuild reads many small log files over a slow network",
+  898523073: "a restarted member learns of authentication while a transaction without keys waits",
+  898523388: "a member is copied soon after its disk was full",
   910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
@@ -13,6 +15,7 @@ const SEEDS = {
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   3194255293: "a client gives up just as the time for agreement ends",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
+  4197982463: "a removed server asks for a pre-vote during a leadership transfer",
 };
 
 for (const [seed, situation] of Object.entries(SEEDS))

@@ -16,6 +16,11 @@ const MAX_COPY_DURATION_MS = 6000;
 const MAX_PUTS_DURING_COPY = 300;
 const COPY_CHUNK_BYTES = 1024;
 /**
+ * The delay before the first copy. A member whose disk was full keeps no obsolete files for copying tools until it has
+ * measured its free space again (reserve-keeper.ts).
+ */
+const DELAY_BEFORE_COPY_MS = 200;
+/**
  * The delay between two members' starts. It is shorter than the timeout of the term poll that a member runs when it
  * starts from copied files.
  */
@@ -32,6 +37,7 @@ export async function restoreFileCopies(site: ClusterSite, clients: Clients): Pr
     .shuffle(machines)
     .slice(0, random.pick([1, majority(machines.length), machines.length]));
   await requireAllWritesServed(site, clients);
+  await site.sleep(DELAY_BEFORE_COPY_MS);
   const before = [...writeLedger.acknowledgedWrites];
   const copies = new Map<SimMachine, MemoryDirectory>();
   for (const machine of copied) {

@@ -20,6 +20,7 @@ import {
   type ReadFile,
   type FileMetadata,
 } from "../../engine/storage/fs/file-system.ts";
+import { SECTOR_BYTES } from "../../engine/storage/log/log-file.ts";
 import { MemoryDirectory, MemoryFile, type SurvivesCrash, type MemoryNode } from "./memory-disk.ts";
 
 /** One call of the file system. For a rename, `path` is the old name. */
@@ -273,8 +274,13 @@ export class MemoryFileSystem implements FileSystem {
         end = Math.min(file.size, end + bytes.length);
       }
     };
-    const pad = (byteLength: number): void =>
-      file.append(new Uint8Array(Math.max(0, Math.min(byteLength - paddingBytes(), this.#disk.freeBytes))));
+    const pad = (byteLength: number): void => {
+      const wanted = byteLength - paddingBytes();
+      const { freeBytes } = this.#disk;
+      // A real disk allocates whole blocks, so padding that does not fit ends at a sector boundary.
+      const landed = wanted <= freeBytes ? wanted : freeBytes - ((file.size + freeBytes) % SECTOR_BYTES);
+      file.append(new Uint8Array(Math.max(0, landed)));
+    };
     let open = true;
     const run = (name: keyof AppendFile, effect: () => void, short?: (bytes: number) => void) => {
       assert(open, `${path} is open`);
