@@ -42,7 +42,7 @@ export interface ComparisonRpcs {
      * Hashes the non-key state at log index `index`. The member may use another index, so the result's
      * `baseRevisionOrIndex` holds the one actually used.
      */
-    hashKeysAt(id: number, index: number): Promise<MemberHash>;
+    hashAt(id: number, index: number): Promise<MemberHash>;
   };
 }
 
@@ -99,7 +99,7 @@ async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promi
   if (rest !== undefined) {
     for (const lead of FUTURE_LOG_INDEX_OFFSETS) {
       const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
-      hashes = await ask("hashing its state", (id) => rest.hashKeysAt(id, index));
+      hashes = await ask("hashing its state", (id) => rest.hashAt(id, index));
       if (areHashesComparable(hashes)) break;
     }
     judge(hashes, "its users, leases and other state", "the members did not reach the same entry in time");

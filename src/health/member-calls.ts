@@ -59,7 +59,7 @@ export async function dialAndCompareMembers(
   });
   const rest: ComparisonRpcs["rest"] = {
     appliedIndex: async (id) => Number((await fetchStatus(at(id))).raftAppliedIndex),
-    hashKeysAt: (id, index) => fetchNonKeyStateHash(at(id), index),
+    hashAt: (id, index) => fetchNonKeyStateHash(at(id), index),
   };
   const usesIndex = running.every(supportsCompareMembers);
   // Hashing the non-key state, such as users and leases, requires cluster version 2 or later.

@@ -59,7 +59,7 @@ test.each([
       const basis = Math.max(index, 7 + id * passing);
       return { baseRevisionOrIndex: basis, hash: id === wrong ? 0 : basis };
     };
-    expect(await statesWith({ rest: { appliedIndex: async () => 7, hashKeysAt: hash } })).toBe(states);
+    expect(await statesWith({ rest: { appliedIndex: async () => 7, hashAt: hash } })).toBe(states);
   },
 );
 

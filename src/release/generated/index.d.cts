@@ -250,8 +250,8 @@ interface Store<Value, Input = Value> {
         readonly values: Each<KeyList, Input>;
     }>;
     /**
-     * The first overload, repeated. TypeScript keeps literal types only for the first overload, and `Parameters<>` sees
-     * only the last.
+     * Repeats the first overload, which must be both first and last: TypeScript keeps literal types only for the first
+     * overload, and `Parameters<>` sees only the last.
      */
     update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: WriteOptions): Promise<{
         readonly revision: number;
@@ -345,7 +345,10 @@ interface Client extends Store<string, Bytes>, AsyncDisposable {
     /** Returns a view whose values are JSON. The schema checks what is written and what is read. */
     json<Input = unknown, Output = Input>(schema?: Schema<Input, Output>): Store<Output, Input>;
     lease(options?: LeaseOptions): Promise<Lease>;
-    /** Puts a key under a lease, and again after the lease is lost. `timeoutMs` and `signal` limit only the first put. */
+    /**
+     * Puts a key under a lease. If the lease is lost, puts the key again under a new lease. `timeoutMs` and `signal`
+     * apply only to the first put.
+     */
     register(key: Bytes, value: Bytes, options?: LeaseOptions): Promise<Registration>;
     /** Waits for the lock, indefinitely unless `timeoutMs` is given. */
     lock(name: string, options?: LeaseOptions): Promise<Lock>;
