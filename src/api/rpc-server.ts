@@ -221,8 +221,8 @@ export class RpcServer {
 
 function callerClassForPath(path: string): CallerClass {
   const row = METHODS.get(path);
-  // A port accepts a few spare connections beyond its limit, and evicts them unless their class is "member". Only Raft
-  // RPCs get that class. Some other peer RPCs need no credentials, so any client could use them to avoid eviction.
+  // A port accepts a few spare connections beyond its limit, and may evict them unless their class is "member". Only
+  // Raft RPCs get that class. Some other peer RPCs need no credentials, so any client could use them to avoid eviction.
   if (row?.rights === "raft") return "member";
   return row?.peer !== undefined || HEALTH_CHECK_PATHS.has(path) ? "probe" : "client";
 }

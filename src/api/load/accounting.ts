@@ -14,8 +14,9 @@ import { METHODS } from "../../net/methods.ts";
 import { summarizeKeyOperation } from "./key-uses.ts";
 
 /**
- * In each second, up to this many calls are counted exactly, and further calls are sampled at random. Failed calls have
- * an additional allowance of the same size.
+ * In each second, up to this many calls are counted exactly, and further calls are sampled at random. After a second
+ * with more calls than this, sampling begins with the first call. In every second, this many failed calls are also
+ * exempt from sampling.
  */
 const SAMPLE_ABOVE_CALLS_PER_SECOND = 1000;
 const DEFAULT_CALLS_PER_SAMPLE = 16;

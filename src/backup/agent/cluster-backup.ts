@@ -478,7 +478,7 @@ export class ClusterBackup {
     };
     const { source, lastReadAtMs } = this.#reader;
     if (source === null) return;
-    // If no member serves the log (a quorum loss), report to all members. Each compares its log with the archive.
+    // If no member serves the log, report to all members. After a quorum loss, each compares its log with the archive.
     const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + UNREACHABLE_AFTER_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }

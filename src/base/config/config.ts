@@ -43,7 +43,10 @@ export interface Config {
   readonly logLevel: LogLevel;
   /** Whether a member keeps usage statistics for each client and each key prefix. */
   readonly tracksUsageStatistics: boolean;
-  /** A call is logged as slow if it takes longer than `callMs` in total, or longer than `applyMs` in the store. */
+  /**
+   * A call is logged as slow if it takes at least `callMs`, not counting waits for rate limits, or if it spends at
+   * least `applyMs` in the store.
+   */
   readonly slowLogThresholds: { readonly callMs: number; readonly applyMs: number };
 }
 

@@ -1,6 +1,6 @@
 /**
- * Reads passwords from files, environment variables or the terminal. The only way to give a password on the command
- * line, where other local users can see it, is --user NAME:PASSWORD.
+ * Reads passwords from files, environment variables or the terminal. Only --user and --source-user accept a password
+ * on the command line, where other local users can see it.
  */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { stat } from "node:fs/promises";

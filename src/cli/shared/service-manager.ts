@@ -33,9 +33,9 @@ export function lacksJit(): boolean {
 }
 
 /**
- * Returns a function that sends messages to systemd's NOTIFY_SOCKET, or null if there is no such socket. Unsets the
- * variable, so that child processes cannot notify systemd. If executable memory is forbidden, this may re-execute the
- * program (see notify-without-jit.ts).
+ * Returns a function that sends messages to systemd's NOTIFY_SOCKET, or null if that variable is not set or the
+ * platform is not Linux. Unsets the variable, so that child processes cannot notify systemd. If executable memory is
+ * forbidden, this may re-execute the program (see notify-without-jit.ts).
  */
 export function takeNotifySocket(): SendSystemdNotification | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;

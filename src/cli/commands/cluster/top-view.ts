@@ -51,7 +51,10 @@ const COLUMNS: readonly Column[] = [
  */
 const RESERVED_NAME_WIDTH = 26;
 const RESERVED_EXAMPLE_CALL_WIDTH = 18;
-/** In a narrow terminal, numeric columns are dropped to fit a client's most typical call. This many are kept anyway. */
+/**
+ * In a narrow terminal, numeric columns are dropped to fit a client's most typical call, until this many remain. More
+ * are dropped only to fit the name.
+ */
 const MIN_COLUMNS_BESIDE_EXAMPLE = 4;
 const MAX_HOST_ROWS = 5;
 
