@@ -8,9 +8,9 @@
  *   3. If the successor refuses, or an election timeout has passed since step 1, the leader aborts the transfer, and
  *      normally keeps leading (see `abortTransfer`).
  *
- * Reads continue during a transfer, since each read confirms the leadership. A transfer starts automatically in three
- * cases: the leader's disk is full while other members have space (rule P6), the leader was removed (rule M4), or it
- * cannot serve requests (rule E13).
+ * Reads continue during a transfer, since each read confirms the leadership. A transfer starts automatically if the
+ * leader's disk is full while other members have space (rule P6), if it was removed (rule M4), if it cannot serve
+ * requests (rule E13), or if it is shutting down.
  */
 import { memberOf } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";

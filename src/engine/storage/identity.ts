@@ -5,7 +5,7 @@ import type { InheritedEtcdIds } from "./member-ids.ts";
 
 /** Identifies the cluster and member that own a server's files. Only a rejoin or --force-new-cluster changes it. */
 export interface ServerIdentity {
-  /** The cluster's id. Every new cluster gets a new one, for example a random id at each StartRaft call. */
+  /** The cluster's id. It is chosen when the cluster is created. Each StartRaft call generates a new random id. */
   readonly clusterId: string;
   readonly serverId: MemberId;
   /** A number that grows each time the member rejoins with new files. Absent means 0. */

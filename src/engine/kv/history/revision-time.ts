@@ -8,7 +8,8 @@ import { isImpossibleTime, TimeSearch } from "./time-search.ts";
 
 /**
  * Looks up the revision at a time, or the time of a revision. A time counts as future if it is after both `nowMs` and
- * the store's latest timestamp. Throws DamagedValue if the stored timestamps are damaged beyond repair.
+ * the store's latest timestamp. Throws DamagedValue if stored timestamps are damaged and cannot be repaired now. If
+ * they are known to be lost, their revisions count as having no timestamp instead.
  */
 export function* resolveRevisionTime(
   store: StoreReader,

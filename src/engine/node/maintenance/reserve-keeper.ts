@@ -6,8 +6,8 @@ import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-po
 const MEASURE_INTERVAL_MS = 1000;
 const LOW_DISK_MEASURE_INTERVAL_MS = 100;
 /**
- * The free disk space is measured again once this member has used this fraction of it. Counting this member's writes is
- * not enough, because several members may share a disk.
+ * The disk is measured again once this member has used this fraction of the space available for new data. Counting this
+ * member's writes is not enough, because several members may share a disk.
  */
 const REMEASURE_FREE_SPACE_FRACTION = 1 / 16;
 

@@ -174,8 +174,8 @@ async function readSnapshotHeader(source: FileSource, name: string | null): Prom
 
 /**
  * Finds the newest snapshot of this member's cluster. The snapshot's cluster id must equal `clusterId`, or the id in
- * the header of the last log file. The directory may also contain older snapshots (retention/retention-rule.ts), and
- * --force-new-cluster may have left a snapshot with another cluster id.
+ * the header of the last log file. If neither is known, any id is accepted. The directory may also contain older
+ * snapshots (retention/retention-rule.ts), and --force-new-cluster may have left a snapshot with another cluster id.
  */
 async function newestSnapshot(
   source: FileSource,

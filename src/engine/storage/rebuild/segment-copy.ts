@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 
 /**
- * Two damaged copies are merged only if they differ in at most this many ranges. Each range doubles the number of
+ * `mergeDamagedCopies` gives up if two copies differ in more than this many ranges. Each range doubles the number of
  * combinations to try, and so the chance that a wrong one passes the checksum.
  */
 const MAX_DIFF_RANGES = 6;
