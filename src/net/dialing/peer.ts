@@ -45,8 +45,8 @@ export class Peer {
   /** An IP address at which the member was seen, although its host name does not resolve to it. */
   suggestedIp: string | null = null;
   /**
-   * Further IP addresses to try for this member. An address is added when a dial to any member fails there with a TLS
-   * error, because the address may now belong to this member. The set is cleared when this member answers.
+   * Further IP addresses to try while this member is unreachable. An address is added when a dial to any member fails
+   * there with a TLS error, because it may now belong to this member. The set is cleared when this member answers.
    */
   readonly fallbackIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */

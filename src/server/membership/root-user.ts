@@ -58,8 +58,8 @@ export function refuseClientsUntilRootExists(
 }
 
 /**
- * Returns the next step in setting up the user root. Returns null if the setup is complete, or if the cluster was
- * already in use before the setup.
+ * Returns the next step in setting up the user root. Returns null if the setup is complete, or if the cluster is a
+ * standby or was already in use before the setup.
  */
 function nextRootSetupStep({
   auth,

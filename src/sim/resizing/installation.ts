@@ -12,8 +12,8 @@ import { StatefulSet } from "./stateful-set.ts";
 const MAX_FAULT_DURATION_MS = 6000;
 const RESIZE_TIMEOUT_MS = 60_000;
 /**
- * `crashSoon` crashes a pod within this many file operations. A bootstrap or a forced recovery takes about as many, so
- * the crash can hit any part of one.
+ * `crashSoon` crashes a pod within this many operations that change or sync files. A bootstrap or a forced recovery
+ * takes about as many, so the crash can hit any part of one.
  */
 const MAX_FILE_OPS_BEFORE_CRASH = 90;
 

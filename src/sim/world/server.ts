@@ -150,7 +150,10 @@ export class SimServer implements PeerEndpoint {
     return this.#peerRequestHandler.hasPendingSnapshotChunk;
   }
 
-  /** Counts the unanswered client calls that the server accepted as leader, except reads accepted after `untilUs`. */
+  /**
+   * Counts the unanswered client calls that the server accepted as leader. Excludes reads accepted after `untilUs`, and
+   * all reads while committed entries remain to be applied.
+   */
   countPendingClientCalls(untilUs: number): number {
     return this.#state.kind === "running" ? countUnansweredClientCalls(this.#state, untilUs) : 0;
   }

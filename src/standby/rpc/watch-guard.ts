@@ -8,7 +8,7 @@ import type { SourcePosition } from "../../net/wire/wire.ts";
 import { revisionByteLength, type RevisionChanges } from "./changes.ts";
 import { estimateBacklogBytes } from "./position.ts";
 
-/** Once a poll shows that the source has reached a revision, the watch must deliver that revision within this time. */
+/** After a poll reports the source's revision, the watch has this long to get within the backlog limit of it. */
 const DELIVERY_TIMEOUT_MS = 1000;
 /**
  * If a timer is late by more than this, assume that the process was suspended. How far its watch has fallen behind is

@@ -25,8 +25,8 @@ const SHUTDOWN_DRAIN_MS = 15_000;
  */
 export const MIN_REQUIRED_DOWNTIME_MS = 30_000;
 /**
- * If a stopped member comes back after a time T, every member must then stay down for this multiple of T to count as
- * stopped. The factor exceeds 2 because the kubelet doubles its restart delay each time.
+ * If a stopped member comes back after a time T, every member must then stay down for at least this multiple of T to
+ * count as stopped. The factor exceeds 2 because the kubelet doubles its restart delay each time.
  */
 const REQUIRED_DOWNTIME_MULTIPLIER = 3;
 

@@ -15,8 +15,9 @@ export interface SemaphoreLimits {
   /** The soft limit for each client. */
   readonly perClientBytes: number;
   /**
-   * Limits how long a slow client can block other clients. Reservations are checked at this interval. One that is still
-   * held at its second check stops counting against `totalBytes`, and counts only against its own client's limit.
+   * Limits how long a slow client can block other clients. While any client waits, reservations are checked at this
+   * interval. One that is still held at its second check stops counting against `totalBytes`, and counts only against
+   * its own client's limit.
    */
   readonly reservationTimeoutMs?: number;
 }

@@ -110,7 +110,7 @@ export const EXISTING_FILES_ONLY_INTENT: ManualIntent = {
   forceNewCluster: null,
 };
 
-/** Returns whether this member joins an existing cluster that lists its address, whatever else the member's flags ask for. */
+/** Returns whether an existing cluster that lists this member's address takes precedence over the member's flags. */
 export function prefersExistingCluster(intent: Intent): boolean {
   return intent.kind === "automatic" || intent.rejoinsIfListed;
 }

@@ -12,8 +12,8 @@
  * first voter therefore does step 3 last.
  *
  * A member that is interrupted in step 3 starts over. If the cluster has committed entries by then, the member rejoins
- * as after a lost disk (rejoin.ts). That is necessary because the member may already have voted in the new cluster
- * before its directory was reset to etcd's files.
+ * as after a lost disk (rejoin.ts). That is necessary because the member may already have voted in the new cluster,
+ * and then have been reset to etcd's files.
  */
 import { readFile, stat } from "node:fs/promises";
 import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
