@@ -30,8 +30,9 @@ try {
     // The store of release 0.1 lacks this method, which `replay` needs.
     machine.store.versionsAt ??= (range: unknown, revision: number): unknown[] =>
       Array.from(machine.store.keys(range), (key) => machine.store.at(key, revision));
-    // Up to release 0.5, this method has another name.
+    // Up to release 0.5, these methods have other names.
     machine.addToLineage ??= machine.record;
+    machine.startHashing ??= machine.hash;
     const outcome = replay(machine, decodeCommand, log);
     return { name, log, outcome };
   });
