@@ -83,8 +83,8 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
     await readDataFilesId(fs, directory),
     await readPlaceholderId(fs, directory),
   ];
-  // If the data files have an id, their placeholder was written before. Do not recreate it: the operator may have
-  // removed it, and then the next start must set the files aside.
+  // The id file is written after the placeholder. So if the id exists and the placeholder is missing, the operator
+  // removed the placeholder to reset this member. Leave it missing, so that the next start sets the data files aside.
   if (own !== null) return;
   if (!idInPlaceholder) {
     if (!(await hasMemberDirectory(fs, directory)))

@@ -202,8 +202,9 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
   /** The events since the last election that could have ended a leadership. */
   let losses: JournalEvent[] = [];
   for (const event of events) {
-    // The member was still the leader at this event, so its earlier attempts to transfer leadership must have failed.
-    // Discard them as possible causes of the next election.
+    // A loss with the cause "requested" records only the start of a leadership transfer. If the same member resigns
+    // again or stops before any election, assume that the transfer failed, and discard it as a cause of the next
+    // election.
     if (event.kind === "resigned" || event.kind === "stopped")
       losses = losses.filter(({ member, cause }) => member !== event.member || cause !== "requested");
     if (leaderLossCause(event) !== null) losses.push(event);

@@ -91,9 +91,10 @@ export class FolderMonitor {
   }
 
   /**
-   * Compares this backup's folder with the archive's other folders, and updates `otherHistoryFindings`. It looks for
-   * two problems: this cluster started empty in place of an archived cluster, or a restore would need --from-cluster to
-   * choose a folder.
+   * Compares this cluster's history (`own`) with the other histories in the archive, each of which has its own folder.
+   * Records two problems in `otherHistoryFindings`:
+   * - `lostHistory`: this cluster started empty and replaced a cluster whose keys are still in the archive.
+   * - `choice`: a restore has several histories to choose from, so it needs --from-cluster to select this one.
    */
   async checkOtherHistories(
     parts: AgentParts,

@@ -1,9 +1,10 @@
 /**
- * Distributes sorted entries over the pages of a B+ tree. It reads no value, and holds one unfinished node for each
- * level.
+ * Assigns sorted entries to the pages of a B+ tree. The layout needs only the sizes of keys and values, and keeps one
+ * unfinished node per tree level in memory.
  *
- * Example: a full branch normally has 119 children. So 121 leaves get two branches, with 119 and 2 children, under one
- * root. 120 leaves get a single branch, because a second branch would have only one child.
+ * A branch node normally gets 119 children, and must have at least 2. For example, 121 leaves are split into branches
+ * of 119 and 2. With 120 leaves, that split would leave a branch with one child, so a single branch takes all 120 and
+ * may extend into an overflow page.
  */
 import type { WorkBudget } from "../../engine/kv/steps.ts";
 import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";

@@ -18,9 +18,11 @@ const FORGET_ARCHIVE_TIMEOUT_MS = 2000;
 const MAX_AGENT_SILENCE_MS = 6000;
 
 /**
- * Runs `raftkv check`, and resolves to the problems that it reports. If there are none, this function verifies that the
- * members and archives really are healthy. The result then has one message for each archive that cannot be verified
- * yet.
+ * Runs `raftkv check`, and resolves to the reasons why the cluster is not yet known to be healthy.
+ *
+ * If the command reports problems, those are the reasons. If it passes, the simulator inspects the members and archives
+ * itself, and raises a violation if the command was wrong. The result then lists what the simulator cannot confirm yet,
+ * such as an archive that its backup agent has not verified since it was last damaged.
  */
 export async function runVerifiedHealthCheck(
   site: ClusterSite,

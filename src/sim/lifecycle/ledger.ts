@@ -118,12 +118,13 @@ export class WriteLedger {
   }
 
   /**
-   * Returns the writes whose values cannot be located because their keys file is damaged. Only segments in a
-   * `set-aside-` directory count, because their keys files are never repaired.
+   * Returns the writes whose values recovery may be unable to find, because the keys file that gives their offsets is
+   * damaged. Checks only `set-aside-` directories, because a server repairs the keys files that it still uses.
    *
-   * A value can still be located in two cases:
-   * - The keys file is intact from its start through the value's key record.
-   * - The value's key record, the following key record and the following value are all intact.
+   * A write is left out of the result if recovery can still compute the offset of its value in one of two ways:
+   * - From the lengths of all earlier values. The keys file must be intact up to and including the write's record.
+   * - From the next value, which a scan finds by its checksum (engine/storage/rebuild/anchor-search.ts). Both values
+   *   and their records in the keys file must be intact.
    */
   #unlocatableWritesOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();

@@ -57,7 +57,9 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
   const { access } = context;
   return serveUnary(context, rpc, async (request, call, bytes) => {
     checkUserOrRoleName(request);
-    // Check permissions first, so that unauthorised callers cannot keep this server busy hashing passwords.
+    // Authorize the caller before `changeOf` hashes a password, so that unauthorized callers cannot keep this server
+    // busy. NO_PERMISSIONS_REQUIRED only skips the checks on keys: the caller must still be allowed to call this
+    // method.
     await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
     const content = { kind: "auth", change: await changeOf(request) } as const;
     rememberAuthRequest(content.change, [rpc.path, bytes]);

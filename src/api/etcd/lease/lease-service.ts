@@ -150,8 +150,9 @@ function* encodeItemsInSteps<T>(
 }
 
 /**
- * Returns the LeaseKeepAlive method. Renewals go to the leader as concatenated LeaseKeepAliveRequests, and the reply
- * concatenates their responses.
+ * Returns the handler for LeaseKeepAlive streams. Only the leader renews leases, so a member forwards its clients'
+ * renewals to the leader in batches. A batch is one protobuf message that repeats the ID field of
+ * LeaseKeepAliveRequest. The leader replies with the ID and TTL of each lease, in the same order.
  */
 function keepAliveMethod(context: EtcdContext): Method {
   const { access, machine, headers, leaseExpiry, rights } = context;

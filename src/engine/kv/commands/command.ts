@@ -134,7 +134,10 @@ export type CommandRefusal =
 export interface CommandIds {
   /** The client's id for the write, or null if it gave none. */
   readonly request: RequestId | null;
-  /** The frontend's id for the write, or null if the write is never resent. */
+  /**
+   * The id that a frontend or a forwarding member assigns to the write, so that its retries are recognized as
+   * duplicates. Null if the sender does not retry, as with commands that a server proposes itself.
+   */
   readonly routed: RoutedCall | null;
 }
 

@@ -8,17 +8,21 @@
  *   leases         per lease, oldest first: id (a string, because it has 64 bits), TTL
  *   leaseTimes     per lease: id, log index of the grant, remaining seconds (0 means the full TTL).
  *                  A lease is omitted if both numbers are 0. Since cluster version 2.
- *   stamps         first stamped revision, latest time, checksum of the older blocks, newest block (store/stamps.ts).
- *                  If the time has jumped back, the jump's revision and the time before it follow. Since version 3.
+ *   stamps         the time and author of each revision, kept in blocks (store/stamps.ts): first revision that has a
+ *                  time, cluster time, checksum of all blocks but the newest, newest block. If the clock has ever
+ *                  jumped back, two more fields give the revision of the last jump and the time before that jump.
+ *                  Since cluster version 3.
  *   history        the revision of the oldest change in the segments
  *   segments       per segment: `predatesHistory`, record count, size and checksum of the keys file, size and checksum of the
  *                  values file, bitmap of dead records (store/value-segment.ts)
- *   requests       per remembered request, oldest first: id, fingerprint, log index
- *   routedCalls    per remembered call, oldest first: id, log index, revision, response.
- *                  With revision 0, the last field is the reason for a refusal, or "" if no response was cached.
+ *   requests       per client request kept to detect retries, oldest first: id, fingerprint, log index
+ *   routedCalls    per frontend call kept to detect retries, oldest first: id, log index, revision, response.
+ *                  Revision 0 marks a call without a stored response. The last field then holds the reason why the
+ *                  call was refused, or "" if its response was not cached.
  *   sessions       per session, least recently used first: id, `lowestPendingCall`, `highestEvictedCall`
  *   clusterInfo    the cluster version, member attributes and alarms (cluster-info.ts)
- *   lineage        the running checksum of the log, and its samples (lineage.ts). Since version 4.
+ *   lineage        the running checksum of the log, and its values at the start of recent terms (lineage.ts).
+ *                  Since cluster version 4.
  *   auth           users and roles, if any were ever created (auth/auth-sections.ts)
  *
  * The first two sections appear exactly once. The others are omitted when empty, and split at about

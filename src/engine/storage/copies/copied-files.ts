@@ -40,8 +40,9 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
   const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
-  // Changed file attributes are ambiguous: they can come from `cp -a`, or from a chown of the original files. Copying
-  // does not damage the state file, so if that file is damaged, assume that these are the originals.
+  // "touched" means either that `cp -a` overwrote the files, or that chown or chmod ran on the originals. Copying does
+  // not explain a damaged state file, so in that case treat the files as damaged originals. Treating them as a copy
+  // would skip the safeguard for a member that has forgotten its term.
   if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null

@@ -42,8 +42,8 @@ const MAX_PADDING_BYTES = 128 * 1024;
  */
 const MIN_APPENDS_PER_PADDING = 8;
 /**
- * A log file can legitimately end at a disk block boundary or at its size limit. Both are multiples of this number, so
- * any such multiple is accepted as a normal file size, and not taken for truncation.
+ * A common divisor of the disk block size and the maximum log file size. Normal writing can leave a log file ending at
+ * a block boundary or at that maximum, so `isPossibleLogFileSize` accepts every multiple of this number.
  */
 const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */

@@ -339,8 +339,9 @@ export class ValueFiles {
 }
 
 /**
- * Resolves to whether a values file matches its checksum. An intact file can still hold a value that was already
- * damaged when it was copied here. Such a file cannot help to recover the value, so it need not be set aside.
+ * Resolves to whether a values file matches its whole-file checksum, which means that it is unchanged since it was
+ * written. If such a file has a damaged value, the damage happened before the value was written to it. The file never
+ * held the correct bytes, so the caller need not keep it for recovery.
  */
 async function isValuesFileIntact({ values }: ValueSegment, part: FilePart): Promise<boolean> {
   return (await tryRead(() => verifyPart(part, values))).kind === "intact";

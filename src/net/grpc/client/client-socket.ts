@@ -93,8 +93,9 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   };
   return {
     handshake(socket, isAccepted, error) {
-      // Give up here only if the connection was lost. `isAccepted` alone does not show that: it is also false if the
-      // handshake completed but the host name did not match, which is checked below.
+      // If the connection was lost during the handshake, `isAccepted` is false and `error` is null or a reset. A host
+      // name mismatch also makes `isAccepted` false, but sets a different error, and goes on to the certificate check
+      // below.
       if (!isAccepted && (error === null || isConnectionReset(error))) return socket.data.destroy();
       if (error !== null && isTlsProtocolError(error)) return fail(socket.data, error);
       const refusal = serverCertificateError(
