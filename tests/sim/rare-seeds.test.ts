@@ -13,6 +13,7 @@ const SEEDS = {
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
+  3186979702: "a client revokes a lease just as the standby takes over",
   3194255293: "a client gives up just as the time for agreement ends",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",

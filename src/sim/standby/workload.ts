@@ -40,6 +40,8 @@ export class StandbyWorkload {
   #lastUniqueSuffix = 0;
   /** The revision of the last acknowledged change. */
   #lastAcknowledgedRevision = 1;
+  /** The request to the standby that was unanswered when the standby took over. It may rightly take effect. */
+  #requestRacingTakeover: SimEtcdRequest | null = null;
 
   constructor(source: ClusterSite, standby: ClusterSite, witness: StandbyChecker, outcomes: OutcomeCounts) {
     this.#checker = witness;
@@ -117,6 +119,9 @@ export class StandbyWorkload {
     const site = this.#standby;
     const { atMs, ttls } = defined(this.#checker.leasesAtTakeover, "the standby has opened");
     for (const [id, ttl] of ttls) {
+      const revocation = leaseRevokeRequest(id);
+      const racing = this.#requestRacingTakeover;
+      if (racing?.method === revocation.method && racing.body.equals(revocation.body)) continue;
       await site.requireEventually(`the TTL of lease ${id} is known`, async () => {
         const answer = await site.callEtcdApi(
           site.machines[0],
@@ -165,7 +170,9 @@ export class StandbyWorkload {
           .map((pair) => Object.assign(pair, { valueChecksum: crc32(pair.value) }));
         witness.checkServedKeys(machine.host, past || parseResponseHeader(read).revision, versions);
       }
+      this.#requestRacingTakeover = forbidden;
       const isRefused = typeof (await site.callEtcdApi(machine, forbidden)) === "string";
+      if (!witness.isOpenForWrites) this.#requestRacingTakeover = null;
       check(
         "Standby is passive",
         isRefused || witness.isOpenForWrites,
