@@ -254,7 +254,7 @@ describe("a conversion", async () => {
       const outcome = await clusterIn(fs, "/b").catch((error: unknown) => error);
       refused += Number(outcome instanceof Error);
       expect(outcome).toMatchObject(
-        outcome instanceof Error ? { code: "failedPrecondition" } : { origin: sourceDescription },
+        outcome instanceof Error ? { code: "failedPrecondition" } : { sourceDescription },
       );
     }
     expect(refused).toBeGreaterThan(80);
