@@ -123,6 +123,7 @@ export class ServingLoop implements MemberSupervision {
     ) {
       const survey = await this.#survey();
       if (stop.aborted) break;
+      this.#factCollector.recordLeaderSeen(this.#node.health.leaderLastSeenAtMs);
       const why = await this.#runStep(
         this.#factCollector.decideFromSurvey(this.#ownFilesWithCurrentLog(), survey),
       );

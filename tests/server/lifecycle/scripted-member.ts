@@ -72,6 +72,8 @@ export function startsWithoutServing(): Start {
 }
 
 interface Serving {
+  readonly health: { leaderLastSeenAtMs: number | null };
+  readonly incidents: { readonly recoveryAdvice: string | null | undefined };
   readonly running: Promise<string | null>;
   readonly claim: ReturnType<typeof membershipNoticeHandler>;
 }
@@ -88,12 +90,14 @@ export async function serve(
   const node = {
     status: () => peers.own,
     termAt: () => 1,
-    health: { damagedValueCount: 0 },
+    health: { damagedValueCount: 0, leaderLastSeenAtMs: null as number | null },
     logFeed: { archiveProgress: { statuses: () => [] } },
   };
   const parts = { files: { fs, identity }, node, members: { list: () => [] } };
   const loop = new ServingLoop(process, local, parts as unknown as ServingParts);
   return {
+    health: node.health,
+    incidents: process.incidents,
     running: loop.runUntilRestartNeeded(peers.stop),
     claim: membershipNoticeHandler(process, identity, peers.node),
   };

@@ -68,6 +68,11 @@ export class FactCollector {
     this.#startupWaitBeganAtMs ??= this.#clock.nowMs();
   }
 
+  /** Records when the Raft node last had a leader. The surveys alone would miss a leader that lasted only briefly. */
+  recordLeaderSeen(atMs: number | null): void {
+    if (atMs !== null) this.#leaderSeenAtMs = Math.max(this.#leaderSeenAtMs, atMs);
+  }
+
   /** Decides the next step, and surveys the peers first if the decision needs that. */
   async decide(local: LocalState): Promise<Decision> {
     const unasked = this.decideFromSurvey(local, null);
