@@ -15,6 +15,8 @@ const SEEDS = {
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   3186979702: "a client revokes a lease just as the standby takes over",
   3194255293: "a client gives up just as the time for agreement ends",
+  3560662724: "followers need a snapshot from a leader that cannot read its disk",
+  3560662962: "a member is cut off just after a long time without a leader has ended",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",
 };

@@ -53,7 +53,7 @@ export class Messenger {
     this.#stepRaft = input;
     this.#rpcs = new PendingRpcs(node.limits.maxPendingRpcs);
     const rate = new TransferRateLimiter(node);
-    this.#snapshotSender = new SnapshotSender(node, rate);
+    this.#snapshotSender = new SnapshotSender(node, rate, () => fitness.recordUnreadableSnapshot());
     this.#fetcher = new EntryFetcher(node, rate);
   }
 

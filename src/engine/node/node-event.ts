@@ -2,7 +2,7 @@ import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { RaftEvent } from "../raft/event.ts";
 import type { Repair } from "./repair/repairs.ts";
 
-export type LeaderFault = "followersCannotCall" | "entriesDoNotArrive";
+export type LeaderFault = "followersCannotCall" | "entriesDoNotArrive" | "diskBlocksFollower";
 
 /** Something that happened in the core or its driver. For logs and traces, never for decisions. */
 export type NodeEvent =

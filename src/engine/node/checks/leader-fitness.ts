@@ -1,12 +1,14 @@
 /**
- * Makes a leader resign if it cannot serve clients although its heartbeats get through (rule E13). Two faults are
+ * Makes a leader resign if it cannot serve clients although its heartbeats get through (rule E13). Three faults are
  * detected:
  *
  * - Followers report that they cannot call the leader (follower-report.ts). The leader then transfers its leadership.
  * - Followers are behind and make no progress, although no data is in transit and their disks are not slow. The leader
  *   then steps down, because a transfer would need a follower with the complete log.
+ * - The leader's own disk keeps a follower from catching up. The leader then transfers its leadership, provided that
+ *   the followers are a majority, and that one of them has every committed entry.
  *
- * The fault must affect a majority of the voters. Only reachable followers with free disk space count.
+ * The first two faults must affect a majority of the voters. Only reachable followers with free disk space count.
  *
  * A new leader does not help if all members have the same fault. After resigning, a member therefore does not resign
  * again until a minute has passed, or some leader has been healthy for a while.
@@ -30,6 +32,8 @@ const REPLICATION_STALL_TIMEOUT_MS = 2500;
 const STALL_TIMEOUTS_UNTIL_HEALTHY = 2;
 /** The minimum time between two resignations of this member, as a multiple of `#stallTimeoutMs`. By default it is one minute. */
 const STALL_TIMEOUTS_PER_RESIGN_COOLDOWN = 24;
+/** How long a leader may fail to read its snapshot, as a multiple of `#stallTimeoutMs`. It leaves time for a repair. */
+const STALL_TIMEOUTS_FOR_SNAPSHOT_REPAIR = 4;
 
 /** How long replication to a follower has been stuck at `matchIndex`. */
 interface ReplicationStall {
@@ -56,6 +60,9 @@ export class LeaderFitnessCheck {
   #leaderHealthyForMs = 0;
   /** The remaining cooldown before this member may give up leadership again. */
   #resignCooldownMs = 0;
+  #sinceSnapshotReadFailedMs = Infinity;
+  /** For how long the attempts to read the snapshot for a follower have kept failing. */
+  #snapshotUnreadableForMs = 0;
 
   constructor(parts: LeaderFitnessDependencies) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
@@ -66,6 +73,10 @@ export class LeaderFitnessCheck {
 
   recordHeartbeatReply(from: MemberId, reply: AppendEntriesReply): void {
     this.#lastHeartbeatReplies.set(from, reply);
+  }
+
+  recordUnreadableSnapshot(): void {
+    this.#sinceSnapshotReadFailedMs = 0;
   }
 
   tick(): void {
@@ -83,6 +94,9 @@ export class LeaderFitnessCheck {
       this.#leaderHealthyForMs = 0;
       this.#stallsByFollower.clear();
     }
+    this.#sinceSnapshotReadFailedMs += elapsedMs;
+    this.#snapshotUnreadableForMs =
+      this.#sinceSnapshotReadFailedMs < this.#stallTimeoutMs ? this.#snapshotUnreadableForMs + elapsedMs : 0;
     const why = status.role === "leader" ? this.#detectFault(status, elapsedMs) : null;
     this.#leaderHealthyForMs =
       why === null && status.leaderId !== null ? this.#leaderHealthyForMs + elapsedMs : 0;
@@ -93,18 +107,28 @@ export class LeaderFitnessCheck {
     if (why === null || this.#resignCooldownMs > 0) return;
     this.#resignCooldownMs = STALL_TIMEOUTS_PER_RESIGN_COOLDOWN * this.#stallTimeoutMs;
     onEvent({ kind: "givingWay", term: this.#term, why });
-    raft.resignLeadership(why === "followersCannotCall" ? "transfer" : "stepDown");
+    raft.resignLeadership(why === "entriesDoNotArrive" ? "stepDown" : "transfer");
     wake();
   }
 
-  #detectFault(
-    { configuration, lastLogIndex, commitIndex }: RaftStatus,
-    elapsedMs: number,
-  ): LeaderFault | null {
+  /** Returns whether the followers could elect one of themselves, and commit without this server. */
+  #hasSuccessor({ configuration, commitIndex }: RaftStatus): boolean {
+    const { transferTargets } = this.#dependencies.raft;
+    return (
+      transferTargets.some(({ matchIndex }) => matchIndex >= commitIndex) &&
+      transferTargets.length >= majority(votersOf(configuration).length)
+    );
+  }
+
+  #detectFault(status: RaftStatus, elapsedMs: number): LeaderFault | null {
+    const { configuration, lastLogIndex, commitIndex, diskFull } = status;
+    const isRepairOverdue =
+      this.#snapshotUnreadableForMs >= STALL_TIMEOUTS_FOR_SNAPSHOT_REPAIR * this.#stallTimeoutMs;
+    if (isRepairOverdue && this.#hasSuccessor(status)) return "diskBlocksFollower";
     let isAnyCutOff = false;
     for (const reply of this.#lastHeartbeatReplies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
     // If the whole log is committed, replication to a majority cannot be stalled.
-    if (commitIndex === lastLogIndex && !isAnyCutOff) {
+    if (commitIndex === lastLogIndex && !isAnyCutOff && !diskFull) {
       if (this.#stallsByFollower.size > 0) this.#stallsByFollower.clear();
       return null;
     }
@@ -125,6 +149,9 @@ export class LeaderFitnessCheck {
     this.#stallsByFollower = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));
     if (starved >= needed) return "entriesDoNotArrive";
+    // A leader that cannot write normally waits for its followers to catch up, and then transfers its leadership. That
+    // wait never ends if it cannot read old entries either, for example because it has run out of file descriptors.
+    if (diskFull && starved > 0 && this.#hasSuccessor(status)) return "diskBlocksFollower";
     return cutOff >= needed ? "followersCannotCall" : null;
   }
 }

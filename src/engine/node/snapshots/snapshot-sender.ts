@@ -49,8 +49,10 @@ export class SnapshotSender {
   /** The latest snapshot transfer to each follower. It may still be waiting for the previous transfer to end. */
   readonly #transfers = new Map<MemberId, Transfer>();
   readonly #rateLimiter: TransferRateLimiter;
+  readonly #onUnreadable: () => void;
 
-  constructor(node: NodeContext, rate: TransferRateLimiter) {
+  constructor(node: NodeContext, rate: TransferRateLimiter, onUnreadable: () => void) {
+    this.#onUnreadable = onUnreadable;
     this.#rateLimiter = rate;
     this.#node = node;
   }
@@ -84,6 +86,7 @@ export class SnapshotSender {
       // An unreadable snapshot is not fatal, because this server's state in memory does not depend on the file.
       if (error instanceof RaftKvError) {
         this.#node.onEvent({ kind: "snapshotUnreadable", to: transfer.to, why: describeError(error) });
+        this.#onUnreadable();
       } else {
         this.#node.fail(error);
       }

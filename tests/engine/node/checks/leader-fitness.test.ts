@@ -1,6 +1,7 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { PeerRequest } from "../../../../src/engine/node/peer-message.ts";
-import { ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
+import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
 import { longTest } from "../../../long-test.ts";
 
 function hasEntries(request: PeerRequest): boolean {
@@ -116,3 +117,44 @@ longTest(
     for (const id of cluster.nodes.keys()) expect(cluster.count("givingWay", id)).toBeLessThanOrEqual(1);
   },
 );
+
+/** Returns a cluster in which server 2 needs a snapshot that the leader cannot read for `durationMs`. */
+async function withUnreadableSnapshot(durationMs: number): Promise<NodeCluster> {
+  const cluster = await ledByServer0(3, { entries: 20, keepEntries: 1 });
+  await cluster.loseContact(2);
+  await fill(cluster, 0, 50);
+  await cluster.until(() => cluster.node(0).status().firstLogIndex > 10);
+  const open = spyOn(cluster.storage(0), "openSnapshot");
+  open.mockImplementation(() => Promise.reject(new RaftKvError("io", "EIO")));
+  cluster.clock.setTimer(durationMs, () => open.mockRestore());
+  cluster.heal();
+  return cluster;
+}
+
+test("E13: a leader that cannot read its snapshot lets another member send one", async () => {
+  const cluster = await withUnreadableSnapshot(60_000);
+  await cluster.until(() => cluster.node(2).appliedIndex > 50, 15_000);
+  expect(leaderOf(cluster)).toBe(1);
+});
+
+test("E13: a leader stays if its snapshot is soon readable again", async () => {
+  const cluster = await withUnreadableSnapshot(3000);
+  await cluster.clock.advance(8000);
+  await expectLeaderStays(cluster);
+});
+
+test("E13: a leader with an unreadable snapshot stays if no other member could succeed it", async () => {
+  const cluster = await withUnreadableSnapshot(60_000);
+  cluster.isolate(1);
+  await cluster.clock.advance(8000);
+  await expectLeaderStays(cluster);
+});
+
+test("E13: a leader that can neither write nor bring a follower up to date transfers its leadership", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (from, to, request) => (from === 0 && to === 2 && hasEntries(request) ? null : request);
+  cluster.storage(0).full = true;
+  void cluster.node(0).execute(put("a", "1"));
+  await cluster.until(() => leaderOf(cluster) === 1, 5000);
+  expect((await cluster.finish(cluster.node(1).execute(put("b", "1")))).kind).toBe("done");
+});

@@ -14,7 +14,7 @@ class Leader extends FakeContext {
   readonly status = { role: "leader", currentTerm: 2, configuration: [{ id: 1, address: "", voter: true }] };
   readonly raft = { status: () => this.status };
   readonly snapshots = { chunkBytes: 10, transferBytesPerSecond: Infinity };
-  readonly sender = new SnapshotSender(this.context, new TransferRateLimiter(this.context));
+  readonly sender = new SnapshotSender(this.context, new TransferRateLimiter(this.context), () => {});
   readonly answers: Answer[];
   readonly sent: string[] = [];
   readonly transport = {
