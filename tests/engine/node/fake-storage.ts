@@ -50,6 +50,8 @@ export class FakeStorage implements Storage {
   snapshotDelayMs = 1;
   fails = false;
   full = false;
+  /** The error of a write to the log while `full` is set. */
+  fullError = noSpace();
   /** Whether there is space for the log only. */
   fullForSnapshots = false;
   /** Belongs to the node that uses the storage. */
@@ -127,7 +129,7 @@ export class FakeStorage implements Storage {
       await this.#pass(this.delayMs);
       if (this.fails) throw new RaftKvError("io", "fsync failed");
       if (!this.full) break;
-      await defined(this.diskSpace, "a process runs").waitToRetryWrite(noSpace());
+      await defined(this.diskSpace, "a process runs").waitToRetryWrite(this.fullError);
     }
     this.hardState = persist.hardState ?? this.hardState;
     for (const write of persist.writes) this.#write(write);

@@ -34,6 +34,8 @@ const STALL_TIMEOUTS_UNTIL_HEALTHY = 2;
 const STALL_TIMEOUTS_PER_RESIGN_COOLDOWN = 24;
 /** How long a leader may fail to read its snapshot, as a multiple of `#stallTimeoutMs`. It leaves time for a repair. */
 const STALL_TIMEOUTS_FOR_SNAPSHOT_REPAIR = 4;
+/** Each resignation multiplies the time for a repair by this factor, because all snapshots may lack the same value. */
+const SNAPSHOT_REPAIR_BACKOFF_FACTOR = 4;
 
 /** How long replication to a follower has been stuck at `matchIndex`. */
 interface ReplicationStall {
@@ -43,7 +45,7 @@ interface ReplicationStall {
 
 type LeaderFitnessDependencies = Pick<
   NodeContext,
-  "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake"
+  "raft" | "raftOptions" | "tickMs" | "transport" | "diskSpace" | "onEvent" | "wake"
 >;
 
 export class LeaderFitnessCheck {
@@ -63,11 +65,13 @@ export class LeaderFitnessCheck {
   #sinceSnapshotReadFailedMs = Infinity;
   /** For how long the attempts to read the snapshot for a follower have kept failing. */
   #snapshotUnreadableForMs = 0;
+  #snapshotRepairTimeoutMs: number;
 
   constructor(parts: LeaderFitnessDependencies) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
     this.#dependencies = parts;
     this.#stallTimeoutMs = Math.max(REPLICATION_STALL_TIMEOUT_MS, electionTimeoutMs);
+    this.#snapshotRepairTimeoutMs = STALL_TIMEOUTS_FOR_SNAPSHOT_REPAIR * this.#stallTimeoutMs;
     this.followerHealth = new FollowerHealthMonitor(parts.transport, electionTimeoutMs);
   }
 
@@ -106,6 +110,7 @@ export class LeaderFitnessCheck {
         : this.#resignCooldownMs - elapsedMs;
     if (why === null || this.#resignCooldownMs > 0) return;
     this.#resignCooldownMs = STALL_TIMEOUTS_PER_RESIGN_COOLDOWN * this.#stallTimeoutMs;
+    if (this.#snapshotUnreadableForMs > 0) this.#snapshotRepairTimeoutMs *= SNAPSHOT_REPAIR_BACKOFF_FACTOR;
     onEvent({ kind: "givingWay", term: this.#term, why });
     raft.resignLeadership(why === "entriesDoNotArrive" ? "stepDown" : "transfer");
     wake();
@@ -121,14 +126,14 @@ export class LeaderFitnessCheck {
   }
 
   #detectFault(status: RaftStatus, elapsedMs: number): LeaderFault | null {
-    const { configuration, lastLogIndex, commitIndex, diskFull } = status;
-    const isRepairOverdue =
-      this.#snapshotUnreadableForMs >= STALL_TIMEOUTS_FOR_SNAPSHOT_REPAIR * this.#stallTimeoutMs;
+    const { configuration, lastLogIndex, commitIndex } = status;
+    const { isBlockedOnDescriptors } = this.#dependencies.diskSpace;
+    const isRepairOverdue = this.#snapshotUnreadableForMs >= this.#snapshotRepairTimeoutMs;
     if (isRepairOverdue && this.#hasSuccessor(status)) return "diskBlocksFollower";
     let isAnyCutOff = false;
     for (const reply of this.#lastHeartbeatReplies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
     // If the whole log is committed, replication to a majority cannot be stalled.
-    if (commitIndex === lastLogIndex && !isAnyCutOff && !diskFull) {
+    if (commitIndex === lastLogIndex && !isAnyCutOff && !isBlockedOnDescriptors) {
       if (this.#stallsByFollower.size > 0) this.#stallsByFollower.clear();
       return null;
     }
@@ -149,9 +154,9 @@ export class LeaderFitnessCheck {
     this.#stallsByFollower = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));
     if (starved >= needed) return "entriesDoNotArrive";
-    // A leader that cannot write normally waits for its followers to catch up, and then transfers its leadership. That
-    // wait never ends if it cannot read old entries either, for example because it has run out of file descriptors.
-    if (diskFull && starved > 0 && this.#hasSuccessor(status)) return "diskBlocksFollower";
+    // A leader that cannot write normally waits for its followers to catch up, and then transfers its leadership.
+    // Without file descriptors that wait never ends, because the leader cannot read the entries that they need.
+    if (isBlockedOnDescriptors && starved > 0 && this.#hasSuccessor(status)) return "diskBlocksFollower";
     return cutOff >= needed ? "followersCannotCall" : null;
   }
 }

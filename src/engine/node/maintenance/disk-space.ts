@@ -37,6 +37,11 @@ export class DiskSpace {
     return this.#isFull;
   }
 
+  /** Whether the disk counts as full only because this process cannot open files. That blocks reads of old entries too. */
+  get isBlockedOnDescriptors(): boolean {
+    return this.#isFull && this.#lacksDescriptors;
+  }
+
   /** Whether writes or an incoming snapshot are blocked by a lack of disk space, so that deleting files would help. */
   get isBlockedOnSpace(): boolean {
     return this.isNearlyFull || this.lackedSpaceForSnapshot || (this.#isFull && !this.#lacksDescriptors);

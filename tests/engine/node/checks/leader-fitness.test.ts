@@ -150,11 +150,32 @@ test("E13: a leader with an unreadable snapshot stays if no other member could s
   await expectLeaderStays(cluster);
 });
 
-test("E13: a leader that can neither write nor bring a follower up to date transfers its leadership", async () => {
+longTest("E13: if no member can read its snapshot, the leader changes more and more rarely", async () => {
+  const cluster = await withUnreadableSnapshot(600_000);
+  spyOn(cluster.storage(1), "openSnapshot").mockImplementation(() =>
+    Promise.reject(new RaftKvError("io", "EIO")),
+  );
+  await cluster.clock.advance(200_000);
+  expect(cluster.count("givingWay")).toBe(4);
+});
+
+/** Returns a cluster whose leader cannot write because of the error `code`, and sends no entries to server 2. */
+async function withBlockedLeader(code: string): Promise<NodeCluster> {
   const cluster = await ledByServer0(3);
   cluster.intercept = (from, to, request) => (from === 0 && to === 2 && hasEntries(request) ? null : request);
+  const cause = Object.assign(new Error(code), { code });
+  cluster.storage(0).fullError = new RaftKvError("diskFull", code, { cause });
   cluster.storage(0).full = true;
   void cluster.node(0).execute(put("a", "1"));
+  return cluster;
+}
+
+test("E13: a leader without file descriptors does not wait for a follower that is behind", async () => {
+  const cluster = await withBlockedLeader("EMFILE");
   await cluster.until(() => leaderOf(cluster) === 1, 5000);
   expect((await cluster.finish(cluster.node(1).execute(put("b", "1")))).kind).toBe("done");
+});
+
+test("I8: a leader with a full disk stays while a follower is behind, because that disk may be full too", async () => {
+  await expectLeaderStays(await withBlockedLeader("ENOSPC"));
 });
