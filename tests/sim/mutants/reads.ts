@@ -11,7 +11,7 @@ export const readMutants: readonly Mutant[] = [
     what: "A leader answers a read without confirming that it still leads.",
     file: "src/engine/raft/reads.ts",
     find: "role.readRounds.add(id, currentReadIndex(state, role));",
-    replace: "state.readRounds.push({ read: id, readIndex: currentReadIndex(state, role) });",
+    replace: "state.readOutcomes.push({ readId: id, readIndex: currentReadIndex(state, role) });",
     focus: PARTITIONS,
   },
   {
