@@ -15,6 +15,8 @@ export function refuse(response: ServerResponse, status: number, code: string): 
 
 export class S3StandIn implements Disposable {
   readonly objects = new Map<string, Buffer>();
+  /** The time at which each object's content was first listed, which stands for the time of its upload. */
+  readonly #modifiedAt = new WeakMap<Buffer, string>();
   readonly uploads = new Map<string, { key: string; initiated: Date; parts: Buffer[] }>();
   /** Such as "PUT /bucket/a". */
   readonly requests: string[] = [];
@@ -92,7 +94,14 @@ export class S3StandIn implements Disposable {
     const contents = keys
       .slice(0, PAGE_KEYS)
       .map((Key) =>
-        xml("Contents", { Key, Size: this.objects.get(Key)?.length, LastModified: new Date().toISOString() }),
+        xml("Contents", {
+          Key,
+          Size: this.objects.get(Key)?.length,
+          LastModified: this.#modifiedAt.getOrInsert(
+            this.objects.get(Key) as Buffer,
+            new Date().toISOString(),
+          ),
+        }),
       );
     const more = keys.length > PAGE_KEYS ? { NextContinuationToken: keys[PAGE_KEYS - 1] } : {};
     return xml("ListBucketResult", { IsTruncated: keys.length > PAGE_KEYS, ...more }, contents);
