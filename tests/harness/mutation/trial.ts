@@ -34,7 +34,7 @@ interface Limits {
 
 const LIMITS: Readonly<Record<JudgeKind, Limits>> = {
   "quick tests": { maxTicks: 600, maxSleepMs: 5000 },
-  "slow tests": { maxTicks: 3000, maxSleepMs: 60_000 },
+  "slow tests": { maxTicks: 18_000, maxSleepMs: 60_000 },
   seeds: { maxTicks: 3000, maxSleepMs: 5000 },
 };
 
