@@ -14,7 +14,7 @@ export const routingMutants: readonly Mutant[] = [
     file: WRITES,
     find: "this.#requeue(this.#inFlightBatches.splice(0).flat());",
     replace:
-      "for (const old of this.#inFlightBatches.splice(0).flat()) if (!old.isSettled) void this.write({ ...old.command, routed: null }, old.writer).then(old.settle);",
+      "for (const old of this.#inFlightBatches.splice(0).flat()) if (!old.isSettled) void this.write({ ...decodeCommand(old.bytes), routed: null }, old.writer).then(old.settle);",
     also: [
       {
         file: WRITES,
