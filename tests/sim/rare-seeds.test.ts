@@ -10,6 +10,7 @@ const SEEDS = {
   898523388: "a member is copied soon after its disk was full",
   910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
+  1345729196: "followers keep needing snapshots, because the leader cannot read its log",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",

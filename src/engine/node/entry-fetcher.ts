@@ -21,8 +21,10 @@ export class EntryFetcher {
   readonly #rateLimiter: TransferRateLimiter;
   readonly #waits = new CancellableWaits();
   readonly #fetchesInFlight = new Set<Promise<unknown>>();
+  readonly #onUnreadable: () => void;
 
-  constructor(node: NodeContext, rate: TransferRateLimiter) {
+  constructor(node: NodeContext, rate: TransferRateLimiter, onUnreadable: () => void) {
+    this.#onUnreadable = onUnreadable;
     this.#node = node;
     this.#rateLimiter = rate;
   }
@@ -45,6 +47,7 @@ export class EntryFetcher {
     const isDiscarded = wanted.from < raft.status().firstLogIndex;
     const fetched = isDiscarded ? await this.#readCompactedEntries(wanted) : await this.#read(wanted);
     if (this.#waits.isCancelled) return;
+    if (fetched === null && wanted.from >= raft.status().firstLogIndex) this.#onUnreadable();
     if (!raft.handleFetched(wanted, fetched))
       throw new RaftKvError(
         "corruption",

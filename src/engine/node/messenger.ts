@@ -53,8 +53,9 @@ export class Messenger {
     this.#stepRaft = input;
     this.#rpcs = new PendingRpcs(node.limits.maxPendingRpcs);
     const rate = new TransferRateLimiter(node);
-    this.#snapshotSender = new SnapshotSender(node, rate, () => fitness.recordUnreadableSnapshot());
-    this.#fetcher = new EntryFetcher(node, rate);
+    const onUnreadable = (): void => fitness.recordFailedRead();
+    this.#snapshotSender = new SnapshotSender(node, rate, onUnreadable);
+    this.#fetcher = new EntryFetcher(node, rate, onUnreadable);
   }
 
   /**

@@ -32,10 +32,10 @@ const REPLICATION_STALL_TIMEOUT_MS = 2500;
 const STALL_TIMEOUTS_UNTIL_HEALTHY = 2;
 /** The minimum time between two resignations of this member, as a multiple of `#stallTimeoutMs`. By default it is one minute. */
 const STALL_TIMEOUTS_PER_RESIGN_COOLDOWN = 24;
-/** How long a leader may fail to read its snapshot, as a multiple of `#stallTimeoutMs`. It leaves time for a repair. */
-const STALL_TIMEOUTS_FOR_SNAPSHOT_REPAIR = 4;
+/** How long a leader may fail to read its files, as a multiple of `#stallTimeoutMs`. It leaves time for a repair. */
+const STALL_TIMEOUTS_FOR_REPAIR = 4;
 /** Each resignation multiplies the time for a repair by this factor, because all snapshots may lack the same value. */
-const SNAPSHOT_REPAIR_BACKOFF_FACTOR = 4;
+const REPAIR_BACKOFF_FACTOR = 4;
 
 /** How long replication to a follower has been stuck at `matchIndex`. */
 interface ReplicationStall {
@@ -62,16 +62,16 @@ export class LeaderFitnessCheck {
   #leaderHealthyForMs = 0;
   /** The remaining cooldown before this member may give up leadership again. */
   #resignCooldownMs = 0;
-  #sinceSnapshotReadFailedMs = Infinity;
-  /** For how long the attempts to read the snapshot for a follower have kept failing. */
-  #snapshotUnreadableForMs = 0;
-  #snapshotRepairTimeoutMs: number;
+  #sinceFailedReadMs = Infinity;
+  /** For how long the attempts to read the snapshot or the log for a follower have kept failing. */
+  #readsFailingForMs = 0;
+  #repairTimeoutMs: number;
 
   constructor(parts: LeaderFitnessDependencies) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
     this.#dependencies = parts;
     this.#stallTimeoutMs = Math.max(REPLICATION_STALL_TIMEOUT_MS, electionTimeoutMs);
-    this.#snapshotRepairTimeoutMs = STALL_TIMEOUTS_FOR_SNAPSHOT_REPAIR * this.#stallTimeoutMs;
+    this.#repairTimeoutMs = STALL_TIMEOUTS_FOR_REPAIR * this.#stallTimeoutMs;
     this.followerHealth = new FollowerHealthMonitor(parts.transport, electionTimeoutMs);
   }
 
@@ -79,8 +79,9 @@ export class LeaderFitnessCheck {
     this.#lastHeartbeatReplies.set(from, reply);
   }
 
-  recordUnreadableSnapshot(): void {
-    this.#sinceSnapshotReadFailedMs = 0;
+  /** Called when the snapshot or log entries that a follower needs cannot be read from the disk. */
+  recordFailedRead(): void {
+    this.#sinceFailedReadMs = 0;
   }
 
   tick(): void {
@@ -98,9 +99,9 @@ export class LeaderFitnessCheck {
       this.#leaderHealthyForMs = 0;
       this.#stallsByFollower.clear();
     }
-    this.#sinceSnapshotReadFailedMs += elapsedMs;
-    this.#snapshotUnreadableForMs =
-      this.#sinceSnapshotReadFailedMs < this.#stallTimeoutMs ? this.#snapshotUnreadableForMs + elapsedMs : 0;
+    this.#sinceFailedReadMs += elapsedMs;
+    this.#readsFailingForMs =
+      this.#sinceFailedReadMs < this.#stallTimeoutMs ? this.#readsFailingForMs + elapsedMs : 0;
     const why = status.role === "leader" ? this.#detectFault(status, elapsedMs) : null;
     this.#leaderHealthyForMs =
       why === null && status.leaderId !== null ? this.#leaderHealthyForMs + elapsedMs : 0;
@@ -110,7 +111,7 @@ export class LeaderFitnessCheck {
         : this.#resignCooldownMs - elapsedMs;
     if (why === null || this.#resignCooldownMs > 0) return;
     this.#resignCooldownMs = STALL_TIMEOUTS_PER_RESIGN_COOLDOWN * this.#stallTimeoutMs;
-    if (this.#snapshotUnreadableForMs > 0) this.#snapshotRepairTimeoutMs *= SNAPSHOT_REPAIR_BACKOFF_FACTOR;
+    if (this.#readsFailingForMs > 0) this.#repairTimeoutMs *= REPAIR_BACKOFF_FACTOR;
     onEvent({ kind: "givingWay", term: this.#term, why });
     raft.resignLeadership(why === "entriesDoNotArrive" ? "stepDown" : "transfer");
     wake();
@@ -128,7 +129,7 @@ export class LeaderFitnessCheck {
   #detectFault(status: RaftStatus, elapsedMs: number): LeaderFault | null {
     const { configuration, lastLogIndex, commitIndex } = status;
     const { isBlockedOnDescriptors } = this.#dependencies.diskSpace;
-    const isRepairOverdue = this.#snapshotUnreadableForMs >= this.#snapshotRepairTimeoutMs;
+    const isRepairOverdue = this.#readsFailingForMs >= this.#repairTimeoutMs;
     if (isRepairOverdue && this.#hasSuccessor(status)) return "diskBlocksFollower";
     let isAnyCutOff = false;
     for (const reply of this.#lastHeartbeatReplies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;

@@ -91,18 +91,13 @@ export class S3StandIn implements Disposable {
         (key) => key.startsWith(query.get("prefix") ?? "") && key > (query.get("continuation-token") ?? ""),
       )
       .toSorted();
-    const contents = keys
-      .slice(0, PAGE_KEYS)
-      .map((Key) =>
-        xml("Contents", {
-          Key,
-          Size: this.objects.get(Key)?.length,
-          LastModified: this.#modifiedAt.getOrInsert(
-            this.objects.get(Key) as Buffer,
-            new Date().toISOString(),
-          ),
-        }),
-      );
+    const contents = keys.slice(0, PAGE_KEYS).map((Key) =>
+      xml("Contents", {
+        Key,
+        Size: this.objects.get(Key)?.length,
+        LastModified: this.#modifiedAt.getOrInsert(this.objects.get(Key) as Buffer, new Date().toISOString()),
+      }),
+    );
     const more = keys.length > PAGE_KEYS ? { NextContinuationToken: keys[PAGE_KEYS - 1] } : {};
     return xml("ListBucketResult", { IsTruncated: keys.length > PAGE_KEYS, ...more }, contents);
   }
