@@ -185,7 +185,7 @@ function logEvent(log: Logger, event: NodeEvent): void {
       return log.info("the disk has room for new data again", fields);
     case "givingWay":
       return log.warn(
-        `this leader cannot serve, and gives way: check ${event.why === "diskBlocksFollower" ? "its disk" : "its peer port and its network"}`,
+        `this leader cannot serve, and gives way: check ${event.why === "diskBlocksFollower" ? "its disk and its limit on open files" : "its peer port and its network"}`,
         fields,
         null,
       );

@@ -117,7 +117,7 @@ export class LeaderFitnessCheck {
     wake();
   }
 
-  /** Returns whether the followers could elect one of themselves, and commit without this server. */
+  /** Returns whether the transfer targets are a majority of the voters, and one of them has every committed entry. */
   #hasSuccessor({ configuration, commitIndex }: RaftStatus): boolean {
     const { transferTargets } = this.#dependencies.raft;
     return (
