@@ -6,6 +6,7 @@ import {
   type ReadReadiness,
   type LinearizableReadsDependencies,
 } from "../../../src/engine/node/linearizable-reads.ts";
+import type { NodeMeter } from "../../../src/engine/node/node-parts.ts";
 import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
 import type { ReadIndexOutcome } from "../../../src/engine/raft/batch.ts";
 import type { RaftStatus } from "../../../src/engine/raft/status.ts";
@@ -18,6 +19,7 @@ class Server extends FakeContext {
   readonly requests: ((reply: PeerReply) => void)[] = [];
   readonly accepted: number[] = [];
   readonly learnCommitted = mock();
+  readonly meter: Partial<NodeMeter> = { recordConfirmedRead: mock(), recordFailedRead: mock() };
   readonly reads = new LinearizableReads({
     clock: this.clock,
     raft: {
@@ -38,6 +40,7 @@ class Server extends FakeContext {
     appliedIndex: () => 0,
     maxPendingReads: 2,
     wake: this.wake,
+    meter: this.meter as NodeMeter,
   });
 
   turn(changes: Partial<RaftStatus> = {}, ...outcomes: ReadIndexOutcome[]): void {
@@ -135,6 +138,16 @@ test("P12: the lowest read index counts, because the no-op of an earlier leader 
   void server.read();
   server.reply(5);
   expect(server.reads.lowestReadIndex).toBe(5);
+});
+
+test("a server counts its own failed reads, but not the ReadIndex requests that it refuses", async () => {
+  const server = new Server();
+  const reply = server.reads.handleReadIndex({ kind: "readIndex" });
+  server.turn({ leaderId: null });
+  expect(await reply).toMatchObject({ readIndex: null });
+  expect(server.meter.recordFailedRead).not.toHaveBeenCalled();
+  expect(await server.read()).toMatchObject({ kind: "notLeader" });
+  expect(server.meter.recordFailedRead).toHaveBeenCalledTimes(1);
 });
 
 test("I3: each answered read frees one place", async () => {

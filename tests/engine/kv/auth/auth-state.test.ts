@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import * as fc from "fast-check";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { AuthLoader } from "../../../../src/engine/kv/auth/auth-sections.ts";
@@ -79,6 +79,13 @@ test("a deleted role is taken from its users, and does not come back with a new 
   expect(stateAfter(...given).permits("u", "read", range)).toBe(true);
   const renewed = stateAfter(...given, { kind: "deleteRole", role: "r" }, addRole, grant);
   expect(renewed.permits("u", "read", range)).toBe(false);
+});
+
+test("permissions are cached for a user, but not for a made-up name", () => {
+  const state = stateAfter(addUser);
+  const lookUp = spyOn(state.users, "get");
+  for (const name of ["u", "u", "made-up", "made-up"]) state.permits(name, "read", range);
+  expect(lookUp.mock.calls.flat()).toEqual(["u", "made-up", "made-up"]);
 });
 
 test("a user that is deleted and created again has a new password revision", () => {
