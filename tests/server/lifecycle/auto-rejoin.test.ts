@@ -61,3 +61,12 @@ test("the wait ends with a stop", async () => {
   peers.stopping.abort();
   expect(await peers.outcomeOf(code, 2000)).toBe("unavailable");
 });
+
+test.each([true, false])(
+  "a member that rejoins warns that nothing was restored only if it has --restore: %p",
+  async (hasRestoreFlag) => {
+    const peers = new ScriptedPeers({ contactAddresses: CONTACTS, hasRestoreFlag });
+    expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toMatchObject(REJOINED);
+    expect(peers.linesWith("nothing was restored: the data comes from")).toHaveLength(hasRestoreFlag ? 1 : 0);
+  },
+);

@@ -9,7 +9,7 @@ import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { MemberFiles } from "../../../../src/server/files.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
-import { findUnadoptedCopy } from "../../../../src/server/lifecycle/steps/copied-member.ts";
+import { findUnadoptedCopy, startFromCopy } from "../../../../src/server/lifecycle/steps/copied-member.ts";
 import { rebuildIfDamaged, replaceRetiredFiles } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
@@ -286,3 +286,14 @@ test("P18: a copy of retired files is replaced, although all voters tell where t
   expect(await peers.outcomeOf(replaceRetiredFiles(server), 1000)).toBeUndefined();
   expect(await recovered()).toMatchObject(REJOINED);
 });
+
+test.each([true, false])(
+  "P20: a copy warns of its log only if that lacks synced entries: %p",
+  async (isShort) => {
+    const { peers, server, fs, intact } = await stopped(voters(0));
+    if (isShort) await fs.writeFile(LOG, Buffer.from(intact).fill(0, recordStart(intact, 4)));
+    fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
+    expect(await peers.outcomeOf(startFromCopy(server), 100)).toBe(true);
+    expect(peers.linesWith("the log of this copy lacks entries")).toHaveLength(isShort ? 1 : 0);
+  },
+);
